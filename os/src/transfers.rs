@@ -78,8 +78,8 @@ impl Transfer<'_> {
     fn make(&mut self) -> Transferred {
         match self {
             Transfer::Send(socket, bytes) => rustix::net::send(socket, bytes, SEND),
-            Transfer::Receive(socket, room) => {
-                rustix::net::recv(socket, &mut **room, RECEIVE).map(|(received, _)| received)
+            Transfer::Receive(socket, buffer) => {
+                rustix::net::recv(socket, &mut **buffer, RECEIVE).map(|(received, _)| received)
             }
         }
     }
@@ -92,9 +92,9 @@ impl Transfer<'_> {
                     .flags(SEND.bits().cast_signed())
                     .build()
             }
-            Transfer::Receive(socket, room) => {
-                let length = length(room);
-                opcode::Recv::new(Fd(socket.as_raw_fd()), room.as_mut_ptr(), length)
+            Transfer::Receive(socket, buffer) => {
+                let length = length(buffer);
+                opcode::Recv::new(Fd(socket.as_raw_fd()), buffer.as_mut_ptr(), length)
                     .flags(RECEIVE.bits().cast_signed())
                     .build()
             }

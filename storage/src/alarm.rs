@@ -38,7 +38,7 @@ impl Alarm {
         self.inner.open.store(true, Ordering::Relaxed);
     }
 
-    /// Tells the owner of the store, the first time.
+    /// Notifies the owner of the store, the first time.
     pub fn sound(&self, reason: &str) {
         if !self.inner.sounded.swap(true, Ordering::SeqCst) {
             (self.inner.on_fatal)(reason);

@@ -49,8 +49,8 @@ impl Core {
     /// Ends the store: says so once, then refuses everything that waits.
     pub fn fail(&self, reason: String) {
         tracing::error!(reason, "the store has failed");
-        // Before anybody gets an error: where this ends the process, nobody is told anything that a
-        // dying node cannot know.
+        // Before any caller gets an error: where this ends the process, no caller is answered anything that a dying
+        // node cannot know.
         self.alarm.sound(&reason);
         let (ops, _) = self.queue.fail(reason);
         writer::refuse(self, ops);

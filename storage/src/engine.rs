@@ -44,9 +44,9 @@ const BACKGROUND_JOBS_MAX: i32 = 2;
 /// Written-out files reach the disk in steps of this, not in one burst at the end. An fsync waits for what
 /// is on its way, so the steps are small.
 const BYTES_PER_SYNC: u64 = 128 << 10;
-/// Tables are written at this pace, those of flushes first. A full buffer would else be written as fast as
-/// processor and disk can, and whoever waits for an fsync meanwhile waits for a tenth of a second. The pace is
-/// several times what a busy node has to write; sorting counts too.
+/// Tables are written at this pace, those of flushes first. A full buffer would else be written as fast as processor
+/// and disk can, and a writer that waits for an fsync meanwhile waits for a tenth of a second. The pace is several
+/// times what a busy node has to write; sorting counts too.
 const TABLE_BYTES_PER_SECOND: i64 = 128 << 20;
 /// In steps of so many microseconds.
 const PACE_MICROS: i64 = 2_000;
@@ -232,8 +232,8 @@ impl Engine {
         found.map_err(|error| self.alarm.read_error(error))
     }
 
-    /// False only if there is nothing at `key`. It is not looked for on the disk: true may mean that nothing
-    /// in memory tells.
+    /// False only if there is nothing at `key`. It is not looked for on the disk: true may mean that nothing in
+    /// memory rules it out.
     pub fn may_exist(&self, family: Family, key: &[u8]) -> bool {
         self.db.key_may_exist_cf(self.family(family), key)
     }
@@ -570,7 +570,7 @@ impl Alarm {
     }
 }
 
-/// Tells damage from other reasons, and finds out which file it is in.
+/// Distinguishes damage from other reasons, and finds out which file it is in.
 fn explain(dir: &Path, detail: String) -> OpenError {
     let is_damage = detail.starts_with("Corruption")
         || detail.contains("No such file")

@@ -105,7 +105,7 @@ impl Change {
 
 /// Wakes the store's writer for what was queued, when it is dropped.
 ///
-/// A thread that is woken may get the processor of the one that wakes it, at once. So whoever has yet to tell
+/// A thread that is woken may get the processor of the one that wakes it, at once. So a caller that has yet to notify
 /// others of a write keeps this until then, which must be soon.
 pub struct WriterWakeUp(Arc<Queue>);
 
@@ -157,7 +157,7 @@ impl Group {
         shared.change(done, |mem| {
             if !mem.is_pristine() {
                 return Err(Error::Misuse(format!(
-                    "group {} holds something and cannot be founded",
+                    "group {} holds something and cannot be bootstrapped",
                     shared.id
                 )));
             }
@@ -223,8 +223,8 @@ impl Group {
         shared.change(done, |mem| shared.plan_append(mem, entries));
     }
 
-    /// As [`append`](Self::append), for whoever must know at once whether they were
-    /// taken: `done` is given back with a refusal.
+    /// As [`append`](Self::append), for a caller that must know at once whether they were taken: `done` is given back
+    /// with a refusal.
     ///
     /// # Errors
     /// [`Error::Misuse`] when they do not follow, or why nothing is accepted.
@@ -334,7 +334,7 @@ impl Group {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // Before those who wait are told: fields are dropped after this.
+        // Before the waiters are notified: fields are dropped after this.
         self.shared.core.groups.release(&self.shared);
     }
 }
@@ -391,7 +391,7 @@ impl Shared {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was written in the same batch before a switch is told after it, and is no news.
+    /// What was written in the same batch before a switch is reported after it, and is no news.
     pub fn set_written(&self, written: &Written) {
         let index = |written: &Written| written.applied.map(|id| id.index);
         let mut current = self.written();
@@ -410,7 +410,7 @@ impl Shared {
         self.mem().tail.trim(written);
     }
 
-    /// Plans a write and queues it under one lock. A refusal is told to `done`.
+    /// Plans a write and queues it under one lock. A refusal is passed to `done`.
     pub fn change(
         self: &Arc<Self>,
         done: Done,

@@ -1,4 +1,4 @@
-//! A set of groups that takes little room for each.
+//! A set of groups that takes little memory for each.
 
 use std::collections::BTreeMap;
 

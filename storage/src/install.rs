@@ -347,10 +347,10 @@ mod tests {
             })));
             let key = DUE_KEY;
             assert!(chunk.add(&Item::State { key, value }));
-            let (sender, told) = mpsc::sync_channel(1);
+            let (sender, reported) = mpsc::sync_channel(1);
             let done = Box::new(move |result| sender.send(result).unwrap());
             install.chunk(&chunk.finish(), done);
-            told.recv().unwrap()
+            reported.recv().unwrap()
         };
         assert!(matches!(stage(&[99, 1]), Err(Error::Chunk(_))));
         assert_eq!(stage(&records::encode_due(7)), Ok(()));

@@ -27,7 +27,7 @@ pub const FORMAT_FACT: &[u8] = b"format";
 pub const CLUSTER_FACT: &[u8] = b"cluster";
 pub const NODE_FACT: &[u8] = b"node";
 pub const IDENTITY_FACT: &[u8] = b"identity";
-/// Part of every batch, so that it tells up to where the database holds what was written.
+/// Part of every batch, so that it shows up to where the database holds what was written.
 #[cfg_attr(
     feature = "sim",
     expect(dead_code, reason = "a simulated disk has no log")

@@ -1,14 +1,11 @@
 //! How much this store has acknowledged, kept in a file of its own.
 //!
-//! A write-ahead log that somebody cut off between two records looks whole, and
-//! one that was cut within its last record looks like the trace of a crash. So
-//! the number that the log had reached at the last completed fsync is
-//! kept beside it: a database that opens with a lower one has lost
-//! acknowledged writes.
+//! A write-ahead log that was cut off between two records looks whole, and one that was cut within its last record
+//! looks like the trace of a crash. So the number that the log had reached at the last completed fsync is kept beside
+//! it: a database that opens with a lower one has lost acknowledged writes.
 //!
-//! Invariants: the mark is written only after the fsync of what it counts, so
-//! it never claims more than was on the disk; it is written before anybody is
-//! told of those writes. It is brought to the disk by the watcher, about once a
+//! Invariants: the mark is written only after the fsync of what it counts, so it never claims more than was on the
+//! disk; it is written before those writes are acknowledged. It is brought to the disk by the watcher, about once a
 //! second: a power loss may leave an older mark, which claims less.
 //!
 //! Two slots are written in turn, each with its own checksum, so that one that

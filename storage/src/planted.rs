@@ -51,7 +51,7 @@ pub(crate) fn panic_in(name: &str) {
     );
 }
 
-/// No write is brought to the disk before its callers are told.
+/// No write is brought to the disk before it is acknowledged.
 pub(crate) fn ack_before_fsync() -> bool {
     is_planted(ACK_BEFORE_FSYNC)
 }

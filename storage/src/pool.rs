@@ -1,8 +1,8 @@
 //! The memory of many small caches, bounded for all of them together.
 //!
-//! A node keeps what is newest of each group that is open: little of one, and of a thousand busy ones more
-//! than there is memory. While all of them together keep less than they may, each has its own bound. Beyond
-//! that, each one that grows gives away its oldest, down to a rest that it cannot do without.
+//! A node keeps what is newest of each group that is open: little of one, and of a thousand busy ones more than there
+//! is memory. While all of them together keep less than they may, each has its own bound. Beyond that, each one that
+//! grows gives away its oldest, down to a minimum that it cannot do without.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -72,11 +72,11 @@ impl Kept {
         self.remove(self.bytes);
     }
 
-    /// Whether the oldest has to go, where this cache alone may keep `bytes_max`, and `rest_bytes` however
+    /// Whether the oldest has to go, where this cache alone may keep `bytes_max`, and `bytes_min` however
     /// much the others keep.
     #[must_use]
-    pub fn is_too_much(&self, bytes_max: usize, rest_bytes: usize) -> bool {
-        self.bytes > bytes_max || self.bytes > rest_bytes && self.pool.is_full()
+    pub fn is_too_much(&self, bytes_max: usize, bytes_min: usize) -> bool {
+        self.bytes > bytes_max || self.bytes > bytes_min && self.pool.is_full()
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
         assert!(busy.is_too_much(9, 5));
         busy.add(1);
         assert!(busy.is_too_much(20, 5));
-        assert!(!busy.is_too_much(20, 11), "it has no more than its rest");
+        assert!(!busy.is_too_much(20, 11), "it has no more than its minimum");
         drop(idle);
         assert!(!busy.is_too_much(20, 5));
         drop(busy);

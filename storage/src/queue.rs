@@ -35,7 +35,7 @@ pub struct Op {
     /// Kept alive until the write is done: see [`crate::registry`].
     pub group: Option<Arc<Shared>>,
     pub steps: Vec<Step>,
-    /// Whether it must be on the disk when `done` hears of it.
+    /// Whether it must be on the disk when `done` is called.
     pub sync: bool,
     /// What the group in memory learns once it is written.
     pub then: Then,
@@ -182,8 +182,7 @@ impl Queue {
         }
     }
 
-    /// Tells everyone that `taken` is written. Its operations are not answered
-    /// here.
+    /// Notifies all waiters that `taken` is written. Its operations are not answered here.
     pub fn written(&self, taken: &Taken) {
         self.written.store(taken.last_ticket, Ordering::Release);
         self.length.fetch_sub(taken.ops.len(), Ordering::Relaxed);
@@ -238,7 +237,7 @@ impl Queue {
         self.bytes() > self.bytes_max
     }
 
-    /// Whether so much waits that whoever sends more must be refused.
+    /// Whether so much waits that further writes must be refused.
     pub fn has_back_pressure(&self) -> bool {
         self.bytes() > self.bytes_max.saturating_mul(BACK_PRESSURE_TIMES)
     }
@@ -292,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_sleeps_until_the_bell_rings() {
+    fn a_writer_sleeps_until_it_is_woken() {
         let queue = Arc::new(Queue::new(1));
         let writer = queue.clone();
         let writing = std::thread::spawn(move || writer.take().map(|taken| taken.ops.len()));

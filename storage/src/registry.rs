@@ -30,12 +30,12 @@ struct Slots {
 }
 
 struct Slot {
-    /// Tells this use of the slot from later ones.
+    /// Distinguishes this use of the slot from later ones.
     token: u64,
-    state: State,
+    state: SlotState,
 }
 
-enum State {
+enum SlotState {
     Loading,
     Open(Weak<Shared>),
     /// No handle is left, but writes may be.
@@ -58,10 +58,10 @@ impl Registry {
             match slots.by_group.get_mut(&id.0) {
                 None => {}
                 Some(slot) => match &slot.state {
-                    State::Loading | State::Open(_) => return Err(Error::GroupOpen(id)),
-                    State::Released(memory) => {
+                    SlotState::Loading | SlotState::Open(_) => return Err(Error::GroupOpen(id)),
+                    SlotState::Released(memory) => {
                         if let Some(shared) = memory.upgrade() {
-                            slot.state = State::Open(Arc::downgrade(&shared));
+                            slot.state = SlotState::Open(Arc::downgrade(&shared));
                             return Ok(Group::new(shared));
                         }
                     }
@@ -69,7 +69,7 @@ impl Registry {
             }
             slots.tokens += 1;
             let token = slots.tokens;
-            let state = State::Loading;
+            let state = SlotState::Loading;
             slots.by_group.insert(id.0, Slot { token, state });
             Claim {
                 id,
@@ -80,20 +80,22 @@ impl Registry {
             }
         };
         let shared = Arc::new(Shared::load(core, claim)?);
-        shared.claim.set(State::Open(Arc::downgrade(&shared)));
+        shared.claim.set(SlotState::Open(Arc::downgrade(&shared)));
         Ok(Group::new(shared))
     }
 
     /// The last handle of `shared` is gone.
     pub fn release(&self, shared: &Arc<Shared>) {
-        shared.claim.set(State::Released(Arc::downgrade(shared)));
+        shared
+            .claim
+            .set(SlotState::Released(Arc::downgrade(shared)));
     }
 
     /// The memory of a group, if it is open or has writes in the queue.
     pub fn memory(&self, id: GroupId) -> Option<Arc<Shared>> {
         match &lock(&self.slots).by_group.get(&id.0)?.state {
-            State::Loading => None,
-            State::Open(memory) | State::Released(memory) => memory.upgrade(),
+            SlotState::Loading => None,
+            SlotState::Open(memory) | SlotState::Released(memory) => memory.upgrade(),
         }
     }
 
@@ -102,7 +104,7 @@ impl Registry {
         lock(&self.slots)
             .by_group
             .values()
-            .filter(|slot| matches!(slot.state, State::Open(_)))
+            .filter(|slot| matches!(slot.state, SlotState::Open(_)))
             .count()
     }
 }
@@ -122,7 +124,7 @@ impl Claim {
         self.is_even.store(is_even, Ordering::Relaxed);
     }
 
-    fn set(&self, state: State) {
+    fn set(&self, state: SlotState) {
         let mut slots = lock(&self.slots);
         if let Some(slot) = slots.by_group.get_mut(&self.id.0)
             && slot.token == self.token

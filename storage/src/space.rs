@@ -1,9 +1,9 @@
 //! Watches the disk from a thread of its own, off the path of every write, brings the
 //! acknowledged mark to it, and tends the write-ahead log.
 //!
-//! A full disk is worse than a refusal: RocksDB may not open again on one. So
-//! the node must stop accepting while there is still room to flush and compact.
-//! A file system without free inodes is as full as one without free blocks.
+//! A full disk is worse than a refusal: RocksDB may not open again on one. So the node must stop accepting while
+//! there is still disk space to flush and compact. A file system without free inodes is as full as one without free
+//! blocks.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -37,8 +37,8 @@ pub enum Space {
 impl Space {
     const ALL: [Space; 4] = [Space::Full, Space::Scarce, Space::Short, Space::Ample];
 
-    /// What `free` of `free_min` comes to. It takes a quarter more to leave a step than to fall to it: what is
-    /// free goes up and down with every compaction, and whoever goes by this must not.
+    /// What `free` of `free_min` comes to. It takes a quarter more to leave a step than to fall to it: what is free
+    /// goes up and down with every compaction, and the decisions that depend on the step must not.
     fn of(free: u64, free_min: u64, before: Space) -> Space {
         let is_reached = |space: &Space| {
             let bound = match space {

@@ -111,7 +111,7 @@ impl Store {
         Ok(Store { handle })
     }
 
-    /// Random, made when the directory was: tells an emptied disk from the old.
+    /// Random, made when the directory was: distinguishes an emptied disk from the old.
     pub fn identity(&self) -> [u8; 16] {
         self.handle.identity
     }
@@ -354,7 +354,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // A failure was told when it happened.
+        // A failure was reported when it happened.
         let _ = self.shut_down();
     }
 }

@@ -18,7 +18,7 @@ pub const ENTRIES_MAX: usize = 1_024;
 /// Open groups are many, so what each keeps in memory must stay small.
 pub const BYTES_MAX: usize = 1 << 20;
 /// While all groups together keep too much: what apply and quick followers have yet to read.
-const REST_BYTES: usize = 16 << 10;
+const BYTES_MIN: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub struct Tail {
@@ -82,7 +82,7 @@ impl Tail {
     /// done with every ticket up to `written`, has written them.
     pub fn trim(&mut self, written: u64) {
         while let Some(front) = self.held.front() {
-            let is_too_much = self.kept.is_too_much(BYTES_MAX, REST_BYTES);
+            let is_too_much = self.kept.is_too_much(BYTES_MAX, BYTES_MIN);
             let within = self.held.len() <= ENTRIES_MAX && !is_too_much;
             if within || front.ticket > written {
                 return;

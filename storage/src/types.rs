@@ -101,7 +101,7 @@ pub enum Order {
     Descending,
 }
 
-/// Told once how a write ended.
+/// Called once with the result of a write.
 ///
 /// It runs on the writer thread, or on the caller's thread when the write was
 /// refused at once. Every other write waits behind it, so it must only notify.

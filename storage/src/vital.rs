@@ -1,8 +1,8 @@
 //! Tasks and threads that a node cannot do without.
 //!
-//! One that panics is simply gone: whoever waits for its work waits for ever, while the process looks alive and the
-//! other nodes count on it. So the panic ends the process, as a failed disk does, and whoever started the node starts
-//! it again. A task that serves a single request is none of these: its panic costs that request.
+//! One that panics is simply gone: a task that waits for its work waits for ever, while the process looks alive and
+//! the other nodes count on it. So the panic ends the process, as a failed disk does, and the node's supervisor
+//! starts it again. A task that serves a single request is none of these: its panic costs that request.
 //!
 //! Each has a name where it is started, as a literal. The tests read those names in the source and plant a panic in
 //! every one of them.

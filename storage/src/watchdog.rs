@@ -1,8 +1,8 @@
 //! Ends the store when a write hangs.
 //!
-//! A disk that fails says so; one that hangs says nothing, and the node that waits for it goes on
-//! telling its peers that it is alive. As a leader it would keep its groups from being led by anybody
-//! who can write. So a write that takes too long is as bad as one that failed.
+//! A disk that fails says so; one that hangs says nothing, and the node that waits for it goes on signalling to its
+//! peers that it is alive. As a leader it would keep its groups from being led by anybody who can write. So a write
+//! that takes too long is as bad as one that failed.
 //!
 //! It is counted in ticks, not read from a clock: while the whole process is stopped there are none,
 //! and the pause is no fault of the disk.
@@ -133,10 +133,10 @@ mod tests {
     /// A store, and for what reasons it has ended.
     fn store(dir: &Path) -> (Store, Reasons) {
         let mut options = Options::new(dir, "test", 1);
-        let told = Reasons::default();
-        let reasons = told.clone();
+        let reported = Reasons::default();
+        let reasons = reported.clone();
         options.on_fatal = Arc::new(move |reason| reasons.lock().unwrap().push(reason.to_owned()));
-        (Store::open(options).unwrap(), told)
+        (Store::open(options).unwrap(), reported)
     }
 
     fn entry(index: u64) -> Entry {
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_write_that_hangs_ends_the_store() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, told) = store(dir.path());
+        let (store, reported) = store(dir.path());
         let group = store.group(GroupId(1)).unwrap();
         let (sender, receiver) = mpsc::sync_channel(2);
         let append = |index| {
@@ -164,7 +164,7 @@ mod tests {
         }
         append(1);
         run(store.core(), Duration::from_millis(1));
-        let reasons = told.lock().unwrap().clone();
+        let reasons = reported.lock().unwrap().clone();
         assert!(
             matches!(&reasons[..], [reason] if reason.contains("has not come back")),
             "{reasons:?}"
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn a_read_that_holds_up_the_writer_for_ever_ends_the_store() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, told) = store(dir.path());
+        let (store, reported) = store(dir.path());
         let (from, to) = (store.group(GroupId(1)), store.group(GroupId(2)));
         let (from, to) = (from.unwrap(), to.unwrap());
         let (sender, receiver) = mpsc::sync_channel(4);
@@ -202,7 +202,7 @@ mod tests {
         let read = to.shared().layout.read().unwrap();
         install.finish(entry(0).log_id, None, done());
         run(store.core(), Duration::from_millis(1));
-        assert_eq!(told.lock().unwrap().len(), 1);
+        assert_eq!(reported.lock().unwrap().len(), 1);
         drop(read);
         receiver.recv().unwrap().unwrap();
     }

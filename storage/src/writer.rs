@@ -1,12 +1,10 @@
 //! The single thread that writes: group commit.
 //!
-//! It takes all that waits, writes it as one atomic batch with one fsync or none
-//! (one more where a new file begins), and notes that in the acknowledged mark.
-//! Only then it tells the callers: those who append entries at once, the others
-//! when reads see what they wrote. While the disk works the next batch gathers;
-//! nothing ever waits on a timer. A failed write ends everything: what reached the
-//! disk is unknown, and a second fsync may falsely succeed. So does one that never
-//! comes back (`watchdog`).
+//! It takes all that waits, writes it as one atomic batch with one fsync or none (one more where a new file begins),
+//! and notes that in the acknowledged mark. Only then does the writer notify the callers: those who append entries at
+//! once, the others when reads see what they wrote. While the disk works the next batch gathers; nothing ever waits
+//! on a timer. A failed write ends everything: what reached the disk is unknown, and a second fsync may falsely
+//! succeed. So does one that never comes back (`watchdog`).
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -32,7 +30,7 @@ pub fn run(core: &Core) {
 /// Writes `taken` and answers it; false when that failed, and with it the store.
 pub fn step(core: &Core, mut taken: Taken, scratch: &mut Vec<u8>) -> bool {
     let written = log(core, &taken, scratch).and_then(|batch| {
-        tell_appended(&mut taken.ops);
+        complete_appends(&mut taken.ops);
         publish(core, &taken, batch)
     });
     match written {
@@ -64,7 +62,7 @@ fn bring_to_disk(core: &Core) -> Result<(), String> {
     core.mark.sync().map_err(|error| error.to_string())
 }
 
-/// Notes how far the disk is, before any caller hears of it.
+/// Notes how far the disk is, before any caller is notified.
 fn acknowledge(core: &Core) {
     let sequence = core.engine.sequence();
     core.mark.write(sequence);
@@ -102,8 +100,8 @@ fn log(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Result<Batch, Strin
     Ok(batch)
 }
 
-/// Entries are read from memory until they are in the tables, so whoever appends them waits for the disk alone.
-fn tell_appended(ops: &mut [Op]) {
+/// Entries are read from memory until they are in the tables, so a caller that appends them waits for the disk alone.
+fn complete_appends(ops: &mut [Op]) {
     for op in ops {
         if matches!(op.then, Then::Appended) {
             let done = std::mem::replace(&mut op.done, Box::new(|_| {}));
@@ -172,11 +170,11 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_answers_everyone_and_is_told_once() {
+    fn a_failure_answers_everyone_and_is_reported_once() {
         let dir = tempfile::tempdir().unwrap();
-        let told = Arc::new(AtomicUsize::new(0));
+        let reported = Arc::new(AtomicUsize::new(0));
         let mut options = Options::new(dir.path(), "test", 1);
-        let count = told.clone();
+        let count = reported.clone();
         options.on_fatal = Arc::new(move |reason| {
             assert!(reason.contains("planted"));
             count.fetch_add(1, Ordering::SeqCst);
@@ -202,7 +200,7 @@ mod tests {
         append(100);
         assert!(matches!(receiver.recv().unwrap(), Err(Error::Failed(_))));
         assert!(matches!(group.history(0), Err(Error::Failed(_))));
-        assert_eq!(told.load(Ordering::SeqCst), 1);
+        assert_eq!(reported.load(Ordering::SeqCst), 1);
         drop((group, store));
         let store = Store::open(Options::new(dir.path(), "test", 1)).unwrap();
         let group = store.group(GroupId(1)).unwrap();

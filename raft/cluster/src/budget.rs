@@ -1,7 +1,7 @@
 //! Memory for what is under way, and its bound.
 //!
-//! Whoever takes something in from outside counts it here until nobody needs it any more. When all is
-//! taken, the next ones wait before they read on, and their bytes wait with those who send them.
+//! A task that accepts bytes from outside counts them here until they are no longer needed. When all is taken, the
+//! next ones wait before they read on, and their bytes wait with those who send them.
 //!
 //! Invariants:
 //! - What a holder needs is taken at once: nobody waits for more while it holds some.
@@ -89,10 +89,10 @@ impl Budget {
         let _waiting = Waiting::begin(&self);
         loop {
             let mut relieved = std::pin::pin!(self.relieved.notified());
-            // Before looking again: what is given back from now on is heard of.
+            // Before looking again: what is given back from now on wakes this task.
             relieved.as_mut().enable();
             if let Some(hold) = self.try_hold(bytes) {
-                // One may have made room for several.
+                // One release may have freed enough for several waiters.
                 self.let_in();
                 return hold;
             }
@@ -107,7 +107,7 @@ impl Budget {
         self.taken.fetch_update(order, order, more).is_ok()
     }
 
-    /// Takes so much in any case: of whoever was let in before.
+    /// Takes the bytes even beyond the budget, for a caller that was admitted before.
     pub(crate) fn take(&self, bytes: usize) {
         self.taken.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -117,7 +117,7 @@ impl Budget {
         self.let_in();
     }
 
-    /// Wakes the next one that waits if there is room for it.
+    /// Wakes the next waiter if the budget allows.
     fn let_in(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0
             && self.taken.load(Ordering::SeqCst) < self.bytes_max
@@ -133,7 +133,7 @@ impl Drop for Hold {
     }
 }
 
-/// Somebody who waits, until dropped.
+/// Counts as one waiter until dropped.
 struct Waiting<'a>(&'a Budget);
 
 impl Waiting<'_> {

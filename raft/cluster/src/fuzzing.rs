@@ -99,7 +99,7 @@ pub fn peer_body(bytes: &[u8]) {
         ),
         13 => settles(body, StatusAnswer::decode, |answer| answer.encode()),
         18 => hibernation::fuzzing::idle(body),
-        19 => hibernation::fuzzing::levels(body),
+        19 => hibernation::fuzzing::caught_up(body),
         20 => hibernation::fuzzing::groups(body),
         21 => hibernation::fuzzing::positions(body),
         22 => settles(body, agenda::wire::Request::decode, |request| {
@@ -201,7 +201,7 @@ mod tests {
             id: [7; 16],
             repeated: false,
         };
-        let [idle, levels, groups, positions] = hibernation::fuzzing::seeds();
+        let [idle, caught_up, groups, positions] = hibernation::fuzzing::seeds();
         let bodies: [(u8, &str, Bytes); 11] = [
             (
                 9,
@@ -242,7 +242,7 @@ mod tests {
                 StatusAnswer::new(&GroupStatus::default(), 7, true).encode(),
             ),
             (18, "idle", idle),
-            (19, "levels", levels),
+            (19, "levels", caught_up),
             (20, "groups", groups),
             (21, "positions", positions),
             (

@@ -105,7 +105,7 @@ pub(crate) async fn hand_over(group: &Group, fits: impl Fn(NodeId) -> bool) -> b
         .into_iter()
         .filter(|node| *node != ctx.node() && ctx.takes_part(group.id, *node) && fits(*node));
     let others: Vec<_> = others.collect();
-    // Spread over the others, and somebody else a while later: this one may be unable to.
+    // Spread over the others, and another node a while later: this one may be unable to.
     let turn = group.id.0.wrapping_add(ctx.now_ms() / TURN_MS);
     let index = usize::try_from(turn).unwrap_or(0) % others.len().max(1);
     let Some(successor) = others.get(index) else {

@@ -22,6 +22,7 @@ mod context;
 mod disk_space;
 mod elections;
 mod feed;
+mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -46,7 +47,6 @@ mod services;
 pub mod sim;
 mod status;
 mod witness;
-mod words;
 
 pub use accord_machine as machine;
 pub use accord_machine::names;
@@ -66,6 +66,7 @@ pub use api::*;
 pub use budget::Budget;
 pub use budget::Hold;
 pub use budget::memory_of;
+pub use format::nodes as nodes_named;
 pub use memory::Memory;
 pub use node::Node;
 pub use node::NotReady;
@@ -80,4 +81,3 @@ pub use recovery::recover::Inventory;
 pub use recovery::recover::RecoverError;
 pub use recovery::recover::RecoverOptions;
 pub use recovery::recover::Recoverable;
-pub use words::nodes as nodes_named;

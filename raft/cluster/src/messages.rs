@@ -13,7 +13,7 @@ use crate::api::Messages;
 use crate::api::Range;
 use crate::api::ReadError;
 
-/// Most bytes that an answer may claim to hold: a page of messages with generous room for names.
+/// Most bytes that an answer may claim to hold: a page of messages with a generous allowance for names.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 

@@ -1,7 +1,7 @@
 //! Leaves to others what this node cannot lead well, since one of its links goes one way only.
 //!
 //! Two nodes are linked by a connection each way, and one of them may be broken for long: a wrong address, a
-//! firewall. Both nodes are well and serve their clients. But one hears nothing of the groups that the other
+//! firewall. Both nodes are well and serve their clients. But one receives nothing of the groups that the other
 //! leads, and the other has nobody to send its clients' writes to.
 
 use std::collections::BTreeMap;

@@ -145,13 +145,13 @@ mod tests {
         let after = Sequences::from_start(NOW_MS);
         let too_low = after.above(0);
         assert!(known.iter().all(|known| *known > too_low));
-        // One group's word is enough, though others know later wakings of the same start.
+        // One group's answer is enough, though others know later wakings of the same start.
         let high = after.above(known[0]);
         assert!(known.iter().all(|known| *known < high));
         assert!(after.above(0) > high, "for all groups");
         assert!(
             after.above(known[2]) > high,
-            "an older word changes nothing"
+            "an older answer changes nothing"
         );
     }
 
@@ -213,8 +213,8 @@ mod tests {
                 let began = start(stored, now_ms);
                 stored = Some(began);
                 let sequences = Sequences::from_start(began);
-                for told in wakings {
-                    let sequence = sequences.above(if told { last } else { 0 });
+                for is_reported in wakings {
+                    let sequence = sequences.above(if is_reported { last } else { 0 });
                     prop_assert!(sequence > last);
                     last = sequence;
                 }
@@ -222,7 +222,7 @@ mod tests {
         }
 
         #[test]
-        fn a_word_of_any_group_is_passed(start in 1..=u64::MAX, newest in ..u128::MAX >> 1) {
+        fn a_sequence_reported_by_any_group_is_passed(start in 1..=u64::MAX, newest in ..u128::MAX >> 1) {
             let sequences = Sequences::from_start(start);
             prop_assert!(sequences.above(newest) > newest);
         }

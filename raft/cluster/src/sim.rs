@@ -68,7 +68,7 @@ impl Probe {
         (view.leader == Some(self.node)).then_some(view.term)
     }
 
-    /// Entries below this index are committed as far as this replica knows, and their outcomes told.
+    /// Entries below this index are committed as far as this replica knows, and their outcomes delivered.
     pub fn computed_next(&self) -> u64 {
         self.replica
             .consensus

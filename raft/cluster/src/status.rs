@@ -1,4 +1,4 @@
-//! How a replica stands, as nodes tell each other.
+//! The status of a replica, as nodes report it to each other.
 
 use accord_transport::codec;
 use accord_transport::codec::Malformed;

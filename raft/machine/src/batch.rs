@@ -238,8 +238,8 @@ mod tests {
             batch.push(part_of(PART_BYTES_MAX)).unwrap();
         }
         assert_eq!(batch.push(part_of(PART_BYTES_MAX)), Err(BatchError::Full));
-        let room = BATCH_BYTES_MAX - batch.bytes_len() - PART_LENGTH_BYTES;
-        batch.push(part_of(room)).unwrap();
+        let free_bytes = BATCH_BYTES_MAX - batch.bytes_len() - PART_LENGTH_BYTES;
+        batch.push(part_of(free_bytes)).unwrap();
         assert_eq!(batch.bytes_len(), BATCH_BYTES_MAX);
         let batch = batch.finish(0).unwrap();
         assert_eq!(Batch::read(&batch).unwrap().parts().len(), 4);

@@ -1,11 +1,10 @@
 //! The state machines of the two kinds of group, as pure functions.
 //!
-//! A machine takes the batches of its group in log order and turns each into
-//! row changes and outcomes: `(rows, batch) -> (writes, outcomes)`. Time and ids
-//! come inside the commands; there is no clock, no dice and no I/O here. The
-//! shell hands it entries, gives the changes to storage as one atomic write
-//! with the applied mark, and sends the outcomes to whoever waits for them. An
-//! entry that is blank or changes the membership is not given to a machine.
+//! A machine takes the batches of its group in log order and turns each into row changes and outcomes:
+//! `(rows, batch) -> (writes, outcomes)`. Time and ids come inside the commands; there is no clock, no dice and no
+//! I/O here. The shell hands it entries, gives the changes to storage as one atomic write with the applied mark, and
+//! sends the outcomes to the callers that wait for them. An entry that is blank or changes the membership is not
+//! given to a machine.
 //!
 //! Invariants:
 //! - The same batches in the same order give byte-equal rows and equal
@@ -128,7 +127,7 @@ pub struct Applied {
     pub parts: Vec<PartOutcomes>,
     /// The messages that became part of the channel, if any.
     pub committed: Option<Committed>,
-    /// The jobs that were cancelled, if any: whoever runs them is to stop.
+    /// The jobs that were cancelled, if any: the executor that runs them is to stop.
     pub cancelled: Vec<[u8; 16]>,
 }
 

@@ -48,8 +48,7 @@ pub enum Outcome {
     NoNodes,
     /// The command took effect, or there was nothing to do.
     Done,
-    /// The command was taken earlier; its outcome was told then and is not
-    /// remembered.
+    /// The command was taken earlier; its outcome was returned then and is not remembered.
     Repeated,
     /// Not taken: commands of the session before this one are missing.
     OutOfTurn {

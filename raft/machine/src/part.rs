@@ -144,7 +144,7 @@ impl Part {
 #[derive(Debug)]
 pub struct PartBuilder {
     header: PartHeader,
-    /// Room for the header, then the commands.
+    /// Space for the header, then the commands.
     part: BytesMut,
 }
 
@@ -152,12 +152,12 @@ impl PartBuilder {
     /// Begins a part whose first command is number `first` of `session`.
     #[must_use]
     pub fn new(session: SessionId, first: u64) -> Self {
-        Self::with_room(session, first, 0)
+        Self::with_capacity(session, first, 0)
     }
 
     /// The same, with memory for so many bytes of commands.
     #[must_use]
-    pub fn with_room(session: SessionId, first: u64, commands_bytes: usize) -> Self {
+    pub fn with_capacity(session: SessionId, first: u64, commands_bytes: usize) -> Self {
         let bytes = PART_HEADER_BYTES + commands_bytes;
         let mut part = BytesMut::with_capacity(bytes.min(PART_BYTES_MAX));
         part.put_bytes(0, PART_HEADER_BYTES);

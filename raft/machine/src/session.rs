@@ -220,7 +220,7 @@ mod tests {
     use crate::testing::Rows;
     use crate::{SessionId, encode_part};
 
-    /// A machine whose commands are numbers and whose outcome tells them.
+    /// A machine whose commands are numbers and whose outcome repeats them.
     fn take(sessions: &mut Sessions, rows: &mut Rows, parts: &[bytes::Bytes]) -> Vec<Outcome> {
         let payload = Batch::concat(0, parts).unwrap();
         let batch = Batch::read(&payload).unwrap();
@@ -287,7 +287,7 @@ mod tests {
             &[part(7, 9, 1..=1), part(7, 5, 4..=4), part(7, 9, 2..=2)],
             &[acted(1), unknown(9), acted(2)],
         );
-        // Nothing that an older one sends is of any effect, and it hears of the newest.
+        // Nothing that an older one sends is of any effect, and the outcome names the newest.
         for sequence in 1..9 {
             check(
                 &[part(7, sequence, 1..=2), part(7, sequence, 4..=4)],

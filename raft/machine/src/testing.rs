@@ -78,7 +78,7 @@ pub struct Replicas {
     kind: Kind,
     applied: u64,
     /// Never restarts, writes after each batch.
-    steady: (Machine, Rows),
+    continuous: (Machine, Rows),
     /// Restarts after each batch.
     forgetful: Rows,
     /// Begins from a copy of the rows taken somewhere in between.
@@ -100,7 +100,7 @@ impl Replicas {
         Self {
             kind,
             applied: 0,
-            steady: fresh(),
+            continuous: fresh(),
             forgetful: Rows::default(),
             joined: None,
             lazy: fresh(),
@@ -110,7 +110,7 @@ impl Replicas {
 
     #[cfg(test)]
     pub fn rows(&self) -> &Rows {
-        &self.steady.1
+        &self.continuous.1
     }
 
     /// The log index of the last batch.
@@ -121,12 +121,12 @@ impl Replicas {
 
     #[cfg(test)]
     pub fn outlook(&self) -> Outlook {
-        self.steady.0.outlook()
+        self.continuous.0.outlook()
     }
 
     /// A replica begins now, from a snapshot.
     pub fn join(&mut self) {
-        let rows = self.steady.1.clone();
+        let rows = self.continuous.1.clone();
         self.joined = Some((Machine::load(self.kind, &rows).unwrap(), rows));
     }
 
@@ -134,7 +134,7 @@ impl Replicas {
         // Membership changes take log indexes in between.
         self.applied += 1 + self.applied % 2;
         let index = self.applied;
-        let applied = apply(&mut self.steady, index, payload);
+        let applied = apply(&mut self.continuous, index, payload);
 
         let mut loaded = (
             Machine::load(self.kind, &self.forgetful).unwrap(),
@@ -142,14 +142,17 @@ impl Replicas {
         );
         assert_eq!(apply(&mut loaded, index, payload), applied);
         let seen = |machine: &Machine| (machine.outlook().due_ms, machine.outlook().runs);
-        assert_eq!(seen(&loaded.0), seen(&self.steady.0));
+        assert_eq!(seen(&loaded.0), seen(&self.continuous.0));
         self.forgetful = loaded.1;
-        assert_eq!(self.forgetful, self.steady.1);
+        assert_eq!(self.forgetful, self.continuous.1);
 
         if let Some(joined) = &mut self.joined {
             assert_eq!(apply(joined, index, payload), applied);
-            assert_eq!(joined.1, self.steady.1);
-            assert_eq!(digest(&joined.1).unwrap(), digest(&self.steady.1).unwrap());
+            assert_eq!(joined.1, self.continuous.1);
+            assert_eq!(
+                digest(&joined.1).unwrap(),
+                digest(&self.continuous.1).unwrap()
+            );
         }
 
         self.waiting.push((index, payload.clone(), applied.clone()));
@@ -171,7 +174,7 @@ impl Replicas {
             );
         }
         rows.apply(overlay.into_writes());
-        assert_eq!(*rows, self.steady.1);
+        assert_eq!(*rows, self.continuous.1);
     }
 }
 

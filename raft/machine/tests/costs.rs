@@ -1,6 +1,6 @@
-//! How often memory is asked for on a message's way from a node's part to the rows of a replica.
-//! Counted, not timed: the same on every machine, so a change in either direction is somebody's doing
-//! and is written down here.
+//! How often memory is asked for on a message's way from a node's part to the rows of a replica. Counted, not timed:
+//! the same on every machine, so a change in either direction comes from a change of the code and is written down
+//! here.
 
 // Tests may unwrap: a panic is how they fail.
 #![allow(clippy::unwrap_used)]

@@ -31,14 +31,14 @@ pub fn wall_us() -> i64 {
 
 /// Microseconds of a clock that nobody sets, from any moment on.
 #[cfg(feature = "sim")]
-pub fn steady_us() -> i64 {
+pub fn monotonic_us() -> i64 {
     micros(u128::from(crate::sim::true_ms()) * 1_000)
 }
 
 /// Microseconds of a clock that nobody sets, from any moment on. It goes on while the machine sleeps, as
 /// the wall clock does: one that wakes up has not had its clock changed.
 #[cfg(not(feature = "sim"))]
-pub fn steady_us() -> i64 {
+pub fn monotonic_us() -> i64 {
     let since = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     since.tv_sec.saturating_mul(1_000_000) + since.tv_nsec / 1_000
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// For what gives no sign when it is done: another node that has yet to act, a system that is out of something.
-/// Whoever can be told waits for that instead.
+/// For what gives no sign when it is done: another node that has yet to act, a system that is out of something. A
+/// task that can be notified waits for the notification instead.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place in `raft` where time is waited for"

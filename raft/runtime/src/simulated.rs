@@ -51,7 +51,7 @@ pub fn second_writer(_: &TcpStream) -> Option<net::TcpStream> {
     None
 }
 
-/// A simulation has one process for all nodes, so it only hears of the wish to end one.
+/// A simulation has one process for all nodes, so it only records the wish to end one.
 pub fn end_process(code: i32) {
     sim::report(format!("a node ends itself with exit code {code}"));
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-pub(super) type Answer = Result<Bytes, CallError>;
+pub(super) type CallResult = Result<Bytes, CallError>;
 
 /// The statuses of an answer; a refusal's body is its text.
 pub(super) const OK: u8 = 0;
@@ -23,8 +23,8 @@ pub enum CallError {
     /// Not sent: as many bytes, frames or calls wait for this node as may.
     #[error("too much waits for the node already")]
     Full,
-    /// It was sent or may have been, and the link broke, or the answer found no room in the queue
-    /// back to us; whether the request was carried out is unknown.
+    /// It was sent or may have been, and the link broke, or the answer did not fit into the queue back to us; whether
+    /// the request was carried out is unknown.
     #[error("the answer was lost on its way")]
     Lost,
     /// It was sent or may have been; whether it was or will be carried out is unknown.
@@ -42,12 +42,12 @@ pub struct Call(CallState);
 
 #[derive(Debug)]
 enum CallState {
-    Ended(Option<Answer>),
-    Waiting(oneshot::Receiver<Answer>),
+    Ended(Option<CallResult>),
+    Waiting(oneshot::Receiver<CallResult>),
 }
 
 impl Call {
-    pub(super) fn waiting(answer: oneshot::Receiver<Answer>) -> Self {
+    pub(super) fn waiting(answer: oneshot::Receiver<CallResult>) -> Self {
         Self(CallState::Waiting(answer))
     }
 
@@ -64,7 +64,7 @@ impl Future for Call {
             CallState::Ended(answer) => {
                 Poll::Ready(answer.take().expect("not polled after it has ended"))
             }
-            // A sender that is gone without a word was lost with its link.
+            // A sender that was dropped without an answer was lost with its link.
             CallState::Waiting(answer) => Pin::new(answer)
                 .poll(context)
                 .map(|answer| answer.unwrap_or(Err(CallError::Lost))),

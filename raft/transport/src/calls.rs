@@ -135,17 +135,17 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum CallEvent {
         Insert { deadline_ms: u64 },
         Answer(prop::sample::Index),
         Wait { ms: u64 },
     }
 
-    fn any_step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = CallEvent> {
         prop_oneof![
-            (0_u64..500).prop_map(|deadline_ms| Step::Insert { deadline_ms }),
-            any::<prop::sample::Index>().prop_map(Step::Answer),
-            (0_u64..100).prop_map(|ms| Step::Wait { ms }),
+            (0_u64..500).prop_map(|deadline_ms| CallEvent::Insert { deadline_ms }),
+            any::<prop::sample::Index>().prop_map(CallEvent::Answer),
+            (0_u64..100).prop_map(|ms| CallEvent::Wait { ms }),
         ]
     }
 
@@ -157,7 +157,7 @@ mod tests {
             let (mut calls, mut model, mut ids) = (Calls::new(), BTreeMap::new(), Vec::new());
             for (name, step) in steps.into_iter().enumerate() {
                 match step {
-                    Step::Insert { deadline_ms } => {
+                    CallEvent::Insert { deadline_ms } => {
                         let deadline = now + Duration::from_millis(deadline_ms);
                         let id = calls.insert(name, deadline).unwrap();
                         prop_assert!(!ids.iter().any(|(other, _)| *other == id), "ids are not used again");
@@ -165,13 +165,13 @@ mod tests {
                         model.insert(name, deadline);
                     }
                     // Also answers that come twice, or after the deadline.
-                    Step::Answer(which) if !ids.is_empty() => {
+                    CallEvent::Answer(which) if !ids.is_empty() => {
                         let (id, name) = ids[which.index(ids.len())];
                         let expected = model.remove(&name).map(|_| name);
                         prop_assert_eq!(calls.remove(id), expected);
                     }
-                    Step::Answer(_) => {}
-                    Step::Wait { ms } => {
+                    CallEvent::Answer(_) => {}
+                    CallEvent::Wait { ms } => {
                         now += Duration::from_millis(ms);
                         if calls.due().is_some_and(|due| due <= now) {
                             for name in calls.expire(now) {

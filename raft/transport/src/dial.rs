@@ -16,7 +16,7 @@ use super::mailbox::Mailbox;
 use super::peer::PeerState;
 use super::{NodeId, Rejection, Shared, Stream};
 
-/// Ends when the transport is stopped; a link that is up then is closed by whoever stops it, and
+/// Ends when the transport is stopped; a link that is up then is closed by the task that stops the transport, and
 /// ends here in its own order.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
     let timing = &shared.config.timing;
@@ -42,7 +42,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
         }
         let pause = backoff.pause(edge::random());
         // That the other one dials is no news where this node wants no link: both would dial without a pause.
-        let heard = async {
+        let contact = async {
             match is_refused {
                 true => std::future::pending().await,
                 false => peer.redial.notified().await,
@@ -50,7 +50,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
         };
         tokio::select! {
             () = shared.until_stopped() => return,
-            _ = tokio::time::timeout(pause, heard) => {}
+            _ = tokio::time::timeout(pause, contact) => {}
         }
     }
 }

@@ -7,13 +7,13 @@ use super::Rejection;
 
 const IDENTITY_BYTES: usize = 16;
 
-/// What tells one storage of a node from another.
+/// What distinguishes one storage of a node from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Disk {
     /// Random, made when the storage was created.
     pub identity: [u8; IDENTITY_BYTES],
-    /// 0 for a node's first storage. An operator who replaces a lost one gives a higher number, which
-    /// is what tells that from a disk that was emptied by mistake.
+    /// 0 for a node's first storage. An operator who replaces a lost one gives a higher number, which is what
+    /// distinguishes that from a disk that was emptied by mistake.
     pub incarnation: u64,
 }
 

@@ -65,7 +65,7 @@ pub(super) async fn dial(
     }
 }
 
-/// Agrees with whoever dialled us, or fails. Answers the dialler's node id.
+/// Agrees with the node that dialled us, or fails. Answers the dialler's node id.
 pub(super) async fn accept(shared: &Arc<Shared>, stream: &mut Stream) -> Result<NodeId, Failure> {
     let judged = match receive(stream).await {
         Ok(Message::Hello(other)) => {
@@ -114,10 +114,10 @@ async fn admit(shared: &Arc<Shared>, other: Hello) -> Result<NodeId, Refusal> {
     }
 }
 
-/// Tells the other end, if it speaks our language and still listens.
+/// Sends the refusal to the other end, if that speaks our protocol and still listens.
 async fn refuse(stream: &mut Stream, refusal: Refusal) -> Failure {
     if refusal.reason != Reason::BadMagic {
-        // The refusal stands whether or not it is heard.
+        // The refusal stands whether or not it arrives.
         let _ = send(stream, &Message::Refused(refusal.clone())).await;
     }
     Failure::Ours(refusal)

@@ -15,7 +15,7 @@ use crate::codec;
 
 pub(super) const CLUSTER_BYTES_MAX: usize = 255;
 pub(super) const FINGERPRINT_BYTES_MAX: usize = 4_096;
-/// A stranger makes us hold no more than this; it has room for the longest names.
+/// A stranger makes us hold no more than this; it is enough for the longest names.
 pub(super) const BODY_BYTES_MAX: usize = 8_192;
 /// A refusal is a sentence; it may quote two fingerprints.
 const TEXT_BYTES_MAX: usize = 2_048;
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_can_be_told_so() {
+    fn other_versions_can_be_refused_with_a_reason() {
         let mut bytes = encode(&Message::Hello(hello()));
         bytes[8..12].copy_from_slice(&[5, 0, 6, 0]);
         let refusal = decode(&bytes).unwrap_err();

@@ -235,8 +235,8 @@ impl Transport {
         lock(&self.shared.incoming).contains_key(&node)
     }
 
-    /// Which nodes we see now (their outgoing link is up), and which nodes each of them said in its
-    /// last ping that it sees. A change is told to the others at once, not with the next due ping.
+    /// Which nodes we see now (their outgoing link is up), and which nodes each of them said in its last ping that it
+    /// sees. A change is sent to the others at once, not with the next due ping.
     pub fn alive(&self) -> View {
         let sightings = self.shared.peers.values().filter_map(|peer| {
             let (node, sees) = (peer.node, peer.sees());
@@ -317,14 +317,14 @@ impl Shared {
         let _ = self.stopped.subscribe().wait_for(|stopped| *stopped).await;
     }
 
-    /// The flag first, then the mailboxes: whoever registers a mailbox later looks at the flag after that.
+    /// The flag first, then the mailboxes: a task that registers a mailbox later looks at the flag after that.
     fn stop(&self) {
         self.stopped.send_replace(true);
         self.each_mailbox(|mailbox| mailbox.close());
     }
 
-    /// The set of nodes that we see has changed: tell it on every link now. The set is read while it
-    /// is being replaced, under a lock, so that of two changes at once none is undone.
+    /// The set of nodes that we see has changed: send it on every link now. The set is read while it is being
+    /// replaced, under a lock, so that of two changes at once none is undone.
     fn sightings_changed(&self) {
         let up = self
             .peers

@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::Instant;
 use tokio::time::Sleep;
 
-use super::call::Answer;
+use super::call::CallResult;
 use super::frame::{self, Frame, FrameError, FrameType};
 use super::hello::{Reason, Refusal};
 use super::liveness::{Liveness, decode_nodes};
@@ -34,7 +34,7 @@ use super::{NodeId, Shared, Stream};
 
 /// A read buffer. Bodies are slices of it, so a kept body keeps this much.
 const READ_BYTES: usize = 64 << 10;
-/// With less room than this a system call is not worth its price.
+/// With less free buffer space than this a system call is not worth its price.
 const READ_BYTES_MIN: usize = 8 << 10;
 /// Most pieces of one write; Linux takes 1,024, and few writes have more than some.
 const SLICES_MAX: usize = 64;
@@ -93,14 +93,14 @@ pub(super) struct Link {
     stream: Stream,
     input: BytesMut,
     /// The answers of one read, and scratch space for their callers.
-    answers: Vec<(u64, Answer)>,
-    found: Vec<(Waiter, Answer)>,
+    answers: Vec<(u64, CallResult)>,
+    found: Vec<(Waiter, CallResult)>,
     /// Requests are left unread while too many answers wait to be written.
     is_paused: bool,
     output: VecDeque<Chunk>,
     written: Written,
     /// The version of our sightings that the other end knows.
-    told: Option<u64>,
+    sent_version: Option<u64>,
     liveness: Liveness,
     timer: Pin<Box<Sleep>>,
     timer_fired: bool,
@@ -138,7 +138,7 @@ impl Link {
             is_paused: false,
             output: VecDeque::new(),
             written: Written::default(),
-            told: None,
+            sent_version: None,
             liveness,
             timer,
             timer_fired: false,
@@ -160,7 +160,7 @@ impl Link {
         let look = self.look(context, now);
         match look.status {
             MailboxStatus::Open => {}
-            MailboxStatus::Closed => return Err(self.say_the_rest(context, now)),
+            MailboxStatus::Closed => return Err(self.flush_remaining(context, now)),
             MailboxStatus::Overflowed => return Err(End::Overflowed),
         }
         let must_pause = look.is_pressed && self.serves();
@@ -189,7 +189,7 @@ impl Link {
         if bytes == 0 {
             return Err(End::HungUp);
         }
-        self.liveness.heard(now);
+        self.liveness.received(now);
         self.shared.counters.bytes_in.add(bytes);
         self.take_in()?;
         Ok(true)
@@ -254,10 +254,12 @@ impl Link {
     /// A ping, if one is due and would leave now: behind unwritten output it would say nothing.
     fn ping(&mut self, now: Instant) -> Option<Bytes> {
         let version = Some(self.shared.sightings.version());
-        if !self.output.is_empty() || (self.told == version && !self.liveness.must_ping(now)) {
+        if !self.output.is_empty()
+            || (self.sent_version == version && !self.liveness.must_ping(now))
+        {
             return None;
         }
-        self.told = version;
+        self.sent_version = version;
         Some(self.shared.sightings.ping_body())
     }
 
@@ -272,7 +274,7 @@ impl Link {
         self.liveness.sent(now);
         if self.is_paused {
             // We do not listen now; that the other end takes what we say is a sign of life.
-            self.liveness.heard(now);
+            self.liveness.received(now);
         }
         self.advance(bytes);
         Ok(true)
@@ -343,7 +345,7 @@ impl Link {
     }
 
     /// What was queued before the mailbox was closed, as far as the socket takes it without waiting.
-    fn say_the_rest(&mut self, context: &mut Context<'_>, now: Instant) -> End {
+    fn flush_remaining(&mut self, context: &mut Context<'_>, now: Instant) -> End {
         while matches!(self.write(context, now), Ok(true)) {
             if self.output.is_empty() {
                 self.look(context, now);

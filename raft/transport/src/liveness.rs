@@ -28,7 +28,7 @@ pub(super) struct Liveness {
     beat: Beat,
     beat_every: Duration,
     sent_at: Instant,
-    heard_at: Instant,
+    received_at: Instant,
     looked_at: Instant,
 }
 
@@ -42,7 +42,7 @@ impl Liveness {
             beat,
             beat_every: timing.ping_every,
             sent_at: now,
-            heard_at: now,
+            received_at: now,
             looked_at: now,
         }
     }
@@ -63,8 +63,8 @@ impl Liveness {
         self.sent_at = now;
     }
 
-    pub(super) fn heard(&mut self, now: Instant) {
-        self.heard_at = now;
+    pub(super) fn received(&mut self, now: Instant) {
+        self.received_at = now;
     }
 
     pub(super) fn must_ping(&self, now: Instant) -> bool {
@@ -82,21 +82,21 @@ impl Liveness {
     /// time, counted from now.
     pub(super) fn is_silent(&mut self, now: Instant) -> bool {
         let grace = self.silent_after / 2;
-        if now.saturating_duration_since(self.looked_at.max(self.heard_at)) >= grace {
+        if now.saturating_duration_since(self.looked_at.max(self.received_at)) >= grace {
             let forgiven = now.checked_sub(self.silent_after - grace).unwrap_or(now);
-            self.heard_at = self.heard_at.max(forgiven);
+            self.received_at = self.received_at.max(forgiven);
         }
         self.looked_at = now;
-        now.saturating_duration_since(self.heard_at) >= self.silent_after
+        now.saturating_duration_since(self.received_at) >= self.silent_after
     }
 
-    /// When to look again: on a beat if there is one in time. At most `look_every` after the last look, or
-    /// after we last heard anything, which is a sign of our own life too; and always after it: a ping that
-    /// was due then and could not be sent, because nothing can be written, is not a reason to look at once.
+    /// When to look again: on a beat if there is one in time. At most `look_every` after the last look, or after we
+    /// last received anything, which is a sign of our own life too; and always after it: a ping that was due then and
+    /// could not be sent, because nothing can be written, is not a reason to look at once.
     pub(super) fn due(&self) -> Instant {
         let ping = Some(self.ping_due()).filter(|ping| *ping > self.looked_at);
-        let looked_at = self.looked_at.max(self.heard_at);
-        let latest = (looked_at + self.look_every).min(self.heard_at + self.silent_after);
+        let looked_at = self.looked_at.max(self.received_at);
+        let latest = (looked_at + self.look_every).min(self.received_at + self.silent_after);
         let on_beat = Some(self.beat.last(self.beat_every, latest));
         let look = on_beat.filter(|beat| *beat > looked_at).unwrap_or(latest);
         ping.map_or(look, |ping| ping.min(look))
@@ -183,7 +183,7 @@ impl View {
         self.sightings.iter().any(|sighting| sighting.node == node)
     }
 
-    /// How many nodes, ourselves included, say that they see `node`. Its own word does not count.
+    /// How many nodes, ourselves included, say that they see `node`. Its own report does not count.
     pub fn seen_by(&self, node: NodeId) -> usize {
         let others = self
             .others(node)
@@ -277,7 +277,7 @@ impl Sightings {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// A link that told an older version has something to say.
+    /// A link that sent an older version has an update to send.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -369,15 +369,15 @@ mod tests {
             assert!(!callee.is_silent(now));
             assert_eq!(callee.due(), now + ms(200));
             caller.sent(now);
-            caller.heard(now + ms(110));
+            caller.received(now + ms(110));
             assert!(!caller.is_silent(now + ms(110)));
             assert_eq!(caller.due(), now + ms(400));
         }
     }
 
     proptest! {
-        /// Whatever happens in between, who looks when due never waits longer than it may, and a link
-        /// that was heard of less than `silent_after` ago is not silent.
+        /// Whatever happens in between, a task that looks when due never waits longer than it may, and a link that
+        /// received bytes less than `silent_after` ago is not silent.
         #[test]
         fn looks_are_often_enough(
             is_caller: bool,
@@ -390,15 +390,15 @@ mod tests {
                 true => (Liveness::of_caller(&TIMING, beat, now), ms(400)),
                 false => (Liveness::of_callee(&TIMING, beat, now), ms(200)),
             };
-            let mut heard_at = now;
+            let mut received_at = now;
             for (wait, event) in events {
                 now += ms(wait);
                 match event {
                     0 => liveness.sent(now),
-                    1 => { liveness.heard(now); heard_at = now; }
+                    1 => { liveness.received(now); received_at = now; }
                     _ => {
                         let silent = liveness.is_silent(now);
-                        prop_assert!(!silent || now - heard_at >= TIMING.silent_after);
+                        prop_assert!(!silent || now - received_at >= TIMING.silent_after);
                         prop_assert!(liveness.due() <= now + look_every);
                         prop_assert!(silent || liveness.due() > now);
                     }

@@ -19,23 +19,23 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::call::{self, Answer, Call, CallError};
+use super::call::{self, Call, CallError, CallResult};
 use super::calls::Calls;
 use super::frame::{BODY_BYTES_MAX, FrameType, Header, URGENT};
 use super::send_queue::{Chunk, SendQueue, Written};
 
 pub use super::calls::CALLS_MAX;
 
-/// Who is told what a call came to.
+/// The receiver of a call's result.
 pub(super) enum Waiter {
-    Caller(oneshot::Sender<Answer>),
+    Caller(oneshot::Sender<CallResult>),
     /// Called by the task that reads the answer, which has others to read.
-    Callback(Box<dyn FnOnce(Answer) + Send>),
+    Callback(Box<dyn FnOnce(CallResult) + Send>),
 }
 
 impl Waiter {
     /// Not to be called under a lock: a callback may make calls.
-    fn tell(self, answer: Answer) {
+    fn complete(self, answer: CallResult) {
         match self {
             // The caller may have lost interest.
             Waiter::Caller(caller) => drop(caller.send(answer)),
@@ -45,7 +45,7 @@ impl Waiter {
     }
 }
 
-/// A call that was not sent, and whoever has yet to hear of that.
+/// A call that was not sent, and the waiter that has yet to get the error.
 pub struct Unsent {
     error: CallError,
     waiter: Waiter,
@@ -58,7 +58,7 @@ impl Unsent {
 
     /// Not to be called under a lock.
     pub fn tell(self) {
-        self.waiter.tell(Err(self.error));
+        self.waiter.complete(Err(self.error));
     }
 }
 
@@ -146,7 +146,7 @@ impl Mailbox {
         }
     }
 
-    /// As [`Mailbox::call`], for whoever need not wait. A refusal gives `waiter` back.
+    /// As [`Mailbox::call`], for a caller that need not wait. A refusal gives `waiter` back.
     pub(super) fn enqueue(
         &self,
         kind: u8,
@@ -160,7 +160,7 @@ impl Mailbox {
             return Err(Unsent::new(CallError::Refused(why), waiter));
         }
         let now = Instant::now();
-        // A deadline beyond what a clock can tell is none; a year is.
+        // A deadline beyond what a clock can represent is none; a year is.
         let deadline = now
             .checked_add(deadline)
             .unwrap_or(now + Duration::from_secs(365 * 86_400));
@@ -169,7 +169,7 @@ impl Mailbox {
             return Err(Unsent::new(CallError::Down, waiter));
         }
         let is_urgent = kind & URGENT != 0;
-        if !state.has_room(body_bytes, is_urgent) {
+        if !state.has_capacity(body_bytes, is_urgent) {
             return Err(Unsent::new(CallError::Full, waiter));
         }
         let id = match state.calls.insert(waiter, deadline) {
@@ -193,9 +193,9 @@ impl Mailbox {
         Ok(())
     }
 
-    /// The parts have at most `BODY_BYTES_MAX` bytes together. On a closed mailbox nobody waits. An answer
-    /// that finds no room is replaced by the word that it was lost: cutting the link instead would
-    /// hurt calls that have nothing to do with it.
+    /// The parts have at most `BODY_BYTES_MAX` bytes together. On a closed mailbox nobody waits. An answer that does
+    /// not fit into the queue is replaced by the status that it was lost: cutting the link instead would hurt calls
+    /// that have nothing to do with it.
     pub(super) fn answer(&self, id: u64, status: u8, parts: &[Bytes], is_urgent: bool) {
         let header = |tag| Header {
             frame_type: FrameType::Answer,
@@ -207,14 +207,14 @@ impl Mailbox {
             return;
         }
         let body_bytes = parts.iter().map(Bytes::len).sum();
-        let waker = if state.has_room(body_bytes, is_urgent) {
+        let waker = if state.has_capacity(body_bytes, is_urgent) {
             state.push(header(status), parts, is_urgent, Instant::now());
             if state.asleep && !state.write_past() {
                 state.fall_back()
             } else {
                 None
             }
-        } else if state.send_queue.has_room_for_a_word() {
+        } else if state.send_queue.has_frame_capacity() {
             state.send_queue.push(header(call::LOST), &[]);
             None
         } else {
@@ -296,8 +296,8 @@ impl Mailbox {
     /// Ends the calls that are answered; answers to calls that have ended are dropped.
     pub(super) fn complete(
         &self,
-        answers: &mut Vec<(u64, Answer)>,
-        found: &mut Vec<(Waiter, Answer)>,
+        answers: &mut Vec<(u64, CallResult)>,
+        found: &mut Vec<(Waiter, CallResult)>,
     ) {
         let mut state = lock(&self.0);
         let waiters = answers
@@ -306,7 +306,7 @@ impl Mailbox {
         found.extend(waiters);
         drop(state);
         for (waiter, answer) in found.drain(..) {
-            waiter.tell(answer);
+            waiter.complete(answer);
         }
     }
 
@@ -314,7 +314,7 @@ impl Mailbox {
     pub(super) fn expire(&self, now: Instant) {
         let late = lock(&self.0).calls.expire(now);
         for waiter in late {
-            waiter.tell(Err(CallError::TimedOut));
+            waiter.complete(Err(CallError::TimedOut));
         }
     }
 
@@ -330,7 +330,7 @@ impl Mailbox {
         let written_past = std::mem::take(&mut state.written_past);
         drop(state);
         for waiter in waiters {
-            waiter.tell(Err(CallError::Lost));
+            waiter.complete(Err(CallError::Lost));
         }
         written_past
     }
@@ -338,10 +338,10 @@ impl Mailbox {
 
 impl MailboxState {
     /// Urgent frames are small, so that only their number counts.
-    fn has_room(&self, body_bytes: usize, is_urgent: bool) -> bool {
+    fn has_capacity(&self, body_bytes: usize, is_urgent: bool) -> bool {
         match is_urgent {
-            true => self.send_queue.has_room_for_a_word(),
-            false => self.send_queue.has_room(body_bytes),
+            true => self.send_queue.has_frame_capacity(),
+            false => self.send_queue.has_capacity(body_bytes),
         }
     }
 

@@ -58,7 +58,7 @@ impl Peer {
         self.0.is_up()
     }
 
-    /// Is it up, and does it have its memory, and room for more? One that recovers from the loss of its disk
+    /// Is it up, and does it have its memory, and disk space for more? One that recovers from the loss of its disk
     /// takes part in no channel (docs/adr/0012), nor does one whose disk is full.
     pub fn is_whole(&self) -> bool {
         let is_out = |flag: &AtomicBool| flag.load(Ordering::Acquire);
@@ -157,7 +157,7 @@ pub(super) struct PeerState {
     /// Who dials it.
     this_node: NodeId,
     pub(super) addr: String,
-    /// Cuts the dialling task's pause short: the other node was just heard of.
+    /// Cuts the dialling task's pause short: the other node has just made contact.
     pub(super) redial: Notify,
     /// Of the outgoing connection, while it is up.
     mailbox: RwLock<Option<Arc<Mailbox>>>,
@@ -168,9 +168,9 @@ pub(super) struct PeerState {
     trouble: Mutex<Option<String>>,
     /// See [`Peer::away_since_ms`].
     away_since_ms: AtomicU64,
-    /// It has lost its disk and not recovered, by its own word.
+    /// It has lost its disk and not recovered, by its own report.
     recovers: AtomicBool,
-    /// It takes no entries of channels, by its own word.
+    /// It takes no entries of channels, by its own report.
     is_full: AtomicBool,
 }
 

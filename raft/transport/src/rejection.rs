@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-/// A sentence for whoever asked: another program, perhaps of another version, so that nothing but words fits all.
+/// A sentence for the caller: another program, perhaps of another version, so that nothing but text fits all.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Rejection(Cow<'static, str>);

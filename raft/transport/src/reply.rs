@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::call::{Answer, Call, CallError, LOST, OK, REFUSED};
+use super::call::{Call, CallError, CallResult, LOST, OK, REFUSED};
 use super::frame::{BODY_BYTES_MAX, URGENT};
 use super::hello;
 use super::mailbox::Mailbox;
@@ -24,7 +24,7 @@ enum To {
         id: u64,
         is_urgent: bool,
     },
-    Local(oneshot::Sender<Answer>),
+    Local(oneshot::Sender<CallResult>),
 }
 
 impl Reply {
@@ -99,7 +99,7 @@ impl Drop for Reply {
 }
 
 /// The answer that a frame carries.
-pub(super) fn read_answer(status: u8, body: Bytes) -> Answer {
+pub(super) fn read_answer(status: u8, body: Bytes) -> CallResult {
     match status {
         OK => Ok(body),
         REFUSED => Err(CallError::Refused(

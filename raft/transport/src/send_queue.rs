@@ -82,17 +82,17 @@ impl SendQueue {
         self.bytes_max = bytes_max.clamp(QUEUE_BYTES_MIN, QUEUE_BYTES_MAX);
     }
 
-    /// So much waits that whoever makes more of it should pause.
+    /// So much waits that senders should pause.
     pub(super) fn is_pressed(&self) -> bool {
         self.bytes > self.bytes_max / 4 || self.frames > QUEUE_FRAMES_MAX / 4
     }
 
-    pub(super) fn has_room(&self, body_bytes: usize) -> bool {
-        self.has_room_for_a_word() && self.bytes + HEADER_BYTES + body_bytes <= self.bytes_max
+    pub(super) fn has_capacity(&self, body_bytes: usize) -> bool {
+        self.has_frame_capacity() && self.bytes + HEADER_BYTES + body_bytes <= self.bytes_max
     }
 
     /// An empty frame is let in where only bytes are short.
-    pub(super) fn has_room_for_a_word(&self) -> bool {
+    pub(super) fn has_frame_capacity(&self) -> bool {
         self.frames < QUEUE_FRAMES_MAX
     }
 
@@ -141,7 +141,7 @@ impl SendQueue {
         self.is_amid = false;
     }
 
-    /// Has `write` take the beginning of what waits, as far as it is in one piece, and tells what has left.
+    /// Has `write` take the beginning of what waits, as far as it is in one piece, and returns what has left.
     pub(super) fn write_now(
         &mut self,
         write: impl FnOnce(&[u8]) -> io::Result<usize>,
@@ -191,7 +191,7 @@ impl SendQueue {
         }
     }
 
-    /// What was taken and has left for the socket makes room for more.
+    /// What was taken and has left for the socket frees capacity.
     pub(super) fn written(&mut self, written: Written) {
         self.bytes -= written.bytes;
         self.frames -= written.frames;
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum QueueAction {
         Push(Vec<Bytes>),
         PushUrgent(Bytes),
         Take,
@@ -254,13 +254,13 @@ mod tests {
         Now(usize),
     }
 
-    fn any_step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = QueueAction> {
         prop_oneof![
-            3 => prop::collection::vec(any_part(), 0..5).prop_map(Step::Push),
-            1 => any_part().prop_map(Step::PushUrgent),
-            1 => Just(Step::Take),
-            1 => Just(Step::Written),
-            2 => (0..=100_usize).prop_map(Step::Now),
+            3 => prop::collection::vec(any_part(), 0..5).prop_map(QueueAction::Push),
+            1 => any_part().prop_map(QueueAction::PushUrgent),
+            1 => Just(QueueAction::Take),
+            1 => Just(QueueAction::Written),
+            2 => (0..=100_usize).prop_map(QueueAction::Now),
         ]
     }
 
@@ -271,10 +271,10 @@ mod tests {
             let (mut send_queue, mut out, mut stream) = (SendQueue::default(), VecDeque::new(), BytesMut::new());
             let (mut expected, mut waiting_bytes, mut waiting_frames) = (Vec::new(), 0, 0);
             // 60 steps push 21 MB at the most.
-            let rest = std::iter::repeat_n([Step::Take, Step::Written], 30).flatten();
+            let rest = std::iter::repeat_n([QueueAction::Take, QueueAction::Written], 30).flatten();
             for step in steps.into_iter().chain(rest) {
                 match step {
-                    Step::Push(parts) => {
+                    QueueAction::Push(parts) => {
                         let id = expected.len() as u64;
                         send_queue.push(header(id), &parts);
                         let body = Bytes::from(parts.concat());
@@ -282,15 +282,15 @@ mod tests {
                         waiting_frames += 1;
                         expected.push(Frame { header: header(id), body });
                     }
-                    Step::PushUrgent(body) => {
+                    QueueAction::PushUrgent(body) => {
                         let header = Header { tag: URGENT, ..header(expected.len() as u64) };
                         send_queue.push_urgent(header, std::slice::from_ref(&body));
                         waiting_bytes += HEADER_BYTES + body.len();
                         waiting_frames += 1;
                         expected.push(Frame { header, body });
                     }
-                    Step::Take => send_queue.take(&mut out),
-                    Step::Written => for chunk in out.drain(..) {
+                    QueueAction::Take => send_queue.take(&mut out),
+                    QueueAction::Written => for chunk in out.drain(..) {
                         prop_assert!(!chunk.bytes.is_empty());
                         send_queue.written(Written { bytes: chunk.bytes.len(), frames: chunk.frames });
                         waiting_bytes -= chunk.bytes.len();
@@ -298,8 +298,8 @@ mod tests {
                         stream.extend_from_slice(&chunk.bytes);
                     },
                     // What was taken before must have left.
-                    Step::Now(_) if !out.is_empty() => {}
-                    Step::Now(hundredths) => {
+                    QueueAction::Now(_) if !out.is_empty() => {}
+                    QueueAction::Now(hundredths) => {
                         let written = send_queue.write_now(|bytes| {
                             let taken = bytes.len() * hundredths / 100;
                             stream.extend_from_slice(&bytes[..taken]);
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn an_urgent_frame_waits_for_a_bounded_part_of_many_small_ones() {
-        // Of equal size, so that the same piece of a frame is always the first without room in a chunk.
+        // Of equal size, so that the same piece of a frame is always the first that does not fit into a chunk.
         for bytes in [90, 500, 1_000] {
             let (mut send_queue, mut out) = (SendQueue::default(), VecDeque::new());
             let body = Bytes::from(vec![7; bytes]);
@@ -387,25 +387,25 @@ mod tests {
     fn both_bounds_hold() {
         let mut send_queue = SendQueue::default();
         for id in 0..QUEUE_FRAMES_MAX as u64 {
-            assert!(send_queue.has_room(0));
+            assert!(send_queue.has_capacity(0));
             send_queue.push(header(id), &[]);
         }
-        assert!(!send_queue.has_room(0));
+        assert!(!send_queue.has_capacity(0));
 
         let (mut send_queue, mut out) = (SendQueue::default(), VecDeque::new());
         let body = Bytes::from(vec![0; (1 << 20) - HEADER_BYTES]);
         for id in 0..64 {
-            assert!(send_queue.has_room(body.len()));
+            assert!(send_queue.has_capacity(body.len()));
             send_queue.push(header(id), std::slice::from_ref(&body));
         }
-        assert!(!send_queue.has_room(0));
+        assert!(!send_queue.has_capacity(0));
         send_queue.take(&mut out);
-        assert!(!send_queue.has_room(0), "taken is not yet written");
+        assert!(!send_queue.has_capacity(0), "taken is not yet written");
         let chunk = out.pop_front().unwrap();
         send_queue.written(Written {
             bytes: chunk.bytes.len(),
             frames: chunk.frames,
         });
-        assert!(send_queue.has_room(0));
+        assert!(send_queue.has_capacity(0));
     }
 }

@@ -22,11 +22,11 @@ use crate::writer;
 pub type Arrived = std::sync::Condvar;
 
 const LOCK: &str = "lock";
-/// How long a process that has decided to end may take, a compaction that has to end first included.
-/// Until then its peers hear that it is alive.
+/// How long a process that has decided to end may take, a compaction that has to end first included. Until then its
+/// peers take it for alive.
 const END_WITHIN: Duration = Duration::from_secs(5);
 
-static LAST_WORDS: OnceLock<fn()> = OnceLock::new();
+static EXIT_HOOK: OnceLock<fn()> = OnceLock::new();
 
 /// The exclusive lock on the directory.
 pub struct Lock(File);
@@ -109,7 +109,7 @@ impl Threads {
         }
     }
 
-    /// Waits until they have ended, which they were told to before.
+    /// Waits until they have ended, which they were asked to before.
     pub fn join(&self) {
         let mut threads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for joined in threads.drain(..) {
@@ -161,7 +161,7 @@ pub fn exit(code: i32) -> ! {
     // RocksDB joins its own threads on the way out, and one of them may hang with the disk. Without
     // the thread that sees to it this end may take for ever, too.
     drop(thread::Builder::new().spawn(end_by_force));
-    if let Some(say) = LAST_WORDS.get() {
+    if let Some(say) = EXIT_HOOK.get() {
         say();
     }
     std::process::exit(code);
@@ -169,7 +169,7 @@ pub fn exit(code: i32) -> ! {
 
 /// Has [`exit`] call `say` first, so that what is still to be logged gets out.
 pub fn before_exit(say: fn()) {
-    LAST_WORDS.get_or_init(|| say);
+    EXIT_HOOK.get_or_init(|| say);
 }
 
 #[expect(

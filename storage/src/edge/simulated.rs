@@ -65,7 +65,7 @@ pub fn space(core: &Core) -> Space {
 async fn run(core: &Core) {
     let mut scratch = Vec::new();
     while let Some(taken) = core.queue.next().await {
-        // A crash during the fsync may leave the batch on the disk although nobody was told.
+        // A crash during the fsync may leave the batch on the disk although it was never acknowledged.
         core.engine.begin(batch_of(core, &taken, &mut scratch));
         if taken.ops.iter().any(|op| op.sync) {
             sim::fsync_time(core.engine.disk()).await;

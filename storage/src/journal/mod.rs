@@ -39,7 +39,7 @@ const GROWTH_BYTES_MAX: u64 = 256 << 10;
 /// A journal is cut into at least so many files, so that parts of it become free.
 const FILES_MIN: u64 = 8;
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// So much is kept in memory at most until somebody waits for it.
+/// So much is kept in memory at most until a caller waits for it.
 const HELD_BYTES_MAX: usize = 1 << 20;
 /// Files kept to be used again: as many as are filled between two flushes.
 const SPARES_MAX: usize = 4;
@@ -118,8 +118,8 @@ impl Name {
 }
 
 impl Journal {
-    /// Goes on after what was found in `dir`, in a file of its own. Whoever uses it sees to it that it gets
-    /// no longer than `bytes_max`, about.
+    /// Goes on after what was found in `dir`, in a file of its own. The caller ensures that the journal gets no
+    /// longer than `bytes_max`, about.
     pub fn begin(dir: &Path, found: &Found, bytes_max: u64) -> io::Result<Self> {
         let numbers = found.files.iter().map(|(name, _)| name.number);
         let mut pool = FilePool {
@@ -168,7 +168,7 @@ impl Journal {
     /// Hands to the kernel what is only in memory if some of it has been there since this was called before.
     /// To be called now and then.
     pub fn write_rest(&self) -> io::Result<()> {
-        // Whoever holds it is writing.
+        // The thread that holds the lock is writing.
         let Ok(mut writer) = self.writer.try_lock() else {
             return Ok(());
         };
@@ -465,24 +465,24 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum JournalAction {
         Append(usize),
         Sync,
         /// The watcher comes by, and again.
-        Rest,
+        Idle,
         /// The tables have all but so many of the last records.
         Release(u64),
         /// The process is killed, and another one goes on.
         Reopen,
     }
 
-    fn steps() -> impl Strategy<Value = Vec<Step>> {
+    fn steps() -> impl Strategy<Value = Vec<JournalAction>> {
         let step = prop_oneof![
-            8 => prop_oneof![0..300_usize, 20_000..90_000_usize].prop_map(Step::Append),
-            2 => Just(Step::Sync),
-            1 => Just(Step::Rest),
-            1 => (0..6_u64).prop_map(Step::Release),
-            1 => Just(Step::Reopen),
+            8 => prop_oneof![0..300_usize, 20_000..90_000_usize].prop_map(JournalAction::Append),
+            2 => Just(JournalAction::Sync),
+            1 => Just(JournalAction::Idle),
+            1 => (0..6_u64).prop_map(JournalAction::Release),
+            1 => Just(JournalAction::Reopen),
         ];
         prop::collection::vec(step, 0..80)
     }
@@ -495,26 +495,26 @@ mod tests {
             let mut written: Vec<Vec<u8>> = Vec::new();
             let (mut persisted, mut kept) = (0, 0);
             let (mut journal, _) = begin(dir.path(), persisted);
-            for step in steps.into_iter().chain([Step::Reopen]) {
+            for step in steps.into_iter().chain([JournalAction::Reopen]) {
                 match step {
-                    Step::Append(bytes) => {
+                    JournalAction::Append(bytes) => {
                         written.push(vec![written.len() as u8; bytes]);
                         journal.append(written.last().expect("it was pushed")).unwrap();
                     }
-                    Step::Sync => {
+                    JournalAction::Sync => {
                         journal.sync().unwrap();
                         kept = journal.last();
                     }
-                    Step::Rest => {
+                    JournalAction::Idle => {
                         journal.write_rest().unwrap();
                         journal.write_rest().unwrap();
                         kept = journal.last();
                     }
-                    Step::Release(lacking) => {
+                    JournalAction::Release(lacking) => {
                         persisted = journal.last().saturating_sub(lacking).max(persisted);
                         journal.release(persisted).unwrap();
                     }
-                    Step::Reopen => {
+                    JournalAction::Reopen => {
                         drop(journal);
                         let payloads;
                         (journal, payloads) = begin(dir.path(), persisted);

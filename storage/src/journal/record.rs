@@ -9,9 +9,8 @@
 //! | 8     | number of the last record that was on the disk when this one was written |
 //! | …     | payload                                                                  |
 //!
-//! Files are used again, and payloads hold what clients write. Neither what an earlier use has left nor
-//! bytes that somebody made up may pass for a record: hence the key, random for each use of a file and
-//! known to nobody else.
+//! Files are used again, and payloads hold what clients write. Neither what an earlier use has left nor bytes that a
+//! client made up may pass for a record: hence the key, random for each use of a file and known to nobody else.
 
 use std::ops::Range;
 
@@ -207,9 +206,9 @@ mod tests {
             prop_assert_eq!(walk(KEY + 1, &bytes).count(), 0);
         }
 
-        /// Whatever bit flips: what stands before it is found, and a later record tells of the loss.
+        /// Whatever bit flips: what stands before it is found, and a later record reveals the loss.
         #[test]
-        fn a_flipped_bit_ends_the_walk_and_is_told_by_what_follows(
+        fn a_flipped_bit_ends_the_walk_and_is_revealed_by_what_follows(
             payloads in payloads(), bit in any::<prop::sample::Index>(),
         ) {
             let mut bytes = file_of(&payloads);

@@ -1,9 +1,9 @@
 //! What a journal holds when a store is opened, and whether anything is missing from it.
 //!
-//! A crash may leave the last records unfinished: nobody was told of those, and the journal ends before
-//! them. Everything else that cannot be read is damage, and there are three ways to tell. A record that
-//! is whole says how far the disk was when it was written; numbers have no gaps from one file to the
-//! next; and whoever opens the store knows what was acknowledged last (docs/adr/0014).
+//! A crash may leave the last records unfinished: those were never acknowledged, and the journal ends before them.
+//! Everything else that cannot be read is damage, and there are three ways to detect it. A record that is whole says
+//! how far the disk was when it was written; numbers have no gaps from one file to the next; and the code that opens
+//! the store knows what was acknowledged last (docs/adr/0014).
 
 use std::fs;
 use std::io;
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn an_unreadable_record_is_damage_once_it_was_on_the_disk() {
-        // Nobody was told of write 10: what stands behind it was written before it was on the disk.
+        // Write 10 was never acknowledged: what stands behind it was written before it was on the disk.
         assert_eq!(chain(&[span(3, Some((5, 9)), 0)], 4), Ok(9));
         let (file, detail) = chain(&[span(3, Some((5, 9)), 10)], 4).unwrap_err();
         assert_eq!(file.number, 3);
@@ -226,7 +226,7 @@ mod tests {
             let lost = spans.remove(lost.index(spans.len()));
             let (_, last_lost) = lost.numbers.expect("all have records");
             match chain(&spans, persisted) {
-                // What is missing at the end is for the acknowledged mark to tell.
+                // What is missing at the end is for the acknowledged mark to reveal.
                 Ok(found) => prop_assert!(last_lost <= persisted || found < last_lost),
                 Err(_) => prop_assert!(last_lost > persisted),
             }

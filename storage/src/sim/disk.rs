@@ -117,10 +117,10 @@ pub struct Copied {
 
 /// One disk; clones share it.
 #[derive(Clone, Default)]
-pub struct Disk(Arc<Mutex<State>>);
+pub struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Default)]
-struct State {
+struct DiskState {
     /// What a loss of power leaves.
     durable: Arc<Maps>,
     /// What a reader sees: `durable` with all of `unsynced`.
@@ -325,7 +325,7 @@ impl Disk {
         fsync.usual_ms_min + random() % (span + 1)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

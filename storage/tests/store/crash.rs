@@ -85,11 +85,11 @@ fn what_was_acknowledged_survives_a_kill() {
     for round in 0..kills {
         let mut child = start_child("crash::child_that_appends_until_it_is_killed", dir.path());
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut heard = 0;
+        let mut received = 0;
         let before = acknowledged[0].min(acknowledged[1]);
         for line in &mut lines {
-            heard += usize::from(note(&line.unwrap(), &mut acknowledged));
-            if heard > 20 + round * 13 % 60 {
+            received += usize::from(note(&line.unwrap(), &mut acknowledged));
+            if received > 20 + round * 13 % 60 {
                 break;
             }
         }

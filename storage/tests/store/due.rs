@@ -66,7 +66,7 @@ fn a_vote_is_read_without_opening_its_group() {
 
 /// What happens to one of two replicas of a group.
 #[derive(Debug, Clone)]
-enum Step {
+enum ReplicaEvent {
     /// The first one applies an entry that makes it due then.
     Apply(Option<u64>),
     /// The second one installs a snapshot of the first.
@@ -78,19 +78,19 @@ enum Step {
     Reopen,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<ReplicaEvent>> {
     let step = prop_oneof![
-        4 => proptest::option::of(0..6_u64).prop_map(Step::Apply),
-        2 => Just(Step::Install),
-        1 => Just(Step::Abandon),
-        2 => Just(Step::Follow),
-        1 => Just(Step::Reopen),
+        4 => proptest::option::of(0..6_u64).prop_map(ReplicaEvent::Apply),
+        2 => Just(ReplicaEvent::Install),
+        1 => Just(ReplicaEvent::Abandon),
+        2 => Just(ReplicaEvent::Follow),
+        1 => Just(ReplicaEvent::Reopen),
     ];
     proptest::collection::vec(step, 1..14)
 }
 
 /// Two nodes with a replica each, and what their log says of due times.
-struct Pair {
+struct TwoReplicas {
     groups: Vec<Group>,
     stores: Vec<Store>,
     /// Behind the stores, for which a directory that is gone is a failing disk.
@@ -102,7 +102,7 @@ struct Pair {
 
 const GROUP: GroupId = GroupId(7);
 
-impl Pair {
+impl TwoReplicas {
     fn new() -> Self {
         let mut pair = Self {
             dirs: [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()],
@@ -188,19 +188,19 @@ proptest! {
     /// However a replica came to its rows, the index says of it what they say.
     #[test]
     fn the_index_is_in_step_with_the_rows(steps in steps()) {
-        let mut pair = Pair::new();
+        let mut pair = TwoReplicas::new();
         for step in steps {
             match step {
-                Step::Apply(due) => {
+                ReplicaEvent::Apply(due) => {
                     pair.history.push(due);
                     pair.apply_next(0);
                 }
-                Step::Install => pair.send(true),
-                Step::Abandon => pair.send(false),
-                Step::Follow => while pair.applied[1] < pair.applied[0] {
+                ReplicaEvent::Install => pair.send(true),
+                ReplicaEvent::Abandon => pair.send(false),
+                ReplicaEvent::Follow => while pair.applied[1] < pair.applied[0] {
                     pair.apply_next(1);
                 },
-                Step::Reopen => pair.open(),
+                ReplicaEvent::Reopen => pair.open(),
             }
             pair.check()?;
         }

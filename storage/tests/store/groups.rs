@@ -62,7 +62,7 @@ fn a_confirmed_vote_is_ordered_before_what_follows() {
 }
 
 #[test]
-fn a_group_is_founded_once_and_as_a_whole() {
+fn a_group_is_bootstrapped_once_and_as_a_whole() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let vote = Vote {

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::support::{drain, entry, fine, open};
 
 #[derive(Debug, Clone)]
-enum Step {
+enum GroupAction {
     Append {
         count: u64,
         lost: bool,
@@ -43,20 +43,20 @@ enum Step {
     ReopenStore,
 }
 
-fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
+fn steps() -> impl Strategy<Value = Vec<(usize, GroupAction)>> {
     let step = prop_oneof![
-        8 => (1..12u64, prop::bool::weighted(0.3)).prop_map(|(count, lost)| Step::Append { count, lost }),
-        1 => (1_000..1_500u64).prop_map(|count| Step::Append { count, lost: false }),
-        4 => (0..15u64).prop_map(|back| Step::Truncate { back }),
-        2 => (0..10u64).prop_map(|ahead| Step::Purge { ahead }),
-        6 => (1..10u64).prop_map(|count| Step::Apply { count }),
-        2 => any::<u64>().prop_map(|term| Step::Vote { term }),
+        8 => (1..12u64, prop::bool::weighted(0.3)).prop_map(|(count, lost)| GroupAction::Append { count, lost }),
+        1 => (1_000..1_500u64).prop_map(|count| GroupAction::Append { count, lost: false }),
+        4 => (0..15u64).prop_map(|back| GroupAction::Truncate { back }),
+        2 => (0..10u64).prop_map(|ahead| GroupAction::Purge { ahead }),
+        6 => (1..10u64).prop_map(|count| GroupAction::Apply { count }),
+        2 => any::<u64>().prop_map(|term| GroupAction::Vote { term }),
         4 => (0..20u64, prop::bool::weighted(0.3), 50..2_000usize).prop_map(
-            |(ahead, abandon, chunk_bytes)| Step::Install { ahead, abandon, chunk_bytes }
+            |(ahead, abandon, chunk_bytes)| GroupAction::Install { ahead, abandon, chunk_bytes }
         ),
-        2 => Just(Step::Drain),
-        2 => Just(Step::ReopenGroup),
-        2 => Just(Step::ReopenStore),
+        2 => Just(GroupAction::Drain),
+        2 => Just(GroupAction::ReopenGroup),
+        2 => Just(GroupAction::ReopenStore),
     ];
     prop::collection::vec((0..2usize, step), 1..60)
 }
@@ -212,24 +212,24 @@ impl World {
         }
     }
 
-    fn run(&mut self, which: usize, step: &Step) {
+    fn run(&mut self, which: usize, step: &GroupAction) {
         let model = &mut self.models[which];
         let group = self.groups[which].clone().unwrap();
         match *step {
-            Step::Append { count, lost } => {
+            GroupAction::Append { count, lost } => {
                 let lost = lost || !model.is_true();
                 let make = if lost { lost_entry } else { true_entry };
                 let entries: Vec<_> = (model.end()..model.end() + count).map(make).collect();
                 model.log.extend(entries.iter().cloned());
                 group.append(entries, fine());
             }
-            Step::Truncate { back } => {
+            GroupAction::Truncate { back } => {
                 let keep = model.end().saturating_sub(back).max(model.applied);
                 model.log.truncate(keep as usize);
                 let last = model.log.last().map(|entry| entry.log_id);
                 group.truncate_after(last, fine());
             }
-            Step::Purge { ahead } => {
+            GroupAction::Purge { ahead } => {
                 let begin = model.purged.map_or(0, |purged| purged.index + 1);
                 let upto = (begin + ahead).min(model.applied);
                 if let Some(index) = upto.checked_sub(1) {
@@ -238,14 +238,14 @@ impl World {
                     group.purge(upto, fine());
                 }
             }
-            Step::Apply { count } => {
+            GroupAction::Apply { count } => {
                 let end = (model.applied + count).min(model.true_end());
                 for index in model.applied..end {
                     group.apply(true_entry(index).log_id, true_writes(index), fine());
                 }
                 model.applied = end;
             }
-            Step::Vote { term } => {
+            GroupAction::Vote { term } => {
                 let vote = Vote {
                     term,
                     node: which as u64,
@@ -254,7 +254,7 @@ impl World {
                 model.vote = Some(vote);
                 group.save_vote(vote, fine());
             }
-            Step::Install {
+            GroupAction::Install {
                 ahead,
                 abandon,
                 chunk_bytes,
@@ -296,14 +296,14 @@ impl World {
                 model.applied = covered.index + 1;
                 model.purged = Some(covered);
             }
-            Step::Drain => drain(&group),
-            Step::ReopenGroup => {
+            GroupAction::Drain => drain(&group),
+            GroupAction::ReopenGroup => {
                 drop(group);
                 self.groups[which] = None;
                 let store = self.store.as_ref().unwrap();
                 self.groups[which] = Some(store.group(IDS[which]).unwrap());
             }
-            Step::ReopenStore => {
+            GroupAction::ReopenStore => {
                 drop(group);
                 self.groups = [None, None];
                 self.store = None;
@@ -401,7 +401,7 @@ fn two_groups_do_what_the_model_does() {
             }
         }
         world.check_written();
-        world.run(0, &Step::ReopenStore);
+        world.run(0, &GroupAction::ReopenStore);
         world.check_queued();
         world.check_written();
     });

@@ -183,7 +183,7 @@ fn cut(file: &Path, len: usize) {
 }
 
 #[test]
-fn an_unfinished_record_that_nobody_was_told_of_is_removed() {
+fn an_unfinished_record_that_was_never_acknowledged_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let group = store.group(GroupId(1)).unwrap();
@@ -294,7 +294,7 @@ fn a_store_without_a_readable_mark_is_refused() {
     refused_naming(copy.path(), &mark);
     fs::remove_file(&mark).unwrap();
     refused_naming(copy.path(), &mark);
-    // An emptied store is no new one while the mark tells otherwise.
+    // An emptied store is no new one while the mark shows otherwise.
     let copy = copy_of(dir.path());
     fs::remove_dir_all(copy.path().join("db")).unwrap();
     fs::remove_dir_all(copy.path().join("journal")).unwrap();

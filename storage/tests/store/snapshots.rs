@@ -13,13 +13,13 @@ use crate::support::{entries, fine, id, open, wait};
 
 const GROUP: GroupId = GroupId(3);
 
-struct Place {
+struct Replica {
     group: Group,
     store: Store,
     dir: TempDir,
 }
 
-impl Place {
+impl Replica {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
@@ -85,7 +85,7 @@ fn rows(index: u64) -> Vec<Write> {
     ]
 }
 
-fn chunks(from: &Place, have: Have) -> Vec<Bytes> {
+fn chunks(from: &Replica, have: Have) -> Vec<Bytes> {
     let snapshot = from.group.snapshot().unwrap();
     snapshot.chunks(have, 200).map(Result::unwrap).collect()
 }
@@ -96,7 +96,7 @@ fn stage(install: &mut Install, chunks: &[Bytes]) {
     }
 }
 
-fn copy(from: &Place, to: &Place) -> usize {
+fn copy(from: &Replica, to: &Replica) -> usize {
     let have = to.group.have().unwrap();
     let chunks = chunks(from, have);
     let mut install = to.group.install().unwrap();
@@ -108,7 +108,7 @@ fn copy(from: &Place, to: &Place) -> usize {
 
 #[test]
 fn a_full_snapshot_makes_an_empty_replica_equal() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..30);
     leader.grow(2, 30..50);
     copy(&leader, &follower);
@@ -128,7 +128,7 @@ fn a_full_snapshot_makes_an_empty_replica_equal() {
 
 #[test]
 fn an_incremental_snapshot_sends_what_is_missing() {
-    let (leader, mut follower) = (Place::new(), Place::new());
+    let (leader, mut follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..200);
     let full = copy(&leader, &follower);
     for round in 0..3 {
@@ -141,16 +141,16 @@ fn an_incremental_snapshot_sends_what_is_missing() {
         assert_eq!(follower.seen(), leader.seen());
     }
     // The receiver of many parts can send them on.
-    let third = Place::new();
+    let third = Replica::new();
     copy(&follower, &third);
     assert_eq!(third.seen(), leader.seen());
 }
 
 #[test]
 fn a_tail_that_agrees_survives_and_one_that_does_not_is_dropped() {
-    let leader = Place::new();
+    let leader = Replica::new();
     leader.grow(1, 0..10);
-    let agreeing = Place::new();
+    let agreeing = Replica::new();
     agreeing.grow(1, 0..3);
     agreeing.group.append(entries(1, 3..15), fine());
     copy(&leader, &agreeing);
@@ -171,7 +171,7 @@ fn a_tail_that_agrees_survives_and_one_that_does_not_is_dropped() {
     agreeing.group.append(entries(2, 12..13), fine());
     let agreeing = agreeing.reopened();
     assert_eq!(agreeing.group.log_state().last, Some(id(2, 12)));
-    let other = Place::new();
+    let other = Replica::new();
     other.grow(1, 0..3);
     other.group.append(entries(2, 3..15), fine());
     copy(&leader, &other);
@@ -189,7 +189,7 @@ fn a_tail_that_agrees_survives_and_one_that_does_not_is_dropped() {
 
 #[test]
 fn an_abandoned_install_leaves_nothing_behind() {
-    let (leader, mut follower) = (Place::new(), Place::new());
+    let (leader, mut follower) = (Replica::new(), Replica::new());
     follower.grow(1, 0..5);
     leader.grow(1, 0..60);
     let before = follower.seen();
@@ -211,7 +211,7 @@ fn an_abandoned_install_leaves_nothing_behind() {
         let mut install = follower.group.install().unwrap();
         stage(&mut install, &chunks[..kept]);
         std::mem::forget(install);
-        let Place { group, store, dir } = follower;
+        let Replica { group, store, dir } = follower;
         // Takes along what the store has in memory only.
         store.set_fact("synced", b"").unwrap();
         // The forgotten install holds the store: only a copy can be opened.
@@ -219,7 +219,7 @@ fn an_abandoned_install_leaves_nothing_behind() {
         drop((group, store));
         let store = open(copy.path());
         let group = store.group(GROUP).unwrap();
-        follower = Place {
+        follower = Replica {
             group,
             store,
             dir: copy,
@@ -233,7 +233,7 @@ fn an_abandoned_install_leaves_nothing_behind() {
 
 #[test]
 fn a_snapshot_is_of_one_moment() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
     let before = leader.seen();
     let snapshot = leader.group.snapshot().unwrap();
@@ -250,7 +250,7 @@ fn a_snapshot_is_of_one_moment() {
 
 #[test]
 fn wrong_chunks_are_refused_and_the_right_one_may_follow() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
     let chunks = chunks(&leader, Have::default());
     let mut install = follower.group.install().unwrap();
@@ -273,7 +273,7 @@ fn wrong_chunks_are_refused_and_the_right_one_may_follow() {
 
 #[test]
 fn an_unfinished_or_misnamed_snapshot_is_not_switched_to() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
     let chunks = chunks(&leader, Have::default());
     for (staged, applied) in [(chunks.len() - 1, id(1, 19)), (chunks.len(), id(1, 18))] {
@@ -287,7 +287,7 @@ fn an_unfinished_or_misnamed_snapshot_is_not_switched_to() {
 
 #[test]
 fn a_snapshot_for_another_replica_is_refused() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
     follower.grow(1, 0..5);
     for have in [
@@ -308,7 +308,7 @@ fn a_snapshot_for_another_replica_is_refused() {
 
 #[test]
 fn a_snapshot_of_what_is_applied_already_changes_nothing() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..10);
     let have = follower.group.have().unwrap();
     let late = chunks(&leader, have);
@@ -326,7 +326,7 @@ fn a_snapshot_of_what_is_applied_already_changes_nothing() {
 
 #[test]
 fn applying_goes_on_during_an_install() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     follower.grow(1, 0..5);
     leader.grow(1, 0..30);
     let have = follower.group.have().unwrap();
@@ -344,7 +344,7 @@ fn applying_goes_on_during_an_install() {
 
 #[test]
 fn many_snapshots_end_in_a_full_one() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     let mut was_full = 0;
     for round in 0..70 {
         leader.grow(1, round * 2..round * 2 + 2);
@@ -360,7 +360,7 @@ fn many_snapshots_end_in_a_full_one() {
 
 #[test]
 fn readers_never_see_a_mixture() {
-    let (leader, follower) = (Place::new(), Place::new());
+    let (leader, follower) = (Replica::new(), Replica::new());
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let reader = || {

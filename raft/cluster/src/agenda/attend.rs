@@ -1,8 +1,8 @@
 //! What is done for a group in which something is due.
 //!
-//! The node that leads the group does it, or led it last: only it knows without a word to anybody that
-//! it is the one, and a group that sleeps wakes on it without an election. The others look again a
-//! little later, and step in if nothing has happened.
+//! The node that leads the group does it, or led it last: only it knows without a request to another node that it is
+//! the one, and a group that sleeps wakes on it without an election. The others look again a little later, and step
+//! in if nothing has happened.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(super) async fn attend(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> 
     }
 }
 
-/// Whether this node is the one to do it, as far as can be told without opening the group.
+/// Whether this node is the one to do it, as far as is known without opening the group.
 fn is_ours(groups: &Groups, id: GroupId) -> bool {
     let ctx = &groups.ctx;
     let open = groups.registry.look(id, Group::open_replica).flatten();
@@ -77,7 +77,7 @@ fn is_ours(groups: &Groups, id: GroupId) -> bool {
         Some(leader) if ctx.takes_part(id, leader) => false,
         // Nodes that start at the same time do not see each other at once.
         _ if ctx.now_ms() < START_GRACE_MS => false,
-        // Somebody has to begin: the first of those that are up, and the others when it is late.
+        // One replica has to begin: the first of those that are up, and the others when it is late.
         Some(_) | None => {
             let group = groups.get(id);
             group.learn();
@@ -91,7 +91,7 @@ async fn serve(timers: &Timers, group: &GroupHandle) -> Result<Attended, ReadErr
     let (leader, term) = led(group, &replica).await.ok_or(ReadError::NoLeader)?;
     if leader != group.ctx.node() {
         if is_forgotten(group, &replica, leader, term)? {
-            // Whoever leads is awake from here on, and hears what there is to do.
+            // The leader is awake from here on, and learns what is due.
             group.caught_up(Consistency::Linearizable).await?;
             if !deliver(timers, group, &replica).await?.is_all {
                 return Ok(Attended::Failed);
@@ -166,8 +166,8 @@ struct Delivered {
     is_all: bool,
 }
 
-/// Delivers the messages whose time has come, in the order of their times. Commands for which there is no
-/// room stay behind, and hold up nothing that comes after them: when a job ends, there are news.
+/// Delivers the messages whose time has come, in the order of their times. Commands beyond the channel's limit of
+/// jobs stay behind, and hold up nothing that comes after them: when a job ends, the replica reports it.
 async fn deliver(
     timers: &Timers,
     group: &GroupHandle,
@@ -187,7 +187,7 @@ async fn deliver(
             return Ok(delivered);
         };
         delivered.up_to = Some((last.due_ms, *id));
-        due.retain(|(_, row)| full.may_have_room(row));
+        due.retain(|(_, row)| full.may_accept(row));
         if due.is_empty() {
             continue;
         }
@@ -209,7 +209,7 @@ async fn deliver(
                     let late_ms = clocks.now_ms().saturating_sub(row.due_ms);
                     timers.delivered(late_ms);
                 }
-                // Somebody else has delivered or cancelled it, or its author is banned.
+                // Another request has delivered or cancelled it, or its author is banned.
                 Verdict::Outcome(Outcome::NotFound | Outcome::Done) => {}
                 // It is gone, or was refused; the next look shows it.
                 Verdict::Repeated => is_known = false,
@@ -225,7 +225,7 @@ async fn deliver(
     }
 }
 
-/// For which commands a channel has no room, as far as one look at it has shown.
+/// For which commands a channel has no capacity, as far as one look at it has shown.
 #[derive(Default)]
 struct Full {
     for_outward: bool,
@@ -233,7 +233,7 @@ struct Full {
 }
 
 impl Full {
-    fn may_have_room(&self, row: &ScheduledRow) -> bool {
+    fn may_accept(&self, row: &ScheduledRow) -> bool {
         match &row.call {
             None => true,
             Some(call) => !(self.for_all || (call.is_outward && self.for_outward)),
@@ -242,7 +242,7 @@ impl Full {
 
     fn refused(&mut self, row: &ScheduledRow) {
         match &row.call {
-            // Others have more room than these.
+            // Outward jobs have a lower limit than the others.
             Some(call) if call.is_outward => self.for_outward = true,
             Some(_) | None => self.for_all = true,
         }
@@ -276,7 +276,7 @@ enum Handed {
     NotAll,
 }
 
-/// Tells the executor of the jobs that are due.
+/// Hands the jobs that are due to the executor.
 fn hand_over(timers: &Timers, group: &Group, replica: &Replica) -> Result<Handed, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let live: Vec<_> = rows.into_iter().filter(|(_, row)| is_live(row)).collect();
@@ -302,9 +302,9 @@ fn hand_over(timers: &Timers, group: &Group, replica: &Replica) -> Result<Handed
     Ok(handed)
 }
 
-/// Whether the executor of the leader is to hear of a job. Of each attempt that was begun, too: in an
-/// older term, whose leader is gone, or by this executor, which may have given it up meanwhile. No other
-/// node would ever take that one up, since this one leads.
+/// Whether a job is offered to the leader's executor. Of each attempt that was begun, too: in an older term, whose
+/// leader is gone, or by this executor, which may have given it up meanwhile. No other node would ever take that one
+/// up, since this one leads.
 fn is_offered(row: &JobRow, now_ms: u64) -> bool {
     match row.stage {
         Stage::Pending | Stage::Waiting => waits::is_over(row.due_ms, now_ms),
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_that_was_begun_is_offered_whoever_has_begun_it() {
+    fn an_attempt_is_offered_whichever_node_has_begun_it() {
         let now_ms = 1_000;
         for (term, node) in [(1, 1), (1, 2), (7, 1)] {
             assert!(is_offered(&job(Stage::Running { term, node }, 0), now_ms));
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_wait_for_room_and_those_outward_more_than_others() {
+    fn only_commands_wait_for_capacity_and_outward_ones_first() {
         let row = |call: Option<bool>| ScheduledRow {
             due_ms: 1,
             created_ms: 1,
@@ -388,7 +388,7 @@ mod tests {
         };
         let [message, inward, outward] = [None, Some(false), Some(true)].map(row);
         let mut full = Full::default();
-        let may = |full: &Full| [&message, &inward, &outward].map(|row| full.may_have_room(row));
+        let may = |full: &Full| [&message, &inward, &outward].map(|row| full.may_accept(row));
         assert_eq!(may(&full), [true, true, true]);
         full.refused(&outward);
         assert_eq!(may(&full), [true, true, false]);

@@ -6,10 +6,10 @@
 //!                                                                           hand jobs to the executor
 //! ```
 //!
-//! Each node has one task that knows what is due next in all groups that it holds, asleep or awake. A
-//! group in which something is due is attended by the node that leads it or led it last, and by any
-//! other that sees it late. Nothing depends on who that is: the state machine delivers a message once
-//! and takes one attempt at a time, whoever asks.
+//! Each node has one task that knows what is due next in all groups that it holds, asleep or awake. A group in which
+//! something is due is attended by the node that leads it or led it last, and by any other that sees it late. Nothing
+//! depends on who that is: the state machine delivers a message once and takes one attempt at a time, whichever node
+//! asks.
 
 pub(crate) mod attend;
 pub(crate) mod read;

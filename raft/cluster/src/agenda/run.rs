@@ -25,7 +25,7 @@ const AT_ONCE_MAX: usize = 128;
 const PAGE_ROWS: usize = 1_024;
 /// Between two looks whether a majority is there.
 const QUORUM_AGAIN: Duration = Duration::from_millis(50);
-/// The longest sleep: the clock that times are told by may be set, and the index is to be read on.
+/// The longest sleep: the clock that due times refer to may be set, and the index is to be read on.
 const SLEEP_MAX: Duration = PING_EVERY.saturating_mul(3);
 
 /// Runs until the node stops.

@@ -1,8 +1,7 @@
-//! What replicas tell the task that attends to due groups, and which jobs the executor has.
+//! What replicas report to the task that attends to due groups, and which jobs the executor has.
 //!
-//! Invariant: [`Executor::ended`] is called for each job that was handed over and is not this node's
-//! business any more, once. Also for what this node has settled: who ended a job cannot be told from
-//! its row.
+//! Invariant: [`Executor::ended`] is called for each job that was handed over and is not this node's business any
+//! more, once. Also for what this node has settled: a job's row does not show which node ended it.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -22,10 +21,10 @@ use crate::api::Job;
 
 pub(crate) struct Timers {
     executor: Arc<dyn Executor>,
-    /// The last word of each group that has had one since they were taken: no more than are open.
+    /// The latest report of each group since the reports were last taken: at most one for each open group.
     news: Mutex<BTreeMap<GroupId, News>>,
     arrived: Notify,
-    /// Of channels that this node leads, the live jobs that the executor was told of.
+    /// Of channels that this node leads, the live jobs that the executor was given.
     handed: Mutex<BTreeMap<GroupId, Handed>>,
     /// Scheduled messages that this node has delivered, and how late they were, all together.
     deliveries: AtomicU64,
@@ -97,7 +96,7 @@ impl Timers {
         }
     }
 
-    /// Somebody does not want these jobs done any more.
+    /// A client has cancelled these jobs.
     pub(crate) fn cancelled(&self, group: GroupId, jobs: &[[u8; 16]]) {
         for job in jobs {
             let job = Uuid::from_bytes(*job);
@@ -113,7 +112,7 @@ impl Timers {
         }
     }
 
-    /// Tells the executor of a job. Answers whether it has it now.
+    /// Hands a job to the executor. Answers whether it has it now.
     pub(super) fn hand(&self, group: GroupId, channel: &Arc<Channel>, job: Job) -> bool {
         {
             let mut all = lock(&self.handed);
@@ -174,9 +173,9 @@ mod tests {
     use crate::api::JobState;
 
     #[derive(Default)]
-    struct Told(Mutex<Vec<(&'static str, Uuid)>>);
+    struct Recorder(Mutex<Vec<(&'static str, Uuid)>>);
 
-    impl Executor for Told {
+    impl Executor for Recorder {
         fn due(&self, _: &Arc<Channel>, job: Job) -> bool {
             self.0.lock().unwrap().push(("due", job.id));
             true
@@ -215,17 +214,17 @@ mod tests {
     }
 
     #[test]
-    fn the_executor_hears_once_of_what_is_not_its_business_any_more() {
-        let told = Arc::new(Told::default());
-        let timers = Timers::new(Arc::clone(&told) as Arc<dyn Executor>);
+    fn the_executor_is_notified_once_of_each_job_that_it_loses() {
+        let recorder = Arc::new(Recorder::default());
+        let timers = Timers::new(Arc::clone(&recorder) as Arc<dyn Executor>);
         let (group, channel) = (GroupId(7), channel());
         for id in [1, 2, 3, 4] {
             timers.hand(group, &channel, job(id));
         }
-        told.0.lock().unwrap().clear();
+        recorder.0.lock().unwrap().clear();
         timers.cancelled(group, &[*Uuid::from_u128(1).as_bytes(), [9; 16]]);
         timers.cancelled(group, &[*Uuid::from_u128(1).as_bytes()]);
-        // Two is done, whoever has settled it.
+        // Two is done, whichever node has settled it.
         let live = [3, 4].map(Uuid::from_u128).into();
         timers.keep_live(group, &live);
         timers.keep_live(group, &live);
@@ -245,12 +244,12 @@ mod tests {
             ("due", Uuid::from_u128(5)),
             ended(5),
         ];
-        assert_eq!(*told.0.lock().unwrap(), expected);
+        assert_eq!(*recorder.0.lock().unwrap(), expected);
     }
 
     #[test]
-    fn of_a_group_the_last_word_counts() {
-        let timers = Timers::new(Arc::new(Told::default()));
+    fn the_latest_report_of_a_group_counts() {
+        let timers = Timers::new(Arc::new(Recorder::default()));
         timers.note(GroupId(1), Some(5));
         timers.look(GroupId(1));
         timers.look(GroupId(2));

@@ -84,8 +84,8 @@ impl Timetable {
         let is_read = self
             .horizon
             .is_some_and(|(due_ms, _)| due_ms >= now_ms.saturating_add(NEAR_MS));
-        let has_room = self.entries.len() < ENTRIES_MAX;
-        (!is_read && has_room).then_some((self.horizon, until_ms))
+        let has_capacity = self.entries.len() < ENTRIES_MAX;
+        (!is_read && has_capacity).then_some((self.horizon, until_ms))
     }
 
     /// What the index has there; `all` if nothing more lies before `until_ms`.
@@ -148,8 +148,8 @@ impl Timetable {
         entry.look_ms = look_ms;
     }
 
-    /// Has to be told the time before anything else is asked. Whatever waits for a moment of a clock that
-    /// was ahead is looked at by the clock as it is now.
+    /// Sets the time; to be called before any other method. Whatever waits for a moment of a clock that was ahead is
+    /// looked at by the clock as it is now.
     pub(super) fn at(&mut self, now_ms: u64) {
         if now_ms.saturating_add(SET_BACK_MS) < self.latest_ms {
             self.latest_ms = now_ms;
@@ -191,7 +191,7 @@ impl Timetable {
         Some((group, is_late))
     }
 
-    /// Somebody has attended to a group that was taken.
+    /// A task has attended to a group that was taken.
     pub(super) fn attended(&mut self, group: GroupId, what: Attended, now_ms: u64) {
         let Some(entry) = self.entries.get_mut(&group).filter(|entry| entry.out) else {
             return;
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum TimetableEvent {
         /// A group's first due time becomes this.
         Change {
             group: u64,
@@ -409,12 +409,12 @@ mod tests {
         },
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = TimetableEvent> {
         prop_oneof![
             (0..5_u64, proptest::option::of(0..30_000_u64))
-                .prop_map(|(group, in_ms)| Step::Change { group, in_ms }),
-            (0..9_000_u64).prop_map(|ms| Step::Pass { ms }),
-            any::<bool>().prop_map(|fails| Step::Attend { fails }),
+                .prop_map(|(group, in_ms)| TimetableEvent::Change { group, in_ms }),
+            (0..9_000_u64).prop_map(|ms| TimetableEvent::Pass { ms }),
+            any::<bool>().prop_map(|fails| TimetableEvent::Attend { fails }),
         ]
     }
 
@@ -451,7 +451,7 @@ mod tests {
             for step in steps {
                 read(&mut table, &index, now_ms);
                 match step {
-                    Step::Change { group, in_ms } => {
+                    TimetableEvent::Change { group, in_ms } => {
                         let due_ms = in_ms.map(|in_ms| now_ms + in_ms - in_ms.min(500));
                         match due_ms {
                             Some(due_ms) => index.insert(group, due_ms),
@@ -459,8 +459,8 @@ mod tests {
                         };
                         table.changed(GroupId(group), due_ms);
                     }
-                    Step::Pass { ms } => now_ms += ms,
-                    Step::Attend { fails } => {
+                    TimetableEvent::Pass { ms } => now_ms += ms,
+                    TimetableEvent::Attend { fails } => {
                         if let Some(due_ms) = attend(&mut table, &mut index, now_ms, fails) {
                             prop_assert!(due_ms.is_some_and(|due_ms| due_ms <= now_ms), "{due_ms:?}");
                         }

@@ -1,8 +1,8 @@
 //! When a job that waits need not wait any longer. Pure.
 //!
-//! The time of its next attempt was told by the clock of whoever led the channel then. If that was ahead
-//! and has been set right, the job would wait for as long as it was wrong. No executor puts a job off
-//! for more than [`RETRY_MS_MAX`], so what seems to wait longer waits for nothing.
+//! The time of its next attempt comes from the clock of the node that led the channel then. If that was ahead and has
+//! been set right, the job would wait for as long as it was wrong. No executor puts a job off for more than
+//! [`RETRY_MS_MAX`], so what seems to wait longer waits for nothing.
 
 use accord_machine::channel::Outlook;
 

@@ -22,7 +22,7 @@ use crate::api::Scheduled;
 use crate::api::ScheduledCursor;
 use crate::messages::WireError;
 
-/// Most bytes that an answer may claim to hold: a page, with generous room for names.
+/// Most bytes that an answer may claim to hold: a page, with a generous allowance for names.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 

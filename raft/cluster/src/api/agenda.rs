@@ -18,8 +18,8 @@ pub struct Call {
     /// Attempts that the executor makes before it lets the job fail. Kept with the job, so that all
     /// nodes mean the same number; the state machine does not count.
     pub attempts_max: u32,
-    /// Whether the agent asks somebody outside. Such jobs may hang, so they are refused a little before
-    /// the channel is full: the others, with which people see to that, still have room then.
+    /// Whether the agent calls an external service. Such jobs may hang, so they are refused a little before the
+    /// channel is full: the others, with which people see to that, are still accepted then.
     pub is_outward: bool,
 }
 
@@ -116,8 +116,8 @@ pub enum Settlement {
 /// Why a job is not what was asked for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JobError {
-    /// The job has ended, or another attempt has begun. Nothing was changed, and whoever asked is to
-    /// leave the job alone.
+    /// The job has ended, or another attempt has begun. Nothing was changed, and the caller is to leave the job
+    /// alone.
     #[error("another attempt has begun, or the job has ended")]
     Superseded,
     /// It never was, or ended so long ago that it is forgotten. Nothing was changed.
@@ -147,7 +147,7 @@ pub enum CancelError {
 pub struct Scheduled {
     /// It keeps it as a message.
     pub id: Uuid,
-    /// Not before this time by the clock of whoever leads the channel then, Unix milliseconds.
+    /// Not before this time by the clock of the node that leads the channel then, Unix milliseconds.
     pub deliver_at_ms: u64,
     pub created_ms: u64,
     pub username: String,
@@ -186,15 +186,14 @@ pub trait Executor: Send + Sync + 'static {
     /// is not, the attempt was given up without a settlement; the executor then settles it as one to be
     /// made again ([`Settlement::Retry`]), or the job has no reply for as long as this node leads.
     ///
-    /// Answers whether the executor has the job now, or had it already. Called again while the job is
-    /// due: every few seconds if not, and about once a minute if so, in case that it was dropped after
-    /// all. Whoever drops one says so with [`Node::left`](crate::Node::left).
+    /// Answers whether the executor has the job now, or had it already. Called again while the job is due: every few
+    /// seconds if not, and about once a minute if so, in case that it was dropped after all. An executor that drops a
+    /// job reports it with [`Node::left`](crate::Node::left).
     fn due(&self, channel: &Arc<Channel>, job: Job) -> bool;
 
-    /// A job that [`Executor::due`] was called for is none of this node's business any more: it has
-    /// ended, or another node leads the channel. What is under way is to be given up, since its
-    /// settlement would be refused; but an executor may hear of a job that its own settlement, whose
-    /// answer is still on its way, has ended.
+    /// A job that [`Executor::due`] was called for is none of this node's business any more: it has ended, or another
+    /// node leads the channel. What is under way is to be given up, since its settlement would be refused; but an
+    /// executor may be notified of a job that its own settlement, whose answer is still on its way, has ended.
     fn ended(&self, channel: Uuid, job: Uuid);
 }
 

@@ -1,16 +1,16 @@
-//! Which of the nodes' clocks are right, and what time it is by them. Pure: clocks come as *offsets*, which
-//! is how much more they show than this node's steady clock, in microseconds.
+//! Which of the nodes' clocks are right, and what time it is by them. Pure: clocks come as *offsets*, which is how
+//! much more they show than this node's monotonic clock, in microseconds.
 //!
-//! Three clocks have a median, which is right as long as two of them are. Where fewer are known, what was
-//! agreed before stands for those that are missing, carried on by the steady clock: a clock that is set
-//! finds itself alone then too. If there is nothing to remember, the lower of two clocks counts: a channel
-//! stamped too late stays there, since its time never goes back, and forgets the keys of the last day.
+//! Three clocks have a median, which is right as long as two of them are. Where fewer are known, what was agreed
+//! before stands for those that are missing, carried on by the monotonic clock: a clock that is set finds itself
+//! alone then too. If there is nothing to remember, the lower of two clocks counts: a channel stamped too late stays
+//! there, since its time never goes back, and forgets the keys of the last day.
 
 use std::iter;
 
 /// A clock that is further off the median is not used, and its node is not to lead.
 const WRONG_US: u64 = 10_000_000;
-/// From here on somebody should know.
+/// From this offset on, operators are warned.
 const APART_US: u64 = 500_000;
 /// Others whose clocks make a median together with this node's.
 pub(super) const OTHERS_MIN: usize = 2;
@@ -76,10 +76,10 @@ impl Judge {
         }
     }
 
-    /// `others`: the clocks that are known, without this node's. `now_us`: by the steady clock.
+    /// `others`: the clocks that are known, without this node's. `now_us`: by the monotonic clock.
     pub(super) fn judge(&mut self, own: i64, others: &[i64], now_us: i64) -> Middle {
         if others.is_empty() && self.is_believed(own, now_us) {
-            // One that has yet to hear of others has agreed with nobody.
+            // A node that has not read another clock yet has no agreed time.
             self.agreed = self.is_alone.then_some(own);
         }
         let missing = OTHERS_MIN.saturating_sub(others.len());
@@ -106,8 +106,8 @@ impl Judge {
     }
 }
 
-/// What is said of a clock. It takes half of what makes it worse to make it better, so that one on the border
-/// is not told of again and again, and no channel goes back and forth.
+/// What is said of a clock. It takes half of what makes it worse to make it better, so that one on the border is not
+/// reported again and again, and no channel goes back and forth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Accuracy {
     #[default]
@@ -199,15 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_on_the_border_is_told_of_once() {
+    fn a_clock_on_the_border_is_reported_once() {
         let mut accuracy = Accuracy::Right;
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for off_us in [
             499, 501, 499, 501, 251, 250, 499, 10_001, 9_999, 5_001, 5_000, 0,
         ] {
             let next = accuracy.next(off_us * 1_000);
             if next != accuracy {
-                told.push((off_us, next));
+                reported.push((off_us, next));
             }
             accuracy = next;
         }
@@ -218,7 +218,7 @@ mod tests {
             (5_000, Accuracy::Apart),
             (0, Accuracy::Right),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(reported, expected);
     }
 
     proptest! {

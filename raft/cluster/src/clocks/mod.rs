@@ -1,13 +1,13 @@
 //! What time it is, by the clocks of all nodes: one that is wrong stamps no message.
 //!
 //! ```text
-//! run ─ asks the other nodes ─▶ reading ─▶ judge ─▶ Clocks ─▶ whoever stamps, or waits for a time
+//! run ─ asks the other nodes ─▶ reading ─▶ judge ─▶ Clocks ─▶ timestamps and timers
 //! ```
 //!
-//! What a channel remembers and what it has yet to do goes by its timestamps, which never go back. A leader
-//! whose clock is a day ahead for a second would have all keys forgotten, and its channels in the future for a
-//! day. So the other nodes' clocks are known by this node's *steady* clock, which nobody sets: if its wall
-//! clock is set, it is alone with what it shows at the next stamp already, not when others are asked next.
+//! What a channel remembers and what it has yet to do goes by its timestamps, which never go back. A leader whose
+//! clock is a day ahead for a second would have all keys forgotten, and its channels in the future for a day. So the
+//! other nodes' clocks are known by this node's *monotonic* clock, which nobody sets: if its wall clock is set, it is
+//! alone with what it shows at the next stamp already, not when others are asked next.
 
 mod judge;
 mod reading;
@@ -38,7 +38,7 @@ pub(crate) struct Clocks {
 #[derive(Default)]
 struct Known {
     middle: Middle,
-    /// How much more the other nodes' clocks show than this node's steady one, in microseconds.
+    /// How much more the other nodes' clocks show than this node's monotonic one, in microseconds.
     others: BTreeMap<NodeId, i64>,
     /// This node's as well.
     accuracies: BTreeMap<NodeId, Accuracy>,
@@ -102,9 +102,9 @@ impl Clocks {
     }
 }
 
-/// How much more a clock shows than this node's steady one, in microseconds.
+/// How much more a clock shows than this node's monotonic one, in microseconds.
 fn offset_us(wall_us: i64) -> i64 {
-    wall_us.saturating_sub(clock::steady_us())
+    wall_us.saturating_sub(clock::monotonic_us())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a difference that people read")]

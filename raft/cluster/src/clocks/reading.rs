@@ -1,10 +1,10 @@
-//! What another node's clock shows, told from when it was asked and when it answered. Pure.
+//! What another node's clock shows, estimated from when it was asked and when it answered. Pure.
 
 /// Clocks that are kept right run this much faster or slower than others at the most, for a moment: a
 /// thousandth.
 const DRIFT: i64 = 1_000;
 
-/// How much more a clock shows than this node's steady one, in microseconds: something from `low` to `high`.
+/// How much more a clock shows than this node's monotonic one, in microseconds: something from `low` to `high`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reading {
     low_us: i64,
@@ -13,7 +13,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// The clock showed `shown_us` at some moment between two of the steady clock.
+    /// The clock showed `shown_us` at some moment between two readings of the monotonic clock.
     pub(super) fn new(shown_us: i64, asked_us: i64, answered_us: i64) -> Reading {
         Reading {
             low_us: shown_us.saturating_sub(answered_us),

@@ -1,5 +1,5 @@
-//! Asks the other nodes what their clocks show, tells operators of those that are wrong, and gives up what
-//! this node leads if its own is.
+//! Asks the other nodes what their clocks show, warns operators of those that are wrong, and gives up what this node
+//! leads if its own is.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -64,10 +64,10 @@ pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
 /// What another node's clock shows; `None` if it does not say so in time. One of an older version does not
 /// know the question.
 async fn ask(peer: Peer) -> (NodeId, Option<Reading>) {
-    let asked_us = clock::steady_us();
+    let asked_us = clock::monotonic_us();
     let call = peer.call(kind::CLOCK, Bytes::new(), ASK_DEADLINE);
     let answer = call.await.ok();
-    let answered_us = clock::steady_us();
+    let answered_us = clock::monotonic_us();
     let shown_us = answer.and_then(|answer| i64::try_from(kind::number(&answer)?).ok());
     let reading = shown_us.map(|shown_us| Reading::new(shown_us, asked_us, answered_us));
     (peer.node(), reading)
@@ -81,7 +81,7 @@ struct Survey<'a, F> {
     /// Those that have yet to answer.
     asked: BTreeSet<NodeId>,
     began: Instant,
-    /// Whose clocks were said to be off when nobody could tell which one is.
+    /// Whose clocks were reported while too few were known to decide which one is wrong.
     undecided: BTreeSet<NodeId>,
     /// This node's clock was wrong when all others were last asked.
     was_wrong: bool,
@@ -139,7 +139,7 @@ impl<'a, F: FnMut()> Survey<'a, F> {
         let others = self.readings.iter();
         let others: BTreeMap<_, _> = others.map(|(node, it)| (*node, it.offset_us())).collect();
         let offsets: Vec<_> = others.values().copied().collect();
-        let middle = self.judge.judge(own, &offsets, clock::steady_us());
+        let middle = self.judge.judge(own, &offsets, clock::monotonic_us());
         let mut known = lock(&self.ctx.clocks.known);
         (known.middle, known.others) = (middle, others);
         drop(known);
@@ -156,7 +156,7 @@ impl<'a, F: FnMut()> Survey<'a, F> {
         self.readings.len() >= OTHERS_MIN
     }
 
-    /// Sees how far each clock is off the median, and tells what is news.
+    /// Sees how far each clock is off the median, and logs what has changed.
     fn compare(&mut self, own: i64, median: i64) {
         let clocks = &self.ctx.clocks;
         let is_decided = self.is_decided();
@@ -164,14 +164,14 @@ impl<'a, F: FnMut()> Survey<'a, F> {
         let others = self.readings.iter();
         let others = others.map(|(node, it)| (*node, it.offset_us(), it.off_us(median)));
         for (node, offset, off_us) in others.chain([this_node]) {
-            // It is kept of a node that is away, so that the end of what was told is told, too.
+            // It is kept of a node that is away, so that the end of a warning is logged, too.
             let before = clocks.accuracy(node);
             let accuracy = before.next(off_us);
             lock(&clocks.known).accuracies.insert(node, accuracy);
             let was_open = is_decided && self.undecided.remove(&node);
             if accuracy != before || (was_open && accuracy != Accuracy::Right) {
                 let ahead_s = seconds(offset.saturating_sub(median));
-                tell(node, accuracy, ahead_s, self.readings.len());
+                log_accuracy(node, accuracy, ahead_s, self.readings.len());
                 if !is_decided {
                     self.undecided.insert(node);
                 }
@@ -191,8 +191,8 @@ impl<'a, F: FnMut()> Survey<'a, F> {
     }
 }
 
-/// Tells operators how a node's clock stands. `others`: how many clocks are known besides this node's.
-fn tell(node: NodeId, accuracy: Accuracy, ahead_s: f64, others: usize) {
+/// Logs how accurate a node's clock is. `others`: how many clocks are known besides this node's.
+fn log_accuracy(node: NodeId, accuracy: Accuracy, ahead_s: f64, others: usize) {
     if accuracy == Accuracy::Right {
         tracing::info!("the clock of node {node} is right again");
         return;

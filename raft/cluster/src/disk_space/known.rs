@@ -10,37 +10,38 @@ use accord_transport::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a node's word counts: as long as three of them take to come.
-const WORD_COUNTS: Duration = Duration::from_secs(2);
+/// How long a node's report is valid: as long as three of them take to come.
+const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// How much space the nodes have on their disks.
 #[derive(Default)]
 pub(crate) struct KnownSpace {
-    /// This node, as it has told the others.
+    /// This node's disk space, as last reported to the others.
     pub(super) own: watch::Sender<Space>,
     /// Those of the others that are short of it, and when they said so.
-    told: Mutex<BTreeMap<NodeId, (Space, Instant)>>,
+    reports: Mutex<BTreeMap<NodeId, (Space, Instant)>>,
 }
 
 impl KnownSpace {
     pub(super) fn note(&self, node: NodeId, space: Space, now: Instant) {
-        let mut told = lock(&self.told);
+        let mut reports = lock(&self.reports);
         match space {
-            Space::Ample => told.remove(&node),
-            _ => told.insert(node, (space, now)),
+            Space::Ample => reports.remove(&node),
+            _ => reports.insert(node, (space, now)),
         };
     }
 
-    /// Whether no other node is known to be short of room, as is mostly so.
+    /// Whether no other node is known to be short of disk space, as is mostly so.
     pub(super) fn is_empty(&self) -> bool {
-        lock(&self.told).is_empty()
+        lock(&self.reports).is_empty()
     }
 
     pub(super) fn of(&self, node: NodeId, now: Instant) -> Space {
-        let told = lock(&self.told);
-        let word = told.get(&node);
-        let counts = |at: Instant| now.saturating_duration_since(at) < WORD_COUNTS;
-        word.filter(|(_, at)| counts(*at))
+        let reports = lock(&self.reports);
+        let report = reports.get(&node);
+        let counts = |at: Instant| now.saturating_duration_since(at) < REPORT_LIFETIME;
+        report
+            .filter(|(_, at)| counts(*at))
             .map_or(Space::Ample, |(space, _)| *space)
     }
 }
@@ -50,16 +51,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_counts_for_a_while() {
+    fn a_report_expires() {
         let (known, now) = (KnownSpace::default(), Instant::now());
         assert_eq!(known.of(2, now), Space::Ample);
         known.note(2, Space::Short, now);
         assert_eq!(known.of(2, now), Space::Short);
         assert_eq!(known.of(3, now), Space::Ample);
-        assert_eq!(known.of(2, now + WORD_COUNTS), Space::Ample);
-        known.note(2, Space::Scarce, now + WORD_COUNTS);
-        assert_eq!(known.of(2, now + WORD_COUNTS), Space::Scarce);
-        known.note(2, Space::Ample, now + WORD_COUNTS);
+        assert_eq!(known.of(2, now + REPORT_LIFETIME), Space::Ample);
+        known.note(2, Space::Scarce, now + REPORT_LIFETIME);
+        assert_eq!(known.of(2, now + REPORT_LIFETIME), Space::Scarce);
+        known.note(2, Space::Ample, now + REPORT_LIFETIME);
         assert!(known.is_empty());
     }
 }

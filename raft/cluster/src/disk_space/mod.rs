@@ -7,11 +7,11 @@
 //! | an eighth | It follows the directory, which is small, and without which it would know no new channel. In channels the others go on as if it were gone, and its clients read there what they ask it for. |
 //! | less | It votes. What is left is for flushes and compactions. |
 //!
-//! So a group can be written to as long as a majority of its replicas has room. Where none has, writes are
+//! So a group can be written to as long as a majority of its replicas has disk space. Where none has, writes are
 //! refused on every node: they could be appended, but committed only by filling a disk.
 //!
-//! A node's word counts for a few seconds and is renewed while it holds, so one that was cut off while
-//! short of room is not taken for that for ever.
+//! A node's report is valid for a few seconds and is renewed while it holds, so a node that was cut off while short
+//! of disk space is not taken for that for ever.
 
 pub(crate) mod known;
 pub(crate) mod run;
@@ -60,7 +60,7 @@ pub(crate) fn is_short(ctx: &Context, node: NodeId) -> bool {
     of(ctx, node) < Space::Ample
 }
 
-/// Whether a node's replicas fall behind, since its disk has no room for more.
+/// Whether a node's replicas fall behind, since its disk has no space for more.
 pub(crate) fn is_full(ctx: &Context, node: NodeId) -> bool {
     of(ctx, node) <= Space::Scarce
 }
@@ -69,11 +69,11 @@ pub(crate) fn is_full(ctx: &Context, node: NodeId) -> bool {
 pub(crate) fn takes_entries(ctx: &Context, group: GroupId) -> bool {
     match ctx.store.space() {
         Space::Ample | Space::Short => true,
-        // The others hear of it first: those that lead need not find out then.
+        // The other nodes get the report first, so that leaders need not find out by a refusal.
         Space::Scarce => {
             let is_known = *ctx.known_space.own.borrow() <= Space::Scarce;
             // Where the others are too few, nothing is written but what was under way when the disks filled up.
-            // Without it no leader can tell what is committed, and nobody reads.
+            // Without it no leader knows what is committed, and nobody reads.
             group == DIRECTORY || !is_known || !are_dispensable(ctx)
         }
         Space::Full => false,
@@ -127,11 +127,11 @@ struct Replica {
 fn in_the_way(replicas: &[Replica]) -> Vec<NodeId> {
     let is_majority = |count: usize| count >= quorum(replicas.len());
     let count = |is: fn(&&Replica) -> bool| replicas.iter().filter(is).count();
-    let has_room = is_majority(count(|it| it.space == Space::Ample));
-    // One that is down has room, and is of no use now. Those that are short can stand in for it for a while.
+    let has_space = is_majority(count(|it| it.space == Space::Ample));
+    // A node that is down has disk space, and is of no use now. Those that are short can stand in for it for a while.
     let takes_entries = count(|it| it.space <= Space::Scarce) == 0
         || is_majority(count(|it| it.is_up && it.space > Space::Scarce));
-    if has_room && takes_entries {
+    if has_space && takes_entries {
         return Vec::new();
     }
     let short = replicas.iter().filter(|it| it.space < Space::Ample);
@@ -139,7 +139,7 @@ fn in_the_way(replicas: &[Replica]) -> Vec<NodeId> {
 }
 
 /// Notes what another node says of its disk. True if it takes entries again: as if it were back.
-pub(crate) fn hear(ctx: &Context, node: NodeId, body: &[u8]) -> bool {
+pub(crate) fn receive_report(ctx: &Context, node: NodeId, body: &[u8]) -> bool {
     ctx.known_space.note(node, decode(body), Instant::now());
     judge(ctx, node)
 }
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_comes_out_as_it_went_in_and_any_byte_is_one() {
+    fn a_report_round_trips_and_any_byte_is_one() {
         for space in [Space::Ample, Space::Short, Space::Scarce, Space::Full] {
             assert_eq!(decode(&[encode(space)]), space);
         }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_with_room_is_enough() {
+    fn a_majority_with_disk_space_is_enough() {
         for enough in ["", "a", "aaa", "aas", "aac", "aaf", "aaacf", "Aaa", "AAa"] {
             check(enough, &[]);
         }

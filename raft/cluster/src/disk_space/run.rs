@@ -1,4 +1,5 @@
-//! Tells the others how much space this node has, and leaves to them what it led while that is too little.
+//! Reports to the other nodes how much disk space this node has, and leaves to them what it led while that is too
+//! little.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +21,11 @@ use crate::kind;
 
 /// How often a node looks how much space it has, and says so while it is short of it.
 const LOOK_EVERY: Duration = PING_EVERY.saturating_mul(2);
-/// How long telling may take.
-const TELL_DEADLINE: Duration = Duration::from_secs(1);
+/// How long sending a report may take.
+const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops. `came_back`: a node takes part again, as if its link had just come up;
-/// `returned`: this node has room again, and may have missed what that node has.
+/// Runs until the node stops. `came_back`: a node takes part again, as if its link had just come up; `returned`: this
+/// node has disk space again, and may have missed what that node has.
 pub(crate) async fn run(
     groups: Arc<Groups>,
     came_back: impl Fn(NodeId) + Send,
@@ -36,11 +37,11 @@ pub(crate) async fn run(
     while !ctx.is_stopping() {
         let space = ctx.store.space();
         if space.min(before) < Space::Ample {
-            tell(ctx, space);
+            broadcast(ctx, space);
         }
         ctx.known_space.own.send_replace(space);
         for node in ctx.nodes() {
-            // Its word may have run out, or it may be needed now that others are away.
+            // The node's report may have expired, or it may be needed now that others are away.
             if judge(ctx, node) {
                 came_back(node);
             }
@@ -64,12 +65,12 @@ pub(crate) async fn run(
     }
 }
 
-fn tell(ctx: &Context, space: Space) {
+fn broadcast(ctx: &Context, space: Space) {
     for node in ctx.nodes() {
         if let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
-            // Nobody waits for an answer: a shortage is told again, and forgotten by itself.
+            // The answer is not awaited: a report of low disk space is repeated, and expires by itself.
             let body = Bytes::copy_from_slice(&[encode(space)]);
-            drop(peer.call(kind::DISK_SPACE, body, TELL_DEADLINE));
+            drop(peer.call(kind::DISK_SPACE, body, REPORT_DEADLINE));
         }
     }
 }

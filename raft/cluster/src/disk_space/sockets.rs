@@ -16,10 +16,10 @@ use crate::feed;
 use crate::groups::Groups;
 use crate::hibernation::unopened_head;
 
-/// Between two looks whether anybody follows a channel still, and whether its replica here is level again.
+/// Between two looks whether a socket follows a channel still, and whether its replica here has caught up.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Begins for all channels that have sockets here. Whoever connects from now on is seen to by
+/// Begins for all channels that have sockets here. A socket that connects from now on is seen to by
 /// [`Node::attach`](crate::Node::attach).
 pub(super) fn follow_elsewhere(groups: &Arc<Groups>) {
     for id in groups.ctx.delivery.followed() {
@@ -50,8 +50,8 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
 /// Resolves when this node's own replica delivers everything again, or nobody wants it any more.
 async fn is_needless(groups: &Arc<Groups>, id: GroupId) {
     while groups.ctx.delivery.follows(id) {
-        let has_room = groups.ctx.store.space() > Space::Scarce;
-        if has_room && has_caught_up(groups, id).await {
+        let has_space = groups.ctx.store.space() > Space::Scarce;
+        if has_space && has_caught_up(groups, id).await {
             return;
         }
         tokio::time::sleep_until(groups.ctx.next_beat(LOOK_EVERY)).await;

@@ -27,7 +27,7 @@ const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 const TRIES_MAX: usize = 20;
 /// Of these, how many a candidate gives away to one that goes before it and says that it stands.
 const YIELDS_MAX: usize = 12;
-/// And how many more to one that says that it leads, and has yet to be heard here.
+/// And how many more to a node that says that it leads, but whose first request has not arrived here.
 const WAITS_MAX: usize = 3;
 
 /// Campaigns when this node's turn has come, and again until there is a leader.
@@ -76,7 +76,7 @@ pub(super) async fn campaign_in_turn(
             continue;
         }
         let permit = elections.turn(line).await;
-        dead = dead.or_else(|| heard_too_late(&replica, ctx));
+        dead = dead.or_else(|| dead_on_first_contact(&replica, ctx));
         if dead.is_none()
             && let Some(gone) = remembered_dead(&replica, ctx)
             && seen_dead(&replica, ctx, gone).await
@@ -98,12 +98,12 @@ pub(super) async fn campaign_in_turn(
         {
             return;
         }
-        // Whoever is first asks nobody at first: a pre-vote harms nobody, and most often it wins.
+        // The first candidate asks for no status at first: a pre-vote harms nobody, and most often it wins.
         let others = match dead.is_none() && before.is_empty() && tries == 0 {
             true => Vec::new(),
             false => others(&group, &replica.consensus.voters()).await,
         };
-        hear(&group, &replica, &others);
+        confirm_leader(&group, &replica, &others);
         if is_led(&replica, ctx, dead) || ctx.is_draining() {
             // Elected while this node asked: a campaign now would depose it, and both would then
             // wait for its lease.
@@ -128,8 +128,8 @@ pub(super) async fn campaign_in_turn(
             Some(dead) => {
                 candidacy.step_forward();
                 if seen_dead(&replica, ctx, dead).await {
-                    // Whoever has this node's vote already may have won: a campaign would depose it before it
-                    // is heard.
+                    // The candidate that this node has voted for may have won: a campaign would depose it before its
+                    // first request arrives.
                     let consensus = &replica.consensus;
                     if !consensus.succeed(dead).await && !consensus.votes_for_other_than(dead) {
                         consensus.campaign(false).await;
@@ -151,9 +151,9 @@ pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> 
     leader.is_some_and(|leader| Some(leader) != dead && ctx.is_up(leader))
 }
 
-/// A leader whose word came after its death was seen, so that nobody was told to replace it. Its lease
+/// A leader whose request arrived after its death was seen, so that no election was started to replace it. Its lease
 /// would refuse every pre-vote.
-fn heard_too_late(replica: &Replica, ctx: &Context) -> Option<NodeId> {
+fn dead_on_first_contact(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leader().leader;
     leader.filter(|leader| !ctx.is_up(*leader))
 }
@@ -177,7 +177,7 @@ fn takes_part(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
     ctx.takes_part(replica.consensus.group().id(), node)
 }
 
-/// Whether a majority sees the leader dead. The others' word of it may be a moment away.
+/// Whether a majority sees the leader dead. The others' reports of it may be a moment away.
 async fn seen_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
     if ctx.is_up(dead) && !takes_part(replica, ctx, dead) {
         // The process that led has ended, and what runs in its place says that it has forgotten everything.
@@ -250,7 +250,7 @@ fn end_of_log(group: &Group) -> (u64, u64) {
 }
 
 /// Notes that the leader of this replica's vote leads, if one of the others says so of itself.
-pub(super) fn hear(group: &Group, replica: &Replica, others: &[Other]) {
+pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[Other]) {
     let remembered = replica.consensus.leader().remembered;
     let is_it = |other: &Other| remembered == Some(other.node) && other.leads_on(group);
     if others.iter().any(is_it) {

@@ -28,16 +28,16 @@ use crate::context::Context;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 use campaign::campaign_in_turn;
+use campaign::confirm_leader;
 use campaign::has_quorum;
-use campaign::hear;
 use campaign::is_led;
 use campaign::led_within;
 use campaign::others;
 
 /// Between two tries of one candidate: the others may not have seen the death yet.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
-/// How long a leader that is awake may take to be heard by a replica that was just opened.
-const HEARD_WITHIN: Duration = Duration::from_millis(60);
+/// How long a leader that is awake may take to reach a replica that was just opened.
+const CONTACT_WITHIN: Duration = Duration::from_millis(60);
 /// Campaigns of one node at a time in each line: enough to share fsyncs and frames, few enough for each
 /// to end within milliseconds.
 const CAMPAIGNS_MAX: usize = 16;
@@ -45,7 +45,7 @@ const CAMPAIGNS_MAX: usize = 16;
 /// In which line a group stands for this node's campaigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// Somebody has asked for the group just now, a client most often.
+    /// A request, most often a client's, has just asked for the group.
     Asked,
     /// It has lost its leader, with hundreds of others maybe.
     Lost,
@@ -78,7 +78,7 @@ impl Elections {
         turn.expect("nobody closes the semaphores")
     }
 
-    /// A group's replica was opened: sees to it that somebody leads the group, from now on.
+    /// A group's replica was opened: ensures that the group has a leader, from now on.
     pub(crate) fn opened(self: &Arc<Self>, group: &GroupHandle, replica: &Arc<Replica>) {
         follow::begin(self, group, replica);
         group.look();
@@ -87,7 +87,7 @@ impl Elections {
         }
     }
 
-    /// Whoever a replica took for the leader has refused something.
+    /// The node that a replica took for the leader has refused a request.
     pub(crate) fn leader_refused(self: &Arc<Self>, group: &GroupHandle) {
         self.ensure_leader(group, Line::Asked);
     }
@@ -101,7 +101,7 @@ impl Elections {
         });
     }
 
-    /// Finds who leads a group that was just opened, or sees to it that somebody does.
+    /// Finds the leader of a group that was just opened, or has one elected.
     async fn find_or_elect(self: Arc<Self>, group: GroupHandle, line: Line) {
         let Some(replica) = group.open_replica() else {
             return;
@@ -113,10 +113,10 @@ impl Elections {
         let remembered = replica.consensus.leader().remembered;
         if let Some(leader) = remembered.filter(|leader| ctx.takes_part(group.id, *leader)) {
             // Most often it is the leader's message that opened the group.
-            led_within(HEARD_WITHIN, &replica, ctx, None).await;
+            led_within(CONTACT_WITHIN, &replica, ctx, None).await;
             if !is_led(&replica, ctx, None) {
                 // The leader sleeps; being asked wakes it.
-                hear(&group, &replica, &others(&group, &[leader]).await);
+                confirm_leader(&group, &replica, &others(&group, &[leader]).await);
                 led_within(AGAIN_AFTER, &replica, ctx, None).await;
             }
         }
@@ -125,8 +125,8 @@ impl Elections {
         }
     }
 
-    /// Another node asks how this replica stands. That may be a candidate that is behind and cannot win, even
-    /// the very leader that this replica remembers: somebody else has to stand then.
+    /// Another node asks how this replica stands. That may be a candidate that is behind and cannot win, even the
+    /// very leader that this replica remembers: another replica has to become candidate then.
     pub(crate) fn on_inquiry(self: &Arc<Self>, group: &GroupHandle, replica: &Replica, by: NodeId) {
         let leader = replica.consensus.leader().likely();
         if leader.is_none_or(|leader| leader == by)

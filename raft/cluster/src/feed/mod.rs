@@ -1,5 +1,5 @@
-//! How a node that holds no replica of a channel hears of its messages: it asks a node that does for
-//! what comes after the last one it had, and is answered as soon as there is something.
+//! How a node that holds no replica of a channel receives its messages: it asks a node that does for what comes after
+//! the last one it had, and is answered as soon as there is something.
 //!
 //! The cursor lives here, so another replica can go on where one failed, and nothing is missed or
 //! seen twice.

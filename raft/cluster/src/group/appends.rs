@@ -82,7 +82,7 @@ impl Drop for AppendGuard {
 impl GroupHandle {
     /// Hands an append request to the replica, in order of calls.
     pub(crate) fn append(&self, request: Append, reply: Reply) {
-        self.note_heard();
+        self.note_contact();
         if !request.is_empty() {
             self.touch();
         }

@@ -1,4 +1,4 @@
-//! The end of a group that was retired: whoever asks for the same one again waits for it.
+//! The end of a group that was retired: a task that asks for the same group again waits for it.
 
 use tokio::sync::watch;
 

@@ -22,8 +22,8 @@ const RETURN_MAX: Duration = Duration::from_millis(1);
 /// that come by themselves look like theirs now and then, and always where there are so many of them that
 /// larger entries are worth the wait.
 const PROMPT_ENTRIES: u32 = 3;
-/// They are waited for after entries of so many commands. After smaller ones somebody who comes by
-/// chance would wait for others who have no more to say.
+/// They are waited for after entries of so many commands. After smaller ones a writer that comes by chance would wait
+/// for others who have no more to say.
 const BUSY_COMMANDS: usize = 8;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Whoever has a handle of a group keeps it awake on this node: only one that nobody holds is retired.
+//! A handle keeps its group awake on this node: only a group without handles is retired.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Clone for GroupHandle {
 
 impl Drop for GroupHandle {
     fn drop(&mut self) {
-        // Whoever retires the group sees what was done with it.
+        // The task that retires the group sees what was done with it.
         self.0.handles.fetch_sub(1, Ordering::Release);
     }
 }

@@ -1,4 +1,4 @@
-//! What a group needs of whoever knows all groups of the node.
+//! What a group needs of the owner of all groups of the node.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) trait Host: Send + Sync + 'static {
     /// From now on everybody finds the replica.
     fn opened(&self, group: &GroupHandle, replica: &Arc<Replica>);
 
-    /// Whoever the replica took for the leader has refused something.
+    /// The node that the replica took for the leader has refused a request.
     fn leader_refused(&self, group: &GroupHandle);
 
     /// Whether this node may have forgotten what its replica has promised, unless the group's own mark says

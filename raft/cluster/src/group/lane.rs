@@ -73,7 +73,7 @@ const BYTES_WAITING_MAX: usize = 64 * 1024 * 1024;
 const PROPOSALS_MAX: usize = 4;
 /// Messages taken from the queue at a time.
 const DRAIN_MAX: usize = 1_024;
-/// How long another node's part may wait here; it is told in time that it was not taken.
+/// How long another node's part may wait here; that node is answered in time that the part was not taken.
 const VISIT_MAX: Duration = Duration::from_secs(3);
 /// How long the leader may take to answer a part before it is sent again.
 const SUBMIT_DEADLINE: Duration = Duration::from_secs(5);
@@ -81,14 +81,14 @@ const SUBMIT_DEADLINE: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(160);
 
-/// Whoever waits for a command's outcome, and the place that the command takes up until then.
-pub(crate) struct Answer {
+/// The caller that waits for a command's outcome, and the capacity that is reserved for the command until then.
+pub(crate) struct Submitter {
     verdict: oneshot::Sender<Verdict>,
-    _place: Place,
+    _reservation: Reservation,
 }
 
 enum Message {
-    Command(Draft<Answer>),
+    Command(Draft<Submitter>),
     /// Another node's part; it takes this node for the leader.
     Part(Visitor),
     /// A local proposal has been applied, or refused.
@@ -145,8 +145,8 @@ enum Whose {
     Others,
 }
 
-/// One command's or part's place; given back when dropped.
-struct Place {
+/// One command's or part's share of the lane's capacity; given back when dropped.
+struct Reservation {
     waiting: Arc<Waiting>,
     whose: Whose,
     bytes: usize,
@@ -157,21 +157,20 @@ struct Visitor {
     part: Bytes,
     reply: Reply,
     since: Instant,
-    place: Place,
+    place: Reservation,
 }
 
 impl LaneHandle {
     /// Enqueues a command; commands leave in the order of calls, and an answer is waited for as long as
     /// a request may take. `None` if too many wait.
     pub(crate) fn submit(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
-        let place = Place::take(&self.waiting, Whose::Own, command.bytes_len())?;
+        let place = Reservation::take(&self.waiting, Whose::Own, command.bytes_len())?;
         let (verdict, answer) = oneshot::channel();
-        let reply = Answer {
+        let reply = Submitter {
             verdict,
-            _place: place,
+            _reservation: place,
         };
-        // Whoever calls this holds the group, so its lane ends only with the node; the dropped sender
-        // answers then.
+        // The caller holds the group, so its lane ends only with the node; the dropped sender answers then.
         let _ = self.messages.send(Message::Command(Draft {
             command,
             deadline: Instant::now() + self.request_timeout,
@@ -182,7 +181,7 @@ impl LaneHandle {
 
     /// Enqueues another node's part.
     pub(crate) fn part(&self, part: Bytes, reply: Reply) {
-        let Some(place) = Place::take(&self.waiting, Whose::Others, part.len()) else {
+        let Some(place) = Reservation::take(&self.waiting, Whose::Others, part.len()) else {
             reply.ok(Submitted::Busy.encode());
             return;
         };
@@ -206,9 +205,9 @@ impl LaneHandle {
     }
 }
 
-impl Place {
+impl Reservation {
     /// `None` if the lane is full, or the node is with what others send.
-    fn take(waiting: &Arc<Waiting>, whose: Whose, bytes: usize) -> Option<Place> {
+    fn take(waiting: &Arc<Waiting>, whose: Whose, bytes: usize) -> Option<Reservation> {
         match whose {
             Whose::Own => waiting.own.take(memory_of(bytes)),
             Whose::Others if waiting.others.try_take(memory_of(bytes)) => {}
@@ -217,7 +216,7 @@ impl Place {
         let commands = waiting.commands.fetch_add(1, Ordering::AcqRel);
         let before = waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Giving it back is the same for one that was never granted.
-        let place = Place {
+        let place = Reservation {
             waiting: Arc::clone(waiting),
             whose,
             bytes,
@@ -226,7 +225,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.waiting.commands.fetch_sub(1, Ordering::Release);
         self.waiting.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -289,7 +288,7 @@ struct Lane {
     group: WeakGroupHandle,
     messages: mpsc::UnboundedReceiver<Message>,
     to_self: mpsc::WeakUnboundedSender<Message>,
-    outbox: Outbox<Answer>,
+    outbox: Outbox<Submitter>,
     /// Other nodes' parts that wait for the next entry.
     parts: VecDeque<Visitor>,
     /// Parts on their way to the leader.
@@ -322,7 +321,7 @@ impl Lane {
         let mut stopping = pin!(stopping.wait_for(|stopping| *stopping).map(drop));
         loop {
             let wake_at = self.wake_at();
-            // New messages last, or a steady stream of them would keep all else waiting.
+            // New messages last, or a constant stream of them would keep all else waiting.
             tokio::select! {
                 biased;
                 () = &mut stopping => break,
@@ -415,8 +414,7 @@ impl Lane {
             }
             Towards::Leader(other) => self.send(group, other),
             Towards::Guess(other) if other != this_node => self.send(group, other),
-            // This node will stand for election, or hear of a leader: either is a change that wakes
-            // the lane.
+            // This node will become candidate, or learn of a leader: either is a change that wakes the lane.
             Towards::Guess(_) | Towards::Nobody => {}
         }
         if self.outbox.is_stalled() && self.resume_at.is_none() {
@@ -439,7 +437,7 @@ impl Lane {
         if let Some(leader) = view.leader.filter(|node| group.ctx.is_up(*node)) {
             return Towards::Leader(leader);
         }
-        // A replica hears of a new leader by itself; another node's word is for those who do not.
+        // A replica learns of a new leader by itself; another node's hint is for nodes that do not.
         let hint = self.hint.filter(up).filter(|_| self.replica.is_none());
         let remembered = view.remembered.filter(up).filter(|_| self.turn == 0);
         match hint.or(remembered).or_else(|| group.up(self.turn)) {
@@ -461,19 +459,19 @@ impl Lane {
             let mut sources = Vec::new();
             // One part of our own first, so that a stream of others' parts does not keep ours waiting.
             self.add_own(&mut batch, &mut sources, 1);
-            while has_room(&batch)
+            while fits_another_part(&batch)
                 && let Some(visitor) = self.parts.pop_front()
             {
                 match batch.push(visitor.part) {
                     Ok(()) => sources.push(Source::Other {
                         reply: visitor.reply,
-                        _place: visitor.place,
+                        _reservation: visitor.place,
                     }),
                     Err(error) => visitor.reply.refuse(&error.to_string()),
                 }
             }
             self.add_own(&mut batch, &mut sources, FLIGHTS_MAX);
-            let (commands, is_full) = (batch.commands(), !has_room(&batch));
+            let (commands, is_full) = (batch.commands(), !fits_another_part(&batch));
             // An empty batch is refused: nothing waits.
             let Ok(payload) = batch.finish(self.clocks.now_ms()) else {
                 return;
@@ -493,7 +491,7 @@ impl Lane {
         }
     }
 
-    /// This node leads, and its disk has no room for entries: others are about to lead the group.
+    /// This node leads, and its disk has no space for entries: others are about to lead the group.
     fn wait_for_successor(&mut self) {
         self.turn_away(None);
         if self.outbox.has_more() && self.resume_at.is_none() {
@@ -503,7 +501,7 @@ impl Lane {
 
     fn add_own(&mut self, batch: &mut BatchBuilder, sources: &mut Vec<Source>, parts_max: usize) {
         for _ in 0..parts_max {
-            if !has_room(batch) {
+            if !fits_another_part(batch) {
                 return;
             }
             let Some(sending) = self.outbox.next(Instant::now()) else {
@@ -511,12 +509,12 @@ impl Lane {
             };
             batch
                 .push(sending.part)
-                .expect("an outbox makes parts that fit where there is room");
+                .expect("an outbox makes parts that fit into a batch that is not full");
             sources.push(Source::Own(sending.ticket));
         }
     }
 
-    /// Tells those who took this node for the leader that it is not.
+    /// Answers the nodes that took this node for the leader that it is not.
     fn turn_away(&mut self, leader: Option<NodeId>) {
         for visitor in self.parts.drain(..) {
             visitor.reply.ok(Submitted::NotLeader(leader).encode());
@@ -543,7 +541,7 @@ impl Lane {
         let settlement = match answer {
             Ok(body) => {
                 let answer = Submitted::decode(&body).unwrap_or(Submitted::Unknown);
-                // Too much to do is no sign that somebody else leads.
+                // Too much to do is no sign that another node leads.
                 may_lead = answer == Submitted::Busy;
                 if let Submitted::NotLeader(leader) = answer {
                     self.hint = leader;
@@ -569,8 +567,8 @@ impl Lane {
         }
     }
 
-    /// A replica that follows on the fast path has no timer that would tell it that its leader does not lead
-    /// any more; a refusal does.
+    /// A replica that follows on the fast path has no timer that would reveal that its leader does not lead any more;
+    /// a refusal does.
     fn doubt(&self) {
         if let Some(group) = self.group.upgrade() {
             group.doubt_leader();
@@ -622,9 +620,9 @@ impl Lane {
         self.answer(answers);
     }
 
-    fn answer(&self, answers: Answers<Answer>) {
+    fn answer(&self, answers: Answers<Submitter>) {
         for (reply, verdict) in answers {
-            // Whoever asked may have gone away.
+            // The caller may have gone away.
             let _ = reply.verdict.send(verdict);
         }
     }
@@ -641,7 +639,7 @@ enum Towards {
 }
 
 /// Whether any part fits.
-fn has_room(batch: &BatchBuilder) -> bool {
+fn fits_another_part(batch: &BatchBuilder) -> bool {
     batch.bytes_len() + PART_LENGTH_BYTES + PART_BYTES_MAX <= BATCH_BYTES_MAX
         && batch.commands() + COMMANDS_PER_PART_MAX <= COMMANDS_PER_BATCH_MAX
         && batch.len() < PARTS_MAX
@@ -650,10 +648,13 @@ fn has_room(batch: &BatchBuilder) -> bool {
 /// Where a part of an entry came from.
 enum Source {
     Own(Ticket),
-    Other { reply: Reply, _place: Place },
+    Other {
+        reply: Reply,
+        _reservation: Reservation,
+    },
 }
 
-/// Tells other nodes what their parts of an entry came to, and returns what our own did.
+/// Sends other nodes the outcomes of their parts of an entry, and returns those of our own.
 fn distribute(proposal: Proposal, sources: Vec<Source>) -> Vec<(Ticket, Settlement)> {
     let (mut outcomes, otherwise) = match proposal {
         Ok(parts) => (parts.into_iter(), Submitted::Unknown),
@@ -679,7 +680,7 @@ fn settlement(answer: Submitted) -> Settlement {
     match answer {
         Submitted::Outcomes(outcomes) => Settlement::Outcomes(outcomes),
         Submitted::NotLeader(_) | Submitted::Busy => Settlement::Rejected,
-        Submitted::NoRoom => Settlement::NoRoom,
+        Submitted::NoDiskSpace => Settlement::NoDiskSpace,
         Submitted::Unknown => Settlement::Unknown,
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct Group {
     host: Arc<dyn Host>,
     /// How many hold it.
     handles: AtomicUsize,
-    /// What the directory says of it; set once somebody on this node has read it there.
+    /// What the directory says of it; set once a task on this node has read it there.
     record: OnceLock<Arc<Channel>>,
     replica: OnceCell<Arc<Replica>>,
     /// Whether it has its memory, as far as its own mark says; see [`Group::is_recovering`].
@@ -74,8 +74,8 @@ pub(crate) struct Group {
     /// When it was last of use to anybody, in milliseconds of [`Context::now_ms`]; 0 if it never was
     /// since it is awake: what a leader says without entries, or a look at it, is no use.
     used_ms: AtomicU64,
-    /// When its leader was last heard, or it woke.
-    heard_ms: AtomicU64,
+    /// The time of the last contact with its leader, or of its waking.
+    contact_ms: AtomicU64,
 }
 
 impl Group {
@@ -101,13 +101,13 @@ impl Group {
             searches: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
             used_ms: AtomicU64::new(0),
-            heard_ms: AtomicU64::new(ctx.now_ms()),
+            contact_ms: AtomicU64::new(ctx.now_ms()),
             ctx,
             host,
         })
     }
 
-    /// Whether somebody holds it.
+    /// Whether a handle of the group exists.
     pub(crate) fn is_held(&self) -> bool {
         self.handles.load(Ordering::Acquire) > 0
     }
@@ -172,8 +172,8 @@ impl Group {
             .is_some_and(|replicas| replicas.contains(&this_node))
     }
 
-    /// Whether this node's replica can answer for the group. While it recovers the others do, or has no room for
-    /// what they write.
+    /// Whether this node's replica can answer for the group. The other replicas answer while this one recovers, or
+    /// lacks the disk space for their entries.
     pub(crate) fn serves_here(&self) -> bool {
         self.is_here()
             && !self.is_recovering()
@@ -203,13 +203,13 @@ impl Group {
         self.replica.get().cloned()
     }
 
-    /// Whether this node has somebody find out who leads, or stands for election.
+    /// Whether this node is looking for the leader, or is a candidate.
     pub(crate) fn is_ensuring_leader(&self) -> bool {
         self.searches.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the replica leads, or follows a leader that can be reached, without openraft. If that
-    /// leader does not lead any more, whoever wants something of it finds out.
+    /// Whether the replica leads, or follows a leader that can be reached, without openraft. If that leader does not
+    /// lead any more, the next request to it reveals that.
     pub(crate) fn is_led_on_fast_path(&self, replica: &Replica) -> bool {
         let leader = replica.consensus.leader().likely();
         replica.consensus.is_on_fast_path()
@@ -233,30 +233,30 @@ impl Group {
         self.wanted.notify_one();
     }
 
-    /// Somebody uses the group now.
+    /// Records that the group is used now.
     pub(crate) fn touch(&self) {
         self.used_ms.store(self.ctx.now_ms(), Ordering::Relaxed);
     }
 
-    /// Somebody used it at another node, so long ago.
+    /// Records that the group was used at another node, so long ago.
     pub(crate) fn used_elsewhere(&self, unused_ms: u64) {
         let used_ms = self.ctx.now_ms().saturating_sub(unused_ms);
         self.used_ms.fetch_max(used_ms, Ordering::Relaxed);
     }
 
-    pub(crate) fn note_heard(&self) {
-        self.heard_ms.store(self.ctx.now_ms(), Ordering::Relaxed);
+    pub(crate) fn note_contact(&self) {
+        self.contact_ms.store(self.ctx.now_ms(), Ordering::Relaxed);
     }
 
     pub(crate) fn used_ms(&self) -> u64 {
         self.used_ms.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn heard_ms(&self) -> u64 {
-        self.heard_ms.load(Ordering::Relaxed)
+    pub(crate) fn contact_ms(&self) -> u64 {
+        self.contact_ms.load(Ordering::Relaxed)
     }
 
-    /// Nothing waits in it. Somebody may still be about to use it, unless nobody holds it.
+    /// Nothing waits in it. The holder of a handle may still be about to use it.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_silent = self.lane.get().is_none_or(LaneHandle::is_empty);
         is_silent && self.appends.is_empty()
@@ -274,8 +274,8 @@ impl Group {
         self.before.clone()
     }
 
-    /// Has every follower brought level: by what is on its way already, or by openraft, which takes over
-    /// at the leader then. False if the leader did not say so.
+    /// Has every follower catch up: by what is on its way already, or by openraft, to which the leader then falls
+    /// back. False if the leader did not say so.
     pub(crate) async fn have_leader_fall_back(&self, replica: &Replica) -> bool {
         match replica.consensus.leader().likely() {
             Some(leader) if leader == self.ctx.node() => {
@@ -306,7 +306,7 @@ impl Group {
             .map_or_else(GroupStatus::default, |replica| {
                 let view = replica.consensus.leader();
                 let log = replica.consensus.group().log_state();
-                // Who replicates on the fast path has no heartbeats, and need not have heard its leader yet.
+                // The fast path has no heartbeats, so a follower may have had no request from its leader yet.
                 let presumed = view.likely().filter(|_| self.is_led_on_fast_path(&replica));
                 GroupStatus {
                     leader: view.leader.or(presumed),
@@ -328,8 +328,8 @@ impl GroupHandle {
             .get_or_init(|| lane::start(self.downgrade(), &self.ctx, self.host.supplies()))
     }
 
-    /// Whoever this replica takes for the leader has refused something. A replica that follows on the fast path
-    /// has no timer that would tell it that its leader does not lead any more.
+    /// The node that this replica takes for the leader has refused a request. A replica that follows on the fast path
+    /// has no timer that would reveal that its leader does not lead any more.
     pub(crate) fn doubt_leader(&self) {
         if let Some(replica) = self.open_replica()
             && replica.consensus.is_on_fast_path()

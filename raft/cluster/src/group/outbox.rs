@@ -1,9 +1,8 @@
 //! What one node has to say to one group, in order and exactly once.
 //!
-//! Commands are numbered within a session and sent in parts, several under way at a time. The
-//! group's state machine takes each number once and in turn, so a part whose fate is unknown is
-//! simply sent again, to whoever leads now. (Sessions: Raft dissertation, section 6.3; the window of
-//! numbered parts: Kafka's idempotent producer.)
+//! Commands are numbered within a session and sent in parts, several under way at a time. The group's state machine
+//! takes each number once and in turn, so a part whose fate is unknown is simply sent again, to the current leader.
+//! (Sessions: Raft dissertation, section 6.3; the window of numbered parts: Kafka's idempotent producer.)
 //!
 //! The group knows one session of each node, the newest. It refuses one that is older, as happens to
 //! a node that has forgotten how far its sessions were ([`crate::sequence`]); the outbox then begins
@@ -35,7 +34,7 @@ pub(crate) const FLIGHTS_MAX: usize = 8;
 /// How long a part of unknown fate is sent again before its session is given up.
 pub(crate) const ABANDON_AFTER: Duration = Duration::from_secs(30);
 
-/// A command on its way, with whoever waits for it.
+/// A command on its way, with the caller that waits for it.
 #[derive(Debug)]
 pub(crate) struct Draft<R> {
     pub(crate) command: EncodedCommand,
@@ -53,7 +52,7 @@ pub(crate) enum Verdict {
     /// Certainly not taken.
     NoLeader,
     /// Certainly not taken: the leader's disk is nearly full.
-    NoRoom,
+    NoDiskSpace,
     Unknown,
 }
 
@@ -64,7 +63,7 @@ pub(crate) enum Settlement {
     /// This try certainly did not put it into a log.
     Rejected,
     /// As `Rejected`, for want of disk space.
-    NoRoom,
+    NoDiskSpace,
     Unknown,
 }
 
@@ -207,7 +206,7 @@ impl<R> Outbox<R> {
                 self.stall(ticket);
                 Vec::new()
             }
-            Settlement::NoRoom => {
+            Settlement::NoDiskSpace => {
                 self.stall(ticket);
                 self.refuse_what_never_left()
             }
@@ -293,7 +292,7 @@ impl<R> Outbox<R> {
         let next = self.waiting.iter().take(COMMANDS_PER_PART_MAX);
         let mut drafts = Vec::with_capacity(next.len());
         let bytes = next.map(|draft| draft.command.bytes_len()).sum();
-        let mut builder = PartBuilder::with_room(self.session, first, bytes);
+        let mut builder = PartBuilder::with_capacity(self.session, first, bytes);
         while let Some(draft) = self.waiting.front() {
             match builder.push(&draft.command) {
                 Ok(()) => {}
@@ -432,12 +431,12 @@ impl<R> Outbox<R> {
                 break;
             }
             self.next_number = flight.first;
-            answers.extend(answer_all(flight, &Verdict::NoRoom));
+            answers.extend(answer_all(flight, &Verdict::NoDiskSpace));
         }
         answers.extend(
             self.waiting
                 .drain(..)
-                .map(|draft| (draft.reply, Verdict::NoRoom)),
+                .map(|draft| (draft.reply, Verdict::NoDiskSpace)),
         );
         answers
     }

@@ -111,7 +111,7 @@ impl SharedRounds {
             };
             let result = round().await;
             for sender in waiting {
-                // Whoever asked may have gone away.
+                // The caller may have gone away.
                 let _ = sender.send(result.clone());
             }
         }

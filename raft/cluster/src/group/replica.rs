@@ -59,9 +59,9 @@ impl GroupHandle {
     /// The replica, opened if need be.
     ///
     /// # Errors
-    /// `Stopping`, `Recovering` before a replica without a memory knows what it has promised, `NoLeader`
-    /// if it holds nothing and the directory's word does not come, or `Storage` if the group's state
-    /// cannot be read.
+    /// `Stopping`, `Recovering` before a replica without a memory knows what it has promised, `NoLeader` if it holds
+    /// nothing and the directory's record of the channel does not come, or `Storage` if the group's state cannot be
+    /// read.
     pub(crate) async fn replica(&self) -> Result<Arc<Replica>, ReadError> {
         if let Some(replica) = self.replica.get() {
             return Ok(Arc::clone(replica));
@@ -72,7 +72,7 @@ impl GroupHandle {
         self.open_replica_once().await
     }
 
-    /// As [`GroupHandle::replica`], for whoever sees to its recovery: it finds out what it has promised first.
+    /// As [`GroupHandle::replica`], for the recovery task: the replica finds out what it has promised first.
     ///
     /// # Errors
     /// `Stopping`, `Recovering` if not all others say so, or `Storage` if the group's state cannot be
@@ -81,8 +81,7 @@ impl GroupHandle {
         if let Some(replica) = self.replica.get() {
             return Ok(Arc::clone(replica));
         }
-        // On a task of its own: whoever asks may go away, and a half-opened replica would block the
-        // next try.
+        // On a task of its own: the caller may go away, and a half-opened replica would block the next try.
         let group = self.clone();
         let opening = tokio::spawn(async move {
             let mut fresh = false;
@@ -158,8 +157,8 @@ impl GroupHandle {
                 _ = stopping.wait_for(|stopping| *stopping) => return Err(ReadError::Stopping),
                 () = pause(overdue_after) => {}
             }
-            // Where it replicates without openraft it hears of what went missing on the way only so.
-            // What was computed here has arrived: only its rows are late.
+            // On the fast path, this is the only way in which the replica learns of requests that were lost. What was
+            // computed here has arrived: only its rows are late.
             if replica.consensus.computed_next().load(Ordering::Acquire) < wanted {
                 self.have_leader_fall_back(&replica).await;
             }

@@ -12,7 +12,7 @@ const OUTCOMES: u8 = 0;
 const NOT_LEADER: u8 = 1;
 const UNKNOWN: u8 = 2;
 const BUSY: u8 = 3;
-const NO_ROOM: u8 = 4;
+const NO_DISK_SPACE: u8 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Submitted {
@@ -24,7 +24,7 @@ pub(crate) enum Submitted {
     /// Certainly not taken: too much waits there.
     Busy,
     /// Certainly not taken: the leader's disk is nearly full.
-    NoRoom,
+    NoDiskSpace,
 }
 
 impl Submitted {
@@ -43,7 +43,7 @@ impl Submitted {
             }
             Submitted::Unknown => bytes.put_u8(UNKNOWN),
             Submitted::Busy => bytes.put_u8(BUSY),
-            Submitted::NoRoom => bytes.put_u8(NO_ROOM),
+            Submitted::NoDiskSpace => bytes.put_u8(NO_DISK_SPACE),
         }
         bytes.freeze()
     }
@@ -60,7 +60,7 @@ impl Submitted {
             }
             (UNKNOWN, 0) => Some(Submitted::Unknown),
             (BUSY, 0) => Some(Submitted::Busy),
-            (NO_ROOM, 0) => Some(Submitted::NoRoom),
+            (NO_DISK_SPACE, 0) => Some(Submitted::NoDiskSpace),
             _ => None,
         }
     }
@@ -80,7 +80,7 @@ mod tests {
             Submitted::NotLeader(Some(3)),
             Submitted::Unknown,
             Submitted::Busy,
-            Submitted::NoRoom,
+            Submitted::NoDiskSpace,
         ];
         for answer in answers {
             assert_eq!(Submitted::decode(&answer.encode()), Some(answer));

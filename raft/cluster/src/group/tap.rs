@@ -122,7 +122,7 @@ impl Commits for Tap {
             recent.push(Arc::clone(batch));
         }
         self.delivery.committed(self.group, batch);
-        // Last: whoever sees the head finds the batch.
+        // Last: a reader that sees the head finds the batch.
         self.heads.send_replace(last_seq(batch));
     }
 

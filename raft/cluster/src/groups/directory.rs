@@ -1,5 +1,5 @@
-//! The directory as this node reads and writes it. Every node holds a replica, so what exists is
-//! found without asking anybody; only "it does not exist" needs the leader's word.
+//! The directory as this node reads and writes it. Every node holds a replica, so what exists is found without asking
+//! anybody; only "it does not exist" needs the leader's confirmation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ impl Groups {
         replication == wanted && known == configured
     }
 
-    /// The command that tells the directory of the configured nodes.
+    /// The command that records the configured nodes in the directory.
     pub(crate) fn set_nodes(&self) -> EncodedCommand {
         let members = self.ctx.options.members.iter();
         EncodedCommand::new(&directory::Command::SetNodes {

@@ -47,8 +47,8 @@ pub(crate) struct Groups {
     recovery: Arc<Recovery>,
     witness: Arc<Witness>,
     consensus: ConsensusOptions,
-    /// Groups below this number may have been founded before this process began; all, until the directory
-    /// was read once.
+    /// Groups below this number may have been bootstrapped before this process began; all, until the directory was
+    /// read once.
     bootstrapped_before: AtomicU64,
     /// Replicas opened and closed since the start.
     opened: AtomicU64,
@@ -94,7 +94,7 @@ impl Groups {
         &self.supplies.commands
     }
 
-    /// The group, made if nobody has asked for it before. Its replica is opened by whoever needs it.
+    /// The group, made if nobody has asked for it before. Its replica is opened on first use.
     pub(crate) fn get(&self, id: GroupId) -> GroupHandle {
         // Read before the lock is taken: it may come from the disk. A group that is awake knows.
         let recovered = self.recovery.concerns(id)
@@ -129,7 +129,7 @@ impl Groups {
         group.open_replica().is_none() && group.serves_here() && self.openings.are_overloaded()
     }
 
-    /// The directory has come so far: groups from `next` on were never founded by an earlier life of this disk.
+    /// The directory has come so far: groups from `next` on were never bootstrapped by an earlier life of this disk.
     pub(crate) fn note_next_group(&self, next: u64) {
         self.bootstrapped_before.fetch_min(next, Ordering::AcqRel);
     }

@@ -1,4 +1,4 @@
-//! How a replica is opened: what it waits for, what it may do, and who hears of what it commits.
+//! How a replica is opened: what it waits for, what it may do, and who is notified of what it commits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,8 +19,8 @@ use crate::group::storage_error;
 use crate::group::tap::Tap;
 use crate::recovery::promise::promise;
 
-/// How long somebody waits for the directory's word of a channel that nothing is known of here.
-const HEARD_OF_WITHIN: Duration = Duration::from_secs(1);
+/// How long an opening waits for the directory's record of a channel that nothing is known of here.
+const DIRECTORY_WAIT: Duration = Duration::from_secs(1);
 
 impl Groups {
     pub(super) async fn open_replica(
@@ -32,7 +32,7 @@ impl Groups {
             before.ended().await;
         }
         // What this node has promised may be more than its disk says, if that is an older copy.
-        self.witness.heard_all().await;
+        self.witness.wait_for_introductions().await;
         let (turn, stored) = loop {
             let turn = self.openings.turn(group.is_wanted()).await;
             if ctx.is_stopping() {
@@ -44,7 +44,7 @@ impl Groups {
             }
             // Others need not wait for the directory.
             drop((stored, turn));
-            self.hear_of(group).await?;
+            self.wait_for_channel(group).await?;
             group.keep_turn();
         };
         let recovering = group.is_recovering();
@@ -93,9 +93,9 @@ impl Groups {
         Ok(Arc::new(Replica::new(consensus, tap, rows)))
     }
 
-    /// Waits until this node has heard of the channel, of which there is nothing else here yet that a
-    /// replica could begin with: a peer may have heard of it sooner.
-    async fn hear_of(&self, group: &GroupHandle) -> Result<(), ReadError> {
+    /// Waits until this node's directory lists the channel, of which there is nothing else here yet that a replica
+    /// could begin with: a peer may have learned of it sooner.
+    async fn wait_for_channel(&self, group: &GroupHandle) -> Result<(), ReadError> {
         group.learn();
         if group.has_record() {
             return Ok(());
@@ -104,7 +104,7 @@ impl Groups {
         if directory.open_replica().is_none() {
             return Err(ReadError::NoLeader);
         }
-        let caught_up = tokio::time::timeout(HEARD_OF_WITHIN, directory.is_caught_up());
+        let caught_up = tokio::time::timeout(DIRECTORY_WAIT, directory.is_caught_up());
         caught_up.await.unwrap_or(Err(ReadError::NoLeader))?;
         group.learn();
         match group.has_record() {

@@ -23,7 +23,7 @@ const AT_ONCE_MAX: usize = 64;
 /// not stand in this line either.
 const IN_LINE_MAX: usize = 4_096;
 
-/// The same if whoever had the last turn has waited for longer than this: its client has a second left.
+/// The same if the request that had the last turn has waited for longer than this: its client has a second left.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Openings {
@@ -131,7 +131,7 @@ mod tests {
         drop(two);
         assert!(
             !openings.are_overloaded(),
-            "whoever gives up is not in line"
+            "a caller that gives up is not in line"
         );
         drop(first);
         let _second = one.await;

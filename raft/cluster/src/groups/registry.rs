@@ -82,8 +82,8 @@ impl Registry {
         }
     }
 
-    /// Takes a group out if nobody holds it, nothing waits in it, and `may` agrees: one critical
-    /// section, since whoever wants the group needs this lock.
+    /// Takes a group out if nobody holds it, nothing waits in it, and `may` agrees: one critical section, since
+    /// getting a handle of the group needs this lock.
     pub(crate) fn retire(&self, id: GroupId, may: impl FnOnce(&Group) -> bool) -> Option<Retired> {
         let mut slots = lock(&self.slots);
         let slot = slots.get_mut(&id)?;
@@ -108,7 +108,7 @@ impl Registry {
         {
             slots.remove(&id);
         }
-        // The receivers hear of it by the drop.
+        // The drop wakes the receivers.
         drop(closed);
     }
 

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 #[derive(Default)]
 pub(crate) struct Absences {
-    /// For each node, the groups that were closed here without its word that it is level: a number for
+    /// For each node, the groups that were closed here without its confirmation that it has caught up: a number for
     /// each channel that was used while it was away.
     lagging: Mutex<BTreeMap<NodeId, BTreeSet<GroupId>>>,
     /// Nodes that are being asked. A permit says that one was lost and came back meanwhile.

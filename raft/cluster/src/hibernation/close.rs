@@ -12,9 +12,9 @@ use crate::groups::registry::Retired;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Log {
     Kept,
-    /// Purged up to its last entry. All replicas are level there, so a leader that wakes finds where
-    /// its followers stand with the first request instead of searching for it. It asks with an entry
-    /// in its hand: without any it would send a snapshot.
+    /// Purged up to its last entry. All replicas have caught up to that entry, so a leader that wakes finds each
+    /// follower's match index with the first request instead of searching for it. It asks with an entry in its hand:
+    /// without any it would send a snapshot.
     Purged,
 }
 

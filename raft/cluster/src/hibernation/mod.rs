@@ -1,8 +1,8 @@
-//! Channels that nobody uses cost nothing: their replicas are closed, on all nodes, until somebody
-//! uses them again (docs/adr/0016).
+//! Channels that nobody uses cost nothing: their replicas are closed, on all nodes, until a client uses them again
+//! (docs/adr/0016).
 //!
 //! ```text
-//! sweep ─ policy ─▶ ask the followers ─ caught up ─▶ retire ─▶ close ─▶ tell the followers to hibernate
+//! sweep ─ policy ─▶ ask the followers ─ caught up ─▶ retire ─▶ close ─▶ have the followers hibernate
 //! ```
 //!
 //! A group that sleeps has no entry in memory but, where it was led, one bit. It wakes when anybody

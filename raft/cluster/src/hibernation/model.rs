@@ -1,7 +1,7 @@
-//! Three nodes and one group under random events, with messages that are lost or late, and followers
-//! that are cut off. Checked: the policy closes nothing that is in use, here or at another node that
-//! can be asked, a leader closes only where its followers are level or noted as missing, and whatever
-//! was lost, all are level and asleep in the end.
+//! Three nodes and one group under random events, with messages that are lost or late, and followers that are cut
+//! off. Checked: the policy closes nothing that is in use, here or at another node that can be asked, a leader closes
+//! only where its followers are caught up or noted as missing, and whatever was lost, all are caught up and asleep in
+//! the end.
 
 use std::time::Duration;
 
@@ -29,16 +29,16 @@ const QUIET_MS: u64 = 5_000;
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// A client writes through a node; whether the followers hear of it at once.
+    /// A client writes through a node; whether the followers receive the entry at once.
     Write {
         node: usize,
-        heard: [bool; 3],
+        contact: [bool; 3],
     },
     /// A client reads what a node has.
     Use {
         node: usize,
     },
-    /// Somebody holds the group for a while.
+    /// A task holds the group for a while.
     Hold {
         node: usize,
         ms: u64,
@@ -59,7 +59,7 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        (0..3_usize, any::<[bool; 3]>()).prop_map(|(node, heard)| Event::Write { node, heard }),
+        (0..3_usize, any::<[bool; 3]>()).prop_map(|(node, contact)| Event::Write { node, contact }),
         (0..3_usize).prop_map(|node| Event::Use { node }),
         (1..3_usize).prop_map(|follower| Event::Cut { follower }),
         Just(Event::Join),
@@ -72,11 +72,11 @@ fn event() -> impl Strategy<Value = Event> {
 #[derive(Clone, Copy, Default)]
 struct Node {
     awake: bool,
-    /// When somebody used it here, or elsewhere, as far as it knows.
+    /// When a client used it here, or elsewhere, as far as it knows.
     used_ms: u64,
-    /// When somebody used it here, since it is awake: what was before is forgotten.
+    /// When a client used it here, since it is awake: what was before is forgotten.
     used_here_ms: u64,
-    heard_ms: u64,
+    contact_ms: u64,
     held_until_ms: u64,
     last: u64,
 }
@@ -98,7 +98,7 @@ impl World {
         if !node.awake {
             *node = Node {
                 awake: true,
-                heard_ms: now_ms,
+                contact_ms: now_ms,
                 held_until_ms: node.held_until_ms,
                 last: node.last,
                 ..Node::default()
@@ -117,7 +117,7 @@ impl World {
         (node.used_ms, node.used_here_ms) = (now_ms, now_ms);
     }
 
-    fn write(&mut self, node: usize, heard: [bool; 3]) {
+    fn write(&mut self, node: usize, contact: [bool; 3]) {
         self.read(node);
         if !self.is_up(node) {
             return;
@@ -125,14 +125,14 @@ impl World {
         self.read(0);
         self.nodes[0].last += 1;
         for follower in [1, 2] {
-            if heard[follower] {
-                self.hear(follower);
+            if contact[follower] {
+                self.replicate_to(follower);
             }
         }
     }
 
     /// A follower gets all that the leader has.
-    fn hear(&mut self, follower: usize) {
+    fn replicate_to(&mut self, follower: usize) {
         if !self.is_up(follower) {
             return;
         }
@@ -140,7 +140,7 @@ impl World {
         let last = self.nodes[0].last;
         let now_ms = self.now_ms;
         let follower = &mut self.nodes[follower];
-        follower.heard_ms = now_ms;
+        follower.contact_ms = now_ms;
         if follower.last < last {
             (follower.last, follower.used_ms) = (last, now_ms);
         }
@@ -155,14 +155,14 @@ impl World {
         self.missing = self.missing.filter(|missing| *missing != follower);
         if asked && self.nodes[follower].last != self.nodes[0].last {
             self.wake(0);
-            self.hear(follower);
+            self.replicate_to(follower);
         }
     }
 
-    fn facts(&self, at: usize, level: bool) -> Facts {
+    fn facts(&self, at: usize, caught_up: bool) -> Facts {
         let node = &self.nodes[at];
         let since = |ms: u64| Duration::from_millis(self.now_ms - ms);
-        let silent = since(node.heard_ms);
+        let silent = since(node.contact_ms);
         Facts {
             idle: since(node.used_ms),
             quiet: node.held_until_ms <= self.now_ms,
@@ -170,7 +170,7 @@ impl World {
             role: match at {
                 0 => Role::Leader {
                     settled: true,
-                    level,
+                    caught_up,
                 },
                 _ if self.is_up(at) => Role::Follower { silent },
                 _ => Role::Leaderless { silent },
@@ -181,8 +181,8 @@ impl World {
     fn tick(&mut self, arrives: bool) -> Result<(), TestCaseError> {
         self.now_ms += TICK_MS;
         if self.nodes[0].awake && self.now_ms.is_multiple_of(HEARTBEAT_MS) && arrives {
-            self.hear(1);
-            self.hear(2);
+            self.replicate_to(1);
+            self.replicate_to(2);
         }
         for at in 0..3 {
             if !self.nodes[at].awake {
@@ -199,10 +199,10 @@ impl World {
                 }
                 Decision::Close => {
                     prop_assert!(facts.quiet && at != 0);
-                    let heard = facts
-                        .idle
-                        .min(Duration::from_millis(self.now_ms - self.nodes[at].heard_ms));
-                    prop_assert!(heard >= RULES.idle_pressed);
+                    let contact = facts.idle.min(Duration::from_millis(
+                        self.now_ms - self.nodes[at].contact_ms,
+                    ));
+                    prop_assert!(contact >= RULES.idle_pressed);
                     self.nodes[at].awake = false;
                 }
             }
@@ -210,7 +210,7 @@ impl World {
         Ok(())
     }
 
-    /// The leader asks its followers, and closes if they are all level and nobody uses the group.
+    /// The leader asks its followers, and closes if they have all caught up and nobody uses the group.
     fn ask(&mut self) -> Result<(), TestCaseError> {
         let asked: Vec<usize> = [1, 2]
             .into_iter()
@@ -238,9 +238,9 @@ impl World {
         self.nodes[0].awake = false;
         self.missing = self.cut;
         for follower in asked {
-            // The word to rest.
-            let rests = self.facts(follower, false).quiet;
-            self.nodes[follower].awake &= !rests;
+            // The request to hibernate.
+            let hibernates = self.facts(follower, false).quiet;
+            self.nodes[follower].awake &= !hibernates;
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ proptest! {
         let mut world = World::default();
         for event in events {
             match event {
-                Event::Write { node, heard } => world.write(node, heard),
+                Event::Write { node, contact } => world.write(node, contact),
                 Event::Use { node } => world.read(node),
                 Event::Cut { follower } => {
                     world.join();
@@ -270,14 +270,14 @@ proptest! {
                         world.tick(arrives)?;
                     }
                 }
-                // What it remembers dies with it; whoever has sockets asks it how far it is.
+                // What it remembers dies with it; a node with sockets asks it how far it is.
                 Event::Die => {
                     world.nodes[0].awake = false;
                     world.missing = world.cut;
                     for follower in [1, 2] {
                         if world.is_up(follower) && world.nodes[follower].last != world.nodes[0].last {
                             world.wake(0);
-                            world.hear(follower);
+                            world.replicate_to(follower);
                         }
                     }
                 }
@@ -340,7 +340,7 @@ fn under_pressure_what_is_used_all_the_time_stays_awake() {
             pressed: true,
             role: Role::Leader {
                 settled: true,
-                level: true,
+                caught_up: true,
             },
         };
         decide(&RULES, &facts)

@@ -1,10 +1,10 @@
 //! When a replica may be closed. Pure: facts and times in, a decision out.
 //!
-//! Closing is always safe, since a replica keeps what it promised on the disk; this is about not
-//! closing what is in use, and not waking again what was just closed. The leader closes first, once
-//! every follower that can be reached says that it is level: a follower that closed earlier would be
-//! woken by the next heartbeat. Then it tells the followers. One that misses the word hears no
-//! heartbeats any more, and closes after a silence.
+//! Closing is always safe, since a replica keeps what it promised on the disk; this is about not closing what is in
+//! use, and not waking again what was just closed. The leader closes first, once every follower that can be reached
+//! answers that it has caught up: a follower that closed earlier would be woken by the next heartbeat. Then the
+//! leader asks the followers to hibernate. A follower that misses the request receives no heartbeats any more, and
+//! closes after a silence.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ pub(crate) struct Rules {
     /// The same while too many are awake, and for a follower whose leader has closed. One that is
     /// used more often than this would be opened as often again, which costs more than it awake.
     pub(crate) idle_pressed: Duration,
-    /// A follower that has not heard its leader for this long takes it for closed; longer than the
-    /// time between two heartbeats, shorter than an election timeout.
+    /// A follower that has had no request from its leader for this long takes it for closed; longer than the time
+    /// between two heartbeats, shorter than an election timeout.
     pub(crate) silence: Duration,
     /// A replica that knows no leader waits this much longer than `idle`, so that it does not close
     /// amid an election.
@@ -30,7 +30,7 @@ pub(crate) struct Rules {
 /// A group on this node at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
-    /// Since somebody used it, at any node as far as this one was told.
+    /// Since the group's last use, at any node as far as this one knows.
     pub(crate) idle: Duration,
     /// Nobody holds it and nothing waits in it.
     pub(crate) quiet: bool,
@@ -43,22 +43,22 @@ pub(crate) struct Facts {
 pub(crate) enum Role {
     /// No replica is open on this node.
     Absent,
-    /// `settled`: all of its log is applied. `level`: every follower that is up has just said that it
-    /// holds all of it, and has applied it, too.
-    Leader { settled: bool, level: bool },
-    /// Since the last word of a leader that is alive.
+    /// `settled`: all of its log is applied. `caught_up`: every follower that is up has just said that it holds all
+    /// of it, and has applied it, too.
+    Leader { settled: bool, caught_up: bool },
+    /// Since the last request from a leader that is alive.
     Follower { silent: Duration },
-    /// It replicates without openraft, so that nothing wakes it but use. `at_rest`: all that it began
+    /// It replicates without openraft, so that nothing wakes it but use. `is_idle`: all that it began
     /// has ended, and every follower that it has not left out knows it.
-    FastPath { at_rest: bool },
-    /// Nobody is known to lead, or whoever did is dead. Since its last word, or the waking.
+    FastPath { is_idle: bool },
+    /// No leader is known, or the last one is dead. Since that leader's last request, or the waking.
     Leaderless { silent: Duration },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Stay,
-    /// Ask the followers whether they are level.
+    /// Ask the followers whether they have caught up.
     Ask,
     Close,
 }
@@ -75,10 +75,12 @@ pub(crate) fn decide(rules: &Rules, facts: &Facts) -> Decision {
         return Decision::Stay;
     }
     match facts.role {
-        Role::Absent | Role::FastPath { at_rest: true } => Decision::Close,
-        Role::FastPath { at_rest: false } => Decision::Stay,
+        Role::Absent | Role::FastPath { is_idle: true } => Decision::Close,
+        Role::FastPath { is_idle: false } => Decision::Stay,
         Role::Leader { settled: false, .. } => Decision::Stay,
-        Role::Leader { level: false, .. } => Decision::Ask,
+        Role::Leader {
+            caught_up: false, ..
+        } => Decision::Ask,
         Role::Leader { .. } => Decision::Close,
         Role::Follower { silent } if silent >= rules.silence => Decision::Close,
         Role::Follower { .. } => Decision::Stay,

@@ -10,7 +10,7 @@ use accord_transport::Peer;
 use bytes::Bytes;
 
 use super::wire;
-use super::wire::Told;
+use super::wire::PositionReport;
 use crate::api::ReadError;
 use crate::context::Context;
 use crate::group::storage_error;
@@ -25,20 +25,20 @@ pub(super) async fn own(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
     groups: Vec<GroupId>,
-) -> Result<(Vec<GroupId>, Vec<Told>), ReadError> {
+) -> Result<(Vec<GroupId>, Vec<PositionReport>), ReadError> {
     let (ctx, recovery) = (Arc::clone(ctx), Arc::clone(recovery));
     let look = move || {
-        let told = groups.iter().map(|group| {
+        let reported = groups.iter().map(|group| {
             // First: what it has when it has recovered is what counts.
             let is_recovering = recovery.may_have_forgotten(*group);
             let position = ctx.store.position(*group).map_err(storage_error)?;
-            Ok(Told {
+            Ok(PositionReport {
                 position,
                 is_recovering,
             })
         });
-        let told: Result<Vec<_>, ReadError> = told.collect();
-        Ok((groups, told?))
+        let reported: Result<Vec<_>, ReadError> = reported.collect();
+        Ok((groups, reported?))
     };
     let looked = accord_runtime::blocking(look).await;
     looked.unwrap_or(Err(ReadError::Stopping))
@@ -52,7 +52,7 @@ pub(crate) async fn ask(
     peer: &Peer,
     groups: &[GroupId],
     deadline: Duration,
-) -> Result<Vec<Told>, ReadError> {
+) -> Result<Vec<PositionReport>, ReadError> {
     let question = wire::encode_groups(groups.iter().copied());
     let answer = peer.call(kind::POSITIONS, question, deadline).await;
     let answer = answer.map_err(|_| ReadError::NoLeader)?;
@@ -61,8 +61,8 @@ pub(crate) async fn ask(
 
 /// Where another node's log of a group ends. `None` if it is empty, or if it does not say.
 pub(crate) async fn end_of_log(ctx: &Context, node: NodeId, group: GroupId) -> Option<LogId> {
-    let told = ask(&ctx.peer(node)?, &[group], END_DEADLINE).await;
-    told.ok()?.first()?.position.last
+    let reported = ask(&ctx.peer(node)?, &[group], END_DEADLINE).await;
+    reported.ok()?.first()?.position.last
 }
 
 /// Answers another node's question how far this one is in some groups.

@@ -4,10 +4,10 @@
 //! things must not wait for the next message: its replicas are to hold what they missed, and sockets
 //! on either side of the cut are to get it.
 //!
-//! So a node asks one that is back how far it is, in the groups that were closed here without it, and
-//! in the channels that this node has sockets for, since it may be this node that was cut off. Neither
-//! opens anything for that. Only where the two differ is the group woken. There is one such task for
-//! each other node, and it rests as long as it works, so a link that comes and goes makes no storm.
+//! So a node asks one that is back how far it is, in the groups that were closed here without it, and in the channels
+//! that this node has sockets for, since it may be this node that was cut off. Neither opens anything for that. Only
+//! where the two differ is the group woken. There is one such task for each other node, and it pauses as long as it
+//! works, so a link that comes and goes makes no storm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl Hibernation {
         }
     }
 
-    /// A node can be reached again: brings level what slept while it was away.
+    /// A node can be reached again: catches up the groups that hibernated while it was away.
     pub(crate) fn returned(self: &Arc<Self>, node: NodeId) {
         if let Some(again) = self.absences.begin(node) {
             let running = Arc::clone(self).welcome(node, again);
@@ -134,7 +134,7 @@ impl Hibernation {
         let look = move || {
             let mut held = Vec::new();
             for group in groups {
-                // Somebody on this node has found it there before, and nothing is deleted.
+                // A task on this node has found it there before, and nothing is deleted.
                 let found =
                     directory::channel_of_group(&replica.rows, group.0).map_err(storage_error)?;
                 let is_held = found.is_some_and(|channel| {

@@ -38,7 +38,7 @@ const PAUSE_MAX: Duration = PING_EVERY.saturating_mul(2);
 /// A group that is used more often stays awake, however many are: closing and opening three replicas
 /// costs a few milliseconds of a processor, and three that are awake cost about as much in a second.
 const IDLE_PRESSED: Duration = Duration::from_secs(1);
-/// How long a follower may take to say which groups it is level in.
+/// How long a follower may take to answer in which groups it has caught up.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
 /// Groups that close at the same time.
 const CLOSINGS_AT_ONCE_MAX: usize = 256;
@@ -150,27 +150,28 @@ impl Sweep<'_> {
         let close: Vec<_> = with(Decision::Close).map(|id| (id, None)).collect();
         self.close(&close).await;
         let ask: Vec<_> = with(Decision::Ask).collect();
-        let level = self.ask(&ask).await;
-        self.close(&level).await;
+        let caught_up = self.ask(&ask).await;
+        self.close(&caught_up).await;
     }
 
-    /// `level` is what its followers say, if they were asked.
-    fn decision(&self, group: &Group, level: Option<&CaughtUpFollowers>) -> Decision {
+    /// `caught_up` is what its followers say, if they were asked.
+    fn decision(&self, group: &Group, caught_up: Option<&CaughtUpFollowers>) -> Decision {
         if group.id == DIRECTORY || group.is_recovering() {
             return Decision::Stay;
         }
         // Both may have been moved on since this sweep began.
         let since = |ms: u64| Duration::from_millis(self.now_ms.saturating_sub(ms));
-        let silent = since(group.heard_ms());
+        let silent = since(group.contact_ms());
         let role = match group.open_replica() {
             None => Role::Absent,
             Some(replica) if replica.consensus.is_on_fast_path() => Role::FastPath {
-                at_rest: replica.consensus.is_at_rest(),
+                is_idle: replica.consensus.is_at_rest(),
             },
             Some(replica) => match replica.consensus.leader().leader {
                 Some(leader) if leader == self.ctx.node() => Role::Leader {
                     settled: replica.consensus.is_settled(),
-                    level: level.is_some_and(|level| self.has_caught_up(&replica, level)),
+                    caught_up: caught_up
+                        .is_some_and(|caught_up| self.has_caught_up(&replica, caught_up)),
                 },
                 Some(leader) if self.ctx.takes_part(group.id, leader) => Role::Follower { silent },
                 _ => Role::Leaderless { silent },
@@ -202,10 +203,10 @@ impl Sweep<'_> {
 
     /// Whether all followers that are up have all of the leader's log. One that was down when they
     /// were asked is asked, too, once it is up.
-    fn has_caught_up(&self, leader: &Replica, level: &CaughtUpFollowers) -> bool {
+    fn has_caught_up(&self, leader: &Replica, caught_up: &CaughtUpFollowers) -> bool {
         let followers = self.followers(leader);
-        let missing = level.missing(&followers);
-        leader.consensus.group().log_state().last == Some(level.last)
+        let missing = caught_up.missing(&followers);
+        leader.consensus.group().log_state().last == Some(caught_up.last)
             && !missing.iter().any(|node| self.ctx.is_whole(*node))
     }
 
@@ -215,17 +216,17 @@ impl Sweep<'_> {
         followers
     }
 
-    /// Closes these, unless somebody uses them again, and tells the followers of those led here.
+    /// Closes these groups unless they are in use again, and asks the followers of those led here to hibernate.
     async fn close(&self, ids: &[(GroupId, Option<CaughtUpFollowers>)]) {
         for some in ids.chunks(CLOSINGS_AT_ONCE_MAX) {
             let mut leaving = Vec::new();
             let mut closing = Vec::new();
-            for (id, level) in some {
-                let Some((retired, led)) = self.retire(*id, level.as_ref()) else {
+            for (id, caught_up) in some {
+                let Some((retired, led)) = self.retire(*id, caught_up.as_ref()) else {
                     continue;
                 };
-                let missing = match (&led, level) {
-                    (Some(led), Some(level)) => level.missing(&led.followers),
+                let missing = match (&led, caught_up) {
+                    (Some(led), Some(caught_up)) => caught_up.missing(&led.followers),
                     _ => retired.detached(),
                 };
                 let log = match led.is_some() && missing.is_empty() {
@@ -237,19 +238,19 @@ impl Sweep<'_> {
                 closing.push(close::begin(self.groups, retired, log));
             }
             join_all(closing).await;
-            self.tell(&leaving);
+            self.hibernate_followers(&leaving);
         }
     }
 
     fn retire(
         &self,
         id: GroupId,
-        level: Option<&CaughtUpFollowers>,
+        caught_up: Option<&CaughtUpFollowers>,
     ) -> Option<(Retired, Option<Leaving>)> {
         let mut leaving = None;
         let retired = self.groups.registry.retire(id, |group| {
             leaving = self.leaving(group);
-            self.decision(group, level) == Decision::Close
+            self.decision(group, caught_up) == Decision::Close
         })?;
         Some((retired, leaving))
     }
@@ -268,25 +269,25 @@ impl Sweep<'_> {
         })
     }
 
-    /// Which of these groups all followers that are up are level in. Those in which one is not are
-    /// told at once what is committed. When they were used at the followers is known here from then
-    /// on, so that a group's last use is that at any node, under pressure, too.
+    /// In which of these groups all live followers have caught up. In the other groups the commit index is flushed at
+    /// once. When they were used at the followers is known here from then on, so that a group's last use is that at
+    /// any node, under pressure, too.
     async fn ask(&self, ids: &[GroupId]) -> Vec<(GroupId, Option<CaughtUpFollowers>)> {
         let look = |id: &GroupId| self.groups.registry.look(*id, |group| self.leaving(group));
         let idle: Vec<Leaving> = ids.iter().filter_map(look).flatten().collect();
         // `None` for one in which a follower is behind.
-        let mut levels: BTreeMap<GroupId, Option<CaughtUpFollowers>> = BTreeMap::new();
+        let mut by_group: BTreeMap<GroupId, Option<CaughtUpFollowers>> = BTreeMap::new();
         for leaving in &idle {
-            let level = CaughtUpFollowers {
+            let caught_up = CaughtUpFollowers {
                 last: leaving.idle.place().last,
                 nodes: Vec::new(),
             };
-            levels.insert(GroupId(leaving.idle.group), Some(level));
+            by_group.insert(GroupId(leaving.idle.group), Some(caught_up));
         }
         for (node, asked, answers) in join_all(self.questions(&idle)).await {
             for (position, idle) in asked.iter().enumerate() {
                 let id = GroupId(idle.group);
-                let Some(level) = levels.get_mut(&id) else {
+                let Some(caught_up) = by_group.get_mut(&id) else {
                     continue;
                 };
                 let answer = answers.get(position);
@@ -294,22 +295,24 @@ impl Sweep<'_> {
                     let note = |group: &Group| group.used_elsewhere(answer.unused_ms);
                     self.groups.registry.look(id, note);
                 }
-                match (answer, level.as_mut()) {
-                    (Some(answer), Some(level)) if answer.has_caught_up => level.nodes.push(node),
+                match (answer, caught_up.as_mut()) {
+                    (Some(answer), Some(caught_up)) if answer.has_caught_up => {
+                        caught_up.nodes.push(node)
+                    }
                     // As one that is gone.
                     _ if !self.ctx.is_whole(node) => {}
-                    _ => *level = None,
+                    _ => *caught_up = None,
                 }
             }
         }
-        let mut level = Vec::new();
-        for (id, answered) in levels {
+        let mut caught_up = Vec::new();
+        for (id, answered) in by_group {
             match answered {
-                Some(answered) => level.push((id, Some(answered))),
+                Some(answered) => caught_up.push((id, Some(answered))),
                 None => self.remind(id).await,
             }
         }
-        level
+        caught_up
     }
 
     /// One request to each follower for as many groups as fit; no answer is an empty one.
@@ -341,7 +344,7 @@ impl Sweep<'_> {
         questions
     }
 
-    /// Has the followers of a group hear what is committed; a follower that is not open opens.
+    /// Sends the commit index to a group's followers; a follower that is not open opens.
     async fn remind(&self, id: GroupId) {
         let replica = self.groups.registry.look(id, |group| group.open_replica());
         if let Some(replica) = replica.flatten() {
@@ -349,7 +352,7 @@ impl Sweep<'_> {
         }
     }
 
-    fn tell(&self, leaving: &[Leaving]) {
+    fn hibernate_followers(&self, leaving: &[Leaving]) {
         for (node, idle) in self.by_follower(leaving) {
             let Some(peer) = self.ctx.peer(node) else {
                 continue;

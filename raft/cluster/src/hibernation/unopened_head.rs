@@ -14,11 +14,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::positions;
-use super::wire::Told;
+use super::wire::PositionReport;
 use crate::group::Group;
 
-/// How long the others may take: about as long as a node may be silent. Whoever asks wakes the channel if
-/// this fails.
+/// How long the others may take: about as long as a node may be silent. The caller wakes the channel if this fails.
 const DEADLINE: Duration = Duration::from_secs(1);
 
 /// The seq of the channel's last message. `None` if its replica here is open, or the channel must be woken
@@ -57,8 +56,10 @@ async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
         let Some(answer) = answers.next().await else {
             return false;
         };
-        let agrees = |told: &Told| !told.is_recovering && told.position.last == here.last;
-        if answer.is_ok_and(|told| told.first().is_some_and(agrees)) {
+        let agrees = |reported: &PositionReport| {
+            !reported.is_recovering && reported.position.last == here.last
+        };
+        if answer.is_ok_and(|reported| reported.first().is_some_and(agrees)) {
             missing -= 1;
         }
     }

@@ -70,8 +70,8 @@ pub(super) struct CaughtUp {
     pub(super) unused_ms: u64,
 }
 
-pub(super) fn encode_caught_up(levels: &Vec<CaughtUp>) -> Bytes {
-    codec::encode(levels).into()
+pub(super) fn encode_caught_up(answers: &Vec<CaughtUp>) -> Bytes {
+    codec::encode(answers).into()
 }
 
 pub(super) fn decode_caught_up(body: &[u8]) -> Result<Vec<CaughtUp>, Malformed> {
@@ -89,13 +89,13 @@ pub(super) fn decode_groups(body: &[u8]) -> Result<Vec<GroupId>, Malformed> {
 
 /// What a node says of its replica of a group, open or not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct PositionReport {
     pub(crate) position: ReplicaPosition,
     /// It may have acknowledged more than it knows of (docs/adr/0012).
     pub(crate) is_recovering: bool,
 }
 
-/// [`Told`], with the term and the index, plus one, of two entries, both 0 for none.
+/// [`PositionReport`], with the term and the index, plus one, of two entries, both 0 for none.
 #[derive(Encode, Decode)]
 struct WirePosition {
     last: (u64, u64),
@@ -112,25 +112,25 @@ fn log_id((term, next): (u64, u64)) -> Option<LogId> {
     Some(LogId { term, index })
 }
 
-pub(super) fn encode_positions(told: &[Told]) -> Bytes {
-    let wire = told.iter().map(|told| WirePosition {
-        last: end(told.position.last),
-        applied: end(told.position.applied),
-        is_recovering: told.is_recovering,
+pub(super) fn encode_positions(reported: &[PositionReport]) -> Bytes {
+    let wire = reported.iter().map(|reported| WirePosition {
+        last: end(reported.position.last),
+        applied: end(reported.position.applied),
+        is_recovering: reported.is_recovering,
     });
     codec::encode(&wire.collect::<Vec<_>>()).into()
 }
 
-pub(super) fn decode_positions(body: &[u8]) -> Result<Vec<Told>, Malformed> {
+pub(super) fn decode_positions(body: &[u8]) -> Result<Vec<PositionReport>, Malformed> {
     let wire: Vec<WirePosition> = codec::decode::<_, POSITIONS_BYTES_MAX>(body)?;
-    let told = wire.into_iter().map(|wire| Told {
+    let reported = wire.into_iter().map(|wire| PositionReport {
         position: ReplicaPosition {
             last: log_id(wire.last),
             applied: log_id(wire.applied),
         },
         is_recovering: wire.is_recovering,
     });
-    Ok(told.collect())
+    Ok(reported.collect())
 }
 
 /// For the fuzz targets: see [`crate::fuzzing`].
@@ -144,8 +144,8 @@ pub(crate) mod fuzzing {
         settles(body, decode, |idle| encode(&idle));
     }
 
-    pub(crate) fn levels(body: &[u8]) {
-        settles(body, decode_caught_up, |levels| encode_caught_up(&levels));
+    pub(crate) fn caught_up(body: &[u8]) {
+        settles(body, decode_caught_up, |answers| encode_caught_up(&answers));
     }
 
     pub(crate) fn groups(body: &[u8]) {
@@ -169,11 +169,11 @@ pub(crate) mod fuzzing {
             leader: 2,
             last: id(9),
         };
-        let level = CaughtUp {
+        let caught_up = CaughtUp {
             has_caught_up: true,
             unused_ms: 300,
         };
-        let told = Told {
+        let reported = PositionReport {
             position: ReplicaPosition {
                 last: Some(id(9)),
                 applied: None,
@@ -182,9 +182,9 @@ pub(crate) mod fuzzing {
         };
         [
             encode(&[Idle::new(7, place)]),
-            encode_caught_up(&vec![level]),
+            encode_caught_up(&vec![caught_up]),
             encode_groups([GroupId(7), GroupId(300)].into_iter()),
-            encode_positions(&[told, Told::default()]),
+            encode_positions(&[reported, PositionReport::default()]),
         ]
     }
 }
@@ -212,14 +212,14 @@ mod tests {
 
     #[test]
     fn full_answers_survive_the_wire() {
-        let levelness = CaughtUp {
+        let answer = CaughtUp {
             has_caught_up: true,
             unused_ms: u64::MAX,
         };
-        let levels = vec![levelness; IDLE_MAX];
+        let answers = vec![answer; IDLE_MAX];
         assert_eq!(
-            decode_caught_up(&encode_caught_up(&levels)).unwrap(),
-            levels
+            decode_caught_up(&encode_caught_up(&answers)).unwrap(),
+            answers
         );
         let groups = vec![GroupId(u64::MAX); POSITIONS_MAX];
         let encoded = encode_groups(groups.iter().copied());
@@ -229,16 +229,16 @@ mod tests {
             index: u64::MAX - 1,
         };
         let first = LogId { term: 0, index: 0 };
-        let told = |last, applied| Told {
+        let reported = |last, applied| PositionReport {
             position: ReplicaPosition {
                 last: Some(last),
                 applied: Some(applied),
             },
             is_recovering: true,
         };
-        let mut positions = vec![told(id, id); POSITIONS_MAX];
-        positions[0] = told(id, first);
-        positions[2] = Told::default();
+        let mut positions = vec![reported(id, id); POSITIONS_MAX];
+        positions[0] = reported(id, first);
+        positions[2] = PositionReport::default();
         let encoded = encode_positions(&positions);
         assert_eq!(decode_positions(&encoded).unwrap(), positions);
     }

@@ -48,9 +48,8 @@ use crate::group::outbox::Verdict;
 use crate::kind;
 
 impl Node {
-    /// Begins an attempt at a job, for the term that this node leads the channel in. Attempts count
-    /// from 1, and each is begun by one node only; the same node may say so again, if it could not
-    /// tell what came of the first time.
+    /// Begins an attempt at a job, for the term that this node leads the channel in. Attempts count from 1, and each
+    /// is begun by one node only; the same node may say so again, if it did not learn what came of the first time.
     ///
     /// # Errors
     /// [`JobError::Superseded`] unless `attempt` is the next one of a job that has not ended, whose last
@@ -102,7 +101,7 @@ impl Node {
     ) -> Result<Option<Position>, JobError> {
         let group = self.group(channel);
         group.admit()?;
-        // In whose name the message is; this node has claimed the job, so it has heard of it.
+        // In whose name the message is; this node has claimed the job, so it knows it.
         let known = self.job(channel, job, Consistency::Stale).await;
         let known = known.map_err(|_| WriteError::NoLeader)?;
         let agent = known.ok_or(JobError::NotFound)?.agent;
@@ -210,7 +209,7 @@ impl Node {
         }
     }
 
-    /// Ends a job without an answer; its executor is told. Cancelling it again is no error.
+    /// Ends a job without an answer; its executor is notified. Cancelling it again is no error.
     ///
     /// # Errors
     /// See [`CancelError`].

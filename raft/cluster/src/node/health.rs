@@ -14,9 +14,9 @@ use uuid::Uuid;
 use super::Node;
 use crate::context::Context;
 use crate::disk_space;
+use crate::format;
 use crate::group::Group;
 use crate::services::Services;
-use crate::words;
 
 /// As the log warns of clocks.
 const CLOCK_OFF_S_MIN: f64 = 0.5;
@@ -78,7 +78,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
         problems.push(match disk_space::is_full(ctx, node) {
             true => format!(
                 "the disk of node {node} is full: {} one replica less",
-                words::channels_have(held_by(node))
+                format::channels_have(held_by(node))
             ),
             false => format!("the disk of node {node} is nearly full: others lead in its place"),
         });
@@ -108,7 +108,7 @@ pub(super) fn other_replication(services: &Services) -> Option<String> {
     })
 }
 
-/// Why too few nodes reach this one for it to serve, though it reaches them: it would never hear from leaders.
+/// Why too few nodes reach this one for it to serve, though it reaches them: no leader's request would arrive.
 pub(super) fn unreached_by_majority(services: &Services) -> Option<String> {
     let ctx = &services.ctx;
     let peers = peers(ctx);
@@ -153,7 +153,7 @@ fn channels_by_node(services: &Services) -> Vec<(NodeId, u64)> {
     let Some(directory) = services.groups.directory().open_replica() else {
         return Vec::new();
     };
-    // Whoever reads messages is told of a disk that cannot be read.
+    // A disk that cannot be read is reported to the clients that read messages.
     let nodes = directory::nodes(&directory.rows).unwrap_or_default();
     nodes
         .into_iter()
@@ -182,7 +182,7 @@ fn missing(node: NodeId, state: PeerHealth, channels: u64) -> String {
             is_calling,
             why,
         } => {
-            let since = words::utc(since_ms);
+            let since = format::utc(since_ms);
             let what = match is_calling {
                 true => format!(
                     "this node has not reached node {node}, which reaches it, since {since}"
@@ -194,7 +194,7 @@ fn missing(node: NodeId, state: PeerHealth, channels: u64) -> String {
     };
     let less = match channels {
         0 => String::new(),
-        _ => format!(": {} one replica less", words::channels_have(channels)),
+        _ => format!(": {} one replica less", format::channels_have(channels)),
     };
     let why = why.map(|why| format!(" ({why})"));
     format!("{what}{less}{}", why.unwrap_or_default())
@@ -214,7 +214,7 @@ fn without_majority(short: &[NodeId], replication: usize, nodes: usize) -> Optio
     let fatal = replication + 1 - quorum(replication);
     let is_possible = replication < nodes && short.len() >= fatal;
     is_possible.then(|| {
-        let short = words::nodes(short);
+        let short = format::nodes(short);
         format!(
             "channels with {fatal} of their {replication} replicas on {short} cannot be written"
         )
@@ -234,7 +234,7 @@ fn cannot_reach(nodes: &[NodeId], address: &str) -> String {
     format!(
         "{} cannot reach this node, which reaches them: compare the peer address that their configuration has \
          for it with its own, {address}, and look for a firewall",
-        words::nodes(nodes)
+        format::nodes(nodes)
     )
 }
 
@@ -246,7 +246,7 @@ fn channel_obstacle(services: &Services, channel: Uuid) -> Option<String> {
     let is_away = |node: &NodeId| !ctx.takes_part(group, *node);
     let away: Vec<NodeId> = channel.replicas.iter().copied().filter(is_away).collect();
     if channel.replicas.len() - away.len() < quorum(channel.replicas.len()) {
-        let (count, down) = (channel.replicas.len(), words::nodes(&away));
+        let (count, down) = (channel.replicas.len(), format::nodes(&away));
         return Some(format!(
             "of the {count} nodes that hold this channel, {down} are down"
         ));
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_node_is_told_with_what_it_costs() {
+    fn a_missing_node_is_reported_with_what_it_costs() {
         let away = |is_calling, why: Option<&str>| PeerHealth::Away {
             since_ms: 1_767_225_599_000,
             is_calling,

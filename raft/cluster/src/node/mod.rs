@@ -37,6 +37,7 @@ use crate::api::UpgradeError;
 use crate::api::WriteError;
 use crate::budget::Budget;
 use crate::context::Context;
+use crate::format;
 use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::outbox::Verdict;
@@ -45,7 +46,6 @@ use crate::handover::hand_over;
 use crate::kind;
 use crate::services::Services;
 use crate::witness;
-use crate::words;
 use pending::Pending;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
@@ -135,7 +135,7 @@ impl Node {
         let channel = loop {
             break match self.command(command.clone()).await? {
                 Verdict::Outcome(Outcome::ChannelCreated(channel)) => channel,
-                // The first leader has not told the directory of the nodes yet.
+                // The first leader has not recorded the nodes in the directory yet.
                 Verdict::Outcome(Outcome::NoNodes) if Instant::now() < deadline => {
                     pause(LOOK_AGAIN).await;
                     continue;
@@ -185,7 +185,7 @@ impl Node {
         }
         let behind = self.services().witness.behind();
         if !behind.is_empty() {
-            return Err(UpgradeError::Behind(words::nodes(&behind)));
+            return Err(UpgradeError::Behind(format::nodes(&behind)));
         }
         let command = EncodedCommand::new(&Command::RaiseLevel { level });
         match self.command(command).await? {
@@ -194,8 +194,8 @@ impl Node {
         }
     }
 
-    /// Memory for what clients have under way on this node. Each command that is submitted takes some of it until
-    /// it is answered, whether or not there is any left: whoever reads from clients looks before.
+    /// Memory for what clients have under way on this node. Each command that is submitted takes some of it until it
+    /// is answered, whether or not there is any left: the task that reads from a client checks first.
     pub fn commands(&self) -> &Arc<Budget> {
         self.groups().commands()
     }
@@ -218,7 +218,7 @@ impl Node {
         }
     }
 
-    /// Tells every node's [`Delivery::ephemeral`](crate::Delivery::ephemeral), this one's too. Best effort.
+    /// Calls every node's [`Delivery::ephemeral`](crate::Delivery::ephemeral), this one's too. Best effort.
     pub fn broadcast(&self, channel: &Arc<Channel>, event: Bytes) {
         let (ctx, channel) = (self.ctx(), GroupId(channel.group));
         ctx.delivery.ephemeral(channel, &event);
@@ -245,7 +245,7 @@ impl Node {
     /// under way is finished.
     pub async fn drain(&self) {
         self.ctx().draining.send_replace(true);
-        // Where all nodes stop at once nobody takes over; a few tries tell.
+        // Where all nodes stop at once no node takes over; a few tries show that.
         for _ in 0..HANDOVER_TRIES {
             let mut left = 0;
             for group in self.groups().open() {

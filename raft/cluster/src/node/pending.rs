@@ -180,7 +180,7 @@ pub(crate) fn error_of(verdict: &Verdict) -> WriteError {
     match verdict {
         Verdict::NoLeader => WriteError::NoLeader,
         // Its leader knows whose disks they are.
-        Verdict::NoRoom => WriteError::NoRoom(Vec::new()),
+        Verdict::NoDiskSpace => WriteError::NoRoom(Vec::new()),
         Verdict::Outcome(Outcome::NoNodes) => WriteError::NoLeader,
         Verdict::Outcome(Outcome::NoSuchServer) => WriteError::NoSuchServer,
         Verdict::Outcome(Outcome::Banned) => WriteError::Banned,

@@ -35,7 +35,7 @@ use crate::messages::ReadRequest;
 
 /// A read from another node is tried this often on different replicas.
 const REMOTE_TRIES_MAX: usize = 3;
-/// How long a new subscriber waits for the leader's word on the head before it takes this node's.
+/// How long a new subscriber waits for the leader to confirm the head before it takes this node's.
 const ATTACH_WAIT: Duration = Duration::from_secs(2);
 
 /// Highest heads that reads through this node answered from other nodes' replicas. One number for
@@ -271,10 +271,10 @@ impl Node {
             }
             // It delivers as the channel that its record names, now and whenever it wakes.
             let replica = group.replica().await?;
-            // A socket must not be shown as new what was acknowledged before it connected; without a
-            // leader this node's own word has to do.
-            let level = group.caught_up(Consistency::Linearizable);
-            let _ = tokio::time::timeout(ATTACH_WAIT, level).await;
+            // A socket must not be shown as new what was acknowledged before it connected; without a leader this
+            // node's own head has to do.
+            let caught_up = group.caught_up(Consistency::Linearizable);
+            let _ = tokio::time::timeout(ATTACH_WAIT, caught_up).await;
             return Ok(Attachment {
                 head: replica.tap.head(),
                 _hold: None,

@@ -5,7 +5,7 @@ use accord_transport::NodeId;
 
 use super::Node;
 use super::health;
-use crate::words;
+use crate::format;
 
 /// How far a replica of the directory may lag, in entries, and the node still be ready.
 const READY_LAG_MAX: u64 = 10_000;
@@ -17,7 +17,7 @@ pub enum NotReady {
     Stopping,
     #[error(
         "this node is new, and a new cluster begins when all its nodes have met: nothing was heard of {} yet",
-        words::each_node(.0)
+        format::each_node(.0)
     )]
     Alone(Vec<NodeId>),
     #[error("{up} of {nodes} nodes are up, which is no majority")]

@@ -155,7 +155,7 @@ async fn open_directory(services: Arc<Services>) {
             return accord_runtime::end_process(storage::EXIT_CODE_FATAL);
         }
     };
-    // Every node gives it the same first entry. Whoever comes later gets it from a leader.
+    // Every node gives it the same first entry. A node that starts later gets it from a leader.
     while replica.consensus.group().is_pristine() && !ctx.is_stopping() {
         if services.witness.may_bootstrap() {
             // Fails if a leader's first entry has just come, which does as well.
@@ -166,15 +166,15 @@ async fn open_directory(services: Arc<Services>) {
     }
 }
 
-/// Tells the directory which nodes there are, if it does not know yet. Every node offers to: the
-/// command changes nothing the second time.
+/// Records the nodes in the directory, unless they are there already. Every node offers to: the command changes
+/// nothing the second time.
 async fn introduce_nodes(services: Arc<Services>) {
     let groups = &services.groups;
     let directory = groups.directory();
     while !services.ctx.is_draining() {
-        let level = directory.caught_up(Consistency::Linearizable).await;
-        if let Ok(replica) = level {
-            // What is made from now on was never founded by an earlier life of this disk.
+        let caught_up = directory.caught_up(Consistency::Linearizable).await;
+        if let Ok(replica) = caught_up {
+            // What is made from now on was never bootstrapped by an earlier life of this disk.
             if let Ok(next) = machine::directory::next_group(&replica.rows) {
                 groups.note_next_group(next);
             }

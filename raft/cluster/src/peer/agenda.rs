@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::Request;
 use super::answer_later;
-use super::replica::serving;
+use super::replica::open_for_read;
 use crate::agenda::read::find;
 use crate::agenda::wire;
 use crate::agenda::wire::Found;
@@ -39,9 +39,7 @@ impl Request for Agenda {
 }
 
 async fn read(services: &Arc<Services>, request: &wire::Request) -> Result<Found, ReadError> {
-    let group = services.groups.get(GroupId(request.group));
-    group.touch();
-    serving(&group).await?;
+    let (group, _) = open_for_read(services, GroupId(request.group)).await?;
     let replica = group.caught_up(request.consistency()).await?;
     find(&replica, &request.what)
 }

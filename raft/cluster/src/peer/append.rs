@@ -35,7 +35,7 @@ impl Request for Append {
     }
 }
 
-/// Hands entries to the replica, if there is room for them.
+/// Hands entries to the replica, if there is disk space for them.
 pub(super) fn append(
     services: &Arc<Services>,
     decoded: Result<(u64, group::Append), Malformed>,
@@ -49,7 +49,7 @@ pub(super) fn append(
         }
     };
     let ctx = &services.ctx;
-    // What says nothing but that there is a leader takes no room.
+    // A request that only announces a leader needs no disk space.
     if !request.is_blank() && !disk_space::takes_entries(ctx, group) {
         reply.refuse(TOO_FULL);
         return Ok(());

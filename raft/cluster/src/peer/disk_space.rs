@@ -24,7 +24,7 @@ impl Request for DiskSpace {
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
-        if disk_space::hear(&services.ctx, from, &body) {
+        if disk_space::receive_report(&services.ctx, from, &body) {
             links::came_up(services, from);
         }
         reply.ok(Bytes::new());

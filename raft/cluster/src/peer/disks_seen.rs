@@ -22,7 +22,7 @@ impl Request for DisksSeen {
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
-        services.witness.hear(&body)?;
+        services.witness.receive_report(&body)?;
         reply.ok(Bytes::new());
         Ok(())
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Request;
 use super::answer_later;
-use super::replica::serving;
+use super::replica::open_for_read;
 use crate::api::Consistency;
 use crate::api::Messages;
 use crate::api::Range;
@@ -53,9 +53,7 @@ async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages
     let heads = match groups.feeds.of(id) {
         Some(heads) => heads,
         None => {
-            let group = groups.get(id);
-            group.touch();
-            let replica = serving(&group).await?;
+            let (_group, replica) = open_for_read(services, id).await?;
             Arc::clone(replica.tap.heads())
         }
     };
@@ -70,9 +68,7 @@ async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages
             head: request.after,
         });
     }
-    let group = groups.get(id);
-    group.touch();
-    let replica = serving(&group).await?;
+    let (group, replica) = open_for_read(services, id).await?;
     if let Some(recent) = replica.tap.recent_after(request.after) {
         // All that is at hand is bounded in bytes far below a frame.
         let messages = recent.iter().flat_map(|batch| batch.messages.iter());

@@ -12,7 +12,7 @@ use crate::services::Services;
 /// Another node can be reached from now on, or does its part again.
 pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
     let (ctx, groups) = (&services.ctx, &services.groups);
-    news::tell(&services.recovery, &services.witness, node);
+    news::report(&services.recovery, &services.witness, node);
     if ctx.is_whole(node) {
         services.hibernation.returned(node);
     }
@@ -32,7 +32,7 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
                 let last = positions::end_of_log(&group.ctx, node, group.id).await;
                 let consensus = &replica.consensus;
                 if !last.is_some_and(|last| consensus.readmit(node, last)) {
-                    // A replica that has stopped meanwhile has nothing to bring level.
+                    // A replica that has stopped meanwhile has no follower to catch up.
                     let _ = consensus.fall_back().await;
                 }
             });

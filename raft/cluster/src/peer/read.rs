@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::Request;
 use super::answer_later;
-use super::replica::serving;
+use super::replica::open_for_read;
 use crate::api::Messages;
 use crate::api::ReadError;
 use crate::history;
@@ -40,9 +40,7 @@ impl Request for Read {
 }
 
 async fn read(services: &Arc<Services>, request: ReadRequest) -> Result<Messages, ReadError> {
-    let group = services.groups.get(GroupId(request.group));
-    group.touch();
-    serving(&group).await?;
+    let (group, _) = open_for_read(services, GroupId(request.group)).await?;
     let replica = group.caught_up(request.consistency()).await?;
     match request.range() {
         Some(range) => history::read(&replica, range),

@@ -98,6 +98,17 @@ pub(super) fn only_group(body: &Bytes) -> Result<u64, Rejection> {
     }
 }
 
+/// The group and its [`serving`] replica, for a read: that counts as a use of the group.
+pub(super) async fn open_for_read(
+    services: &Services,
+    id: GroupId,
+) -> Result<(GroupHandle, Arc<Replica>), ReadError> {
+    let group = services.groups.get(id);
+    group.touch();
+    let replica = serving(&group).await?;
+    Ok((group, replica))
+}
+
 /// The replica, opened if need be, for another node's client: one that recovers serves nobody.
 pub(super) async fn serving(group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
     match group.is_recovering() {

@@ -23,7 +23,7 @@ impl ReplicaRequest for Begin {
     }
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
-        has_room(&asked)?;
+        check_disk_space(&asked)?;
         asked.replica.consensus.on_snapshot_begin(&asked.body)
     }
 }
@@ -38,7 +38,7 @@ impl ReplicaRequest for Chunk {
     }
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
-        has_room(&asked)?;
+        check_disk_space(&asked)?;
         asked.replica.consensus.on_snapshot_chunk(asked.body).await
     }
 }
@@ -56,7 +56,7 @@ impl ReplicaRequest for End {
     }
 }
 
-fn has_room(asked: &Asked<'_>) -> Result<(), Rejection> {
+fn check_disk_space(asked: &Asked<'_>) -> Result<(), Rejection> {
     match disk_space::takes_entries(&asked.services.ctx, asked.group.id) {
         true => Ok(()),
         false => Err(TOO_FULL.into()),

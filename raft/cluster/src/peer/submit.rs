@@ -39,7 +39,7 @@ impl Request for Submit {
         }
         let group = services.groups.get(group);
         if group.admit().is_err() {
-            reply.ok(Submitted::NoRoom.encode());
+            reply.ok(Submitted::NoDiskSpace.encode());
             return Ok(());
         }
         group.touch();

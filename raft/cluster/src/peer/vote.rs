@@ -20,7 +20,7 @@ impl ReplicaRequest for Vote {
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
         let consensus = &asked.replica.consensus;
-        // Also one that it only remembers: a replica that slept has heard nobody yet.
+        // Also one that it only remembers: a replica that slept has had no request from a leader yet.
         let leader = consensus.leader().likely();
         let ctx = &asked.services.ctx;
         let leader_dead = leader.is_some_and(|leader| !ctx.takes_part(asked.group.id, leader));
@@ -28,7 +28,7 @@ impl ReplicaRequest for Vote {
     }
 }
 
-/// The group in which somebody wants to be elected.
+/// The group in which a candidate wants to be elected.
 pub(super) fn candidate_in(body: &Bytes) -> Result<u64, Rejection> {
     let (group, _) = wire::decode_vote_request(body).map_err(Rejection::of)?;
     Ok(group)

@@ -1,4 +1,4 @@
-//! What a node's data holds, for whoever is about to give it up.
+//! What a node's data holds, for the operator who is about to give it up.
 
 use std::path::Path;
 

@@ -31,8 +31,25 @@ type Node = usize;
 /// An entry is the term that it was made in and a number of its own.
 type Entry = (u64, u64);
 
+/// A safety property of Raft that does not hold.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum Violation {
+    #[error("{other} and {node} lead term {term}")]
+    TwoLeaders { other: Node, node: Node, term: u64 },
+    #[error("leader {node} lacks the committed {entry:?}")]
+    IncompleteLeader { node: Node, entry: Entry },
+    #[error("committed entries are cut off on {node}")]
+    Truncated { node: Node },
+    #[error("{known:?} and {entry:?} are committed at {index}")]
+    Diverged {
+        known: Entry,
+        entry: Entry,
+        index: usize,
+    },
+}
+
 #[derive(Clone, Debug, PartialEq)]
-enum Standing {
+enum RecoveryPhase {
     Inquiring(BTreeMap<Node, u64>),
     /// Confirmations reached, and the length that the next one asks for.
     CatchingUp(usize, Option<usize>),
@@ -49,7 +66,7 @@ struct Memory {
 
 #[derive(Clone, Debug)]
 struct Replica {
-    standing: Standing,
+    phase: RecoveryPhase,
     /// Counts its processes: an answer reaches only the one that asked.
     life: u64,
     memory: Memory,
@@ -102,9 +119,9 @@ struct World {
 }
 
 impl Replica {
-    fn new(count: usize, standing: Standing) -> Self {
+    fn new(count: usize, phase: RecoveryPhase) -> Self {
         Replica {
-            standing,
+            phase,
             life: 0,
             memory: Memory::default(),
             disk: Memory::default(),
@@ -122,10 +139,10 @@ impl Replica {
     }
 
     fn may_vote(&self, rules: Precautions) -> bool {
-        match self.standing {
-            Standing::Ordinary => true,
-            Standing::CatchingUp(..) => rules.confirmations == 0,
-            Standing::Inquiring(_) => false,
+        match self.phase {
+            RecoveryPhase::Ordinary => true,
+            RecoveryPhase::CatchingUp(..) => rules.confirmations == 0,
+            RecoveryPhase::Inquiring(_) => false,
         }
     }
 
@@ -142,7 +159,7 @@ impl World {
     fn new(count: usize, rules: Precautions, seed: u64) -> Self {
         World {
             rules,
-            nodes: vec![Replica::new(count, Standing::Ordinary); count],
+            nodes: vec![Replica::new(count, RecoveryPhase::Ordinary); count],
             messages: Vec::new(),
             leaders: BTreeMap::new(),
             committed: Vec::new(),
@@ -165,7 +182,7 @@ impl World {
         self.nodes.len() / 2 + 1
     }
 
-    fn step(&mut self) -> Result<(), String> {
+    fn step(&mut self) -> Result<(), Violation> {
         let node = self.roll(self.nodes.len());
         match self.roll(100) {
             0..4 => self.campaign(node),
@@ -195,7 +212,7 @@ impl World {
     }
 
     /// Answers what `to` asked in that life, when all that this node knows is on its disk.
-    fn answer(&mut self, from: Node, to: Node, life: u64, body: Body) -> Result<(), String> {
+    fn answer(&mut self, from: Node, to: Node, life: u64, body: Body) -> Result<(), Violation> {
         self.sync(from)?;
         self.put(from, to, life, body);
         Ok(())
@@ -213,7 +230,7 @@ impl World {
     }
 
     /// Brings to the disk what a node knows.
-    fn sync(&mut self, node: Node) -> Result<(), String> {
+    fn sync(&mut self, node: Node) -> Result<(), Violation> {
         let replica = &mut self.nodes[node];
         replica.disk.clone_from(&replica.memory);
         if !replica.leads {
@@ -234,10 +251,10 @@ impl World {
         replica.commit = replica.commit.min(replica.memory.log.len());
         replica.leads = false;
         replica.votes.clear();
-        replica.standing = match replica.standing {
-            Standing::Inquiring(_) => Standing::Inquiring(BTreeMap::new()),
-            Standing::CatchingUp(..) => Standing::CatchingUp(0, None),
-            Standing::Ordinary => Standing::Ordinary,
+        replica.phase = match replica.phase {
+            RecoveryPhase::Inquiring(_) => RecoveryPhase::Inquiring(BTreeMap::new()),
+            RecoveryPhase::CatchingUp(..) => RecoveryPhase::CatchingUp(0, None),
+            RecoveryPhase::Ordinary => RecoveryPhase::Ordinary,
         };
         self.messages.retain(|message| message.to != node);
     }
@@ -294,27 +311,27 @@ impl World {
     /// arrive.
     fn forget(&mut self, node: Node) {
         let without = self.nodes.iter();
-        let without = without.filter(|other| other.standing != Standing::Ordinary);
+        let without = without.filter(|other| other.phase != RecoveryPhase::Ordinary);
         let minority = self.nodes.len() - self.majority();
-        if self.nodes[node].standing != Standing::Ordinary || without.count() >= minority {
+        if self.nodes[node].phase != RecoveryPhase::Ordinary || without.count() >= minority {
             return;
         }
-        let standing = match self.rules.inquire {
-            true => Standing::Inquiring(BTreeMap::new()),
-            false => Standing::CatchingUp(0, None),
+        let phase = match self.rules.inquire {
+            true => RecoveryPhase::Inquiring(BTreeMap::new()),
+            false => RecoveryPhase::CatchingUp(0, None),
         };
         let life = self.nodes[node].life + 1;
-        self.nodes[node] = Replica::new(self.nodes.len(), standing);
+        self.nodes[node] = Replica::new(self.nodes.len(), phase);
         self.nodes[node].life = life;
         self.messages.retain(|message| message.to != node);
     }
 
-    fn recover(&mut self, node: Node) -> Result<(), String> {
-        match self.nodes[node].standing.clone() {
-            Standing::Inquiring(mut told) => {
+    fn recover(&mut self, node: Node) -> Result<(), Violation> {
+        match self.nodes[node].phase.clone() {
+            RecoveryPhase::Inquiring(mut reported) => {
                 let other = self.roll(self.nodes.len());
-                if other != node && self.nodes[other].standing == Standing::Ordinary {
-                    told.insert(other, self.nodes[other].memory.term);
+                if other != node && self.nodes[other].phase == RecoveryPhase::Ordinary {
+                    reported.insert(other, self.nodes[other].memory.term);
                     // It has met the new disk, so the old one's connections have ended there.
                     let stale = |message: &Message| message.from == node && message.to == other;
                     self.messages.retain(|message| !stale(message));
@@ -324,31 +341,33 @@ impl World {
                     .filter(|o| *o != node)
                     .map(|o| o as u64)
                     .collect();
-                let term_of = |other: u64| told.get(&usize::try_from(other).unwrap()).copied();
+                let term_of = |other: u64| reported.get(&usize::try_from(other).unwrap()).copied();
                 let replica = &mut self.nodes[node];
                 match rules::promised_term(&others, term_of) {
                     Ok(term) => {
                         (replica.memory.term, replica.memory.voted) = (term, Some(node));
                         replica.disk.clone_from(&replica.memory);
-                        replica.standing = Standing::CatchingUp(0, None);
+                        replica.phase = RecoveryPhase::CatchingUp(0, None);
                     }
-                    Err(_) => replica.standing = Standing::Inquiring(told),
+                    Err(_) => replica.phase = RecoveryPhase::Inquiring(reported),
                 }
             }
-            Standing::CatchingUp(reached, None) => {
+            RecoveryPhase::CatchingUp(reached, None) => {
                 let wanted = self.confirmed_length(node);
-                self.nodes[node].standing = Standing::CatchingUp(reached, wanted);
+                self.nodes[node].phase = RecoveryPhase::CatchingUp(reached, wanted);
             }
-            Standing::CatchingUp(reached, Some(wanted)) if self.nodes[node].commit >= wanted => {
+            RecoveryPhase::CatchingUp(reached, Some(wanted))
+                if self.nodes[node].commit >= wanted =>
+            {
                 let reached = reached + 1;
                 if reached >= self.rules.confirmations {
                     self.recovered += 1;
-                    self.nodes[node].standing = Standing::Ordinary;
+                    self.nodes[node].phase = RecoveryPhase::Ordinary;
                 } else {
-                    self.nodes[node].standing = Standing::CatchingUp(reached, None);
+                    self.nodes[node].phase = RecoveryPhase::CatchingUp(reached, None);
                 }
             }
-            Standing::CatchingUp(..) | Standing::Ordinary => {}
+            RecoveryPhase::CatchingUp(..) | RecoveryPhase::Ordinary => {}
         }
         Ok(())
     }
@@ -362,13 +381,13 @@ impl World {
         }
         let (term, length) = (replica.memory.term, replica.commit);
         let confirms = |other: &&Replica| {
-            !matches!(other.standing, Standing::Inquiring(_)) && other.memory.term <= term
+            !matches!(other.phase, RecoveryPhase::Inquiring(_)) && other.memory.term <= term
         };
         let confirming = self.nodes.iter().filter(confirms).count();
         (confirming >= self.majority()).then_some(length)
     }
 
-    fn deliver(&mut self, message: Message) -> Result<(), String> {
+    fn deliver(&mut self, message: Message) -> Result<(), Violation> {
         let Message {
             from,
             to,
@@ -376,7 +395,7 @@ impl World {
             life,
             body,
         } = message;
-        if matches!(self.nodes[to].standing, Standing::Inquiring(_)) {
+        if matches!(self.nodes[to].phase, RecoveryPhase::Inquiring(_)) {
             return Ok(());
         }
         let is_answer = matches!(body, Body::Granted | Body::Matches(_) | Body::Conflicts);
@@ -451,7 +470,7 @@ impl World {
     }
 
     /// As leader, counts what a node has on its disk.
-    fn holds(&mut self, leader: Node, node: Node, length: usize) -> Result<(), String> {
+    fn holds(&mut self, leader: Node, node: Node, length: usize) -> Result<(), Violation> {
         let majority = self.majority();
         let replica = &mut self.nodes[leader];
         replica.matching[node] = replica.matching[node].max(length);
@@ -467,7 +486,7 @@ impl World {
     }
 
     /// Leads with the votes of a majority, its own among them, which counts from the disk only.
-    fn lead_if_elected(&mut self, node: Node) -> Result<(), String> {
+    fn lead_if_elected(&mut self, node: Node) -> Result<(), Violation> {
         let replica = &self.nodes[node];
         let on_disk = (replica.disk.term, replica.disk.voted) == (replica.memory.term, Some(node));
         let own = replica.votes.contains(&node) && (on_disk || !self.rules.durable_vote);
@@ -478,19 +497,22 @@ impl World {
         }
     }
 
-    fn lead(&mut self, node: Node) -> Result<(), String> {
+    fn lead(&mut self, node: Node) -> Result<(), Violation> {
         let count = self.nodes.len();
         let replica = &mut self.nodes[node];
         let term = replica.memory.term;
         if let Some(other) = self.leaders.insert(term, node)
             && other != node
         {
-            return Err(format!("{other} and {node} lead term {term}"));
+            return Err(Violation::TwoLeaders { other, node, term });
         }
         let log = &replica.memory.log;
         let lost = self.committed.iter().find(|entry| !log.contains(entry));
         if let Some(entry) = lost.filter(|entry| entry.0 < term) {
-            return Err(format!("leader {node} lacks the committed {entry:?}"));
+            return Err(Violation::IncompleteLeader {
+                node,
+                entry: *entry,
+            });
         }
         replica.leads = true;
         replica.matching = vec![0; count];
@@ -499,16 +521,20 @@ impl World {
         Ok(())
     }
 
-    fn commit(&mut self, node: Node, length: usize) -> Result<(), String> {
+    fn commit(&mut self, node: Node, length: usize) -> Result<(), Violation> {
         let replica = &mut self.nodes[node];
         if replica.memory.log.len() < length {
-            return Err(format!("what was committed is cut off on {node}"));
+            return Err(Violation::Truncated { node });
         }
         replica.commit = length;
         for (index, entry) in replica.memory.log[..length].iter().enumerate() {
             match self.committed.get(index) {
                 Some(known) if known != entry => {
-                    return Err(format!("{known:?} and {entry:?} are committed at {index}"));
+                    return Err(Violation::Diverged {
+                        known: *known,
+                        entry: *entry,
+                        index,
+                    });
                 }
                 Some(_) => {}
                 None => self.committed.push(*entry),
@@ -588,7 +614,7 @@ fn a_candidate_that_leads_by_a_vote_that_it_may_lose_is_seen() {
 
 impl World {
     /// Delivers what `wanted` picks, and what comes of it, as long as there is any.
-    fn deliver_all(&mut self, wanted: impl Fn(&Message) -> bool) -> Result<(), String> {
+    fn deliver_all(&mut self, wanted: impl Fn(&Message) -> bool) -> Result<(), Violation> {
         while let Some(next) = self.messages.iter().position(&wanted) {
             let message = self.messages.swap_remove(next);
             self.deliver(message)?;
@@ -597,21 +623,21 @@ impl World {
     }
 
     /// Lets `node` go on with its recovery until it stands so.
-    fn recover_until(&mut self, node: Node, stands: impl Fn(&Standing) -> bool) {
+    fn recover_until(&mut self, node: Node, stands: impl Fn(&RecoveryPhase) -> bool) {
         for _ in 0..10_000 {
-            if stands(&self.nodes[node].standing) {
+            if stands(&self.nodes[node].phase) {
                 return;
             }
             self.recover(node).unwrap();
         }
-        panic!("{:?}", self.nodes[node].standing);
+        panic!("{:?}", self.nodes[node].phase);
     }
 }
 
 /// The schedule for which one confirmation is not enough: between it and the moment in which the
 /// leader finds out how short the log has become, the leader commits with a forgotten
 /// acknowledgement.
-fn commit_with_a_forgotten_acknowledgement(confirmations: usize) -> Result<(), String> {
+fn commit_with_a_forgotten_acknowledgement(confirmations: usize) -> Result<(), Violation> {
     let rules = Precautions {
         confirmations,
         ..ALL
@@ -633,7 +659,7 @@ fn commit_with_a_forgotten_acknowledgement(confirmations: usize) -> Result<(), S
     world.send_log(leader, forgets, 2);
     world.deliver_all(|_| true)?;
     world.forget(forgets);
-    let wants = |standing: &Standing| matches!(standing, Standing::CatchingUp(0, Some(_)));
+    let wants = |phase: &RecoveryPhase| matches!(phase, RecoveryPhase::CatchingUp(0, Some(_)));
     world.recover_until(forgets, wants);
 
     world.send_log(leader, holds, 2);
@@ -647,7 +673,7 @@ fn commit_with_a_forgotten_acknowledgement(confirmations: usize) -> Result<(), S
     world.deliver_all(|_| true)?;
     world.send_log(leader, forgets, 1);
     world.deliver_all(|_| true)?;
-    let reached = |standing: &Standing| !matches!(standing, Standing::CatchingUp(0, _));
+    let reached = |phase: &RecoveryPhase| !matches!(phase, RecoveryPhase::CatchingUp(0, _));
     world.recover_until(forgets, reached);
 
     world.campaign(candidate);
@@ -663,7 +689,7 @@ fn commit_with_a_forgotten_acknowledgement(confirmations: usize) -> Result<(), S
 #[test]
 fn one_confirmation_is_not_enough() {
     let wrong = commit_with_a_forgotten_acknowledgement(1);
-    assert!(wrong.unwrap_err().contains("lacks the committed"));
+    assert!(matches!(wrong, Err(Violation::IncompleteLeader { .. })));
     assert_eq!(
         commit_with_a_forgotten_acknowledgement(rules::CONFIRMATIONS),
         Ok(())

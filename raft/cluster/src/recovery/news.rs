@@ -1,4 +1,4 @@
-//! Tells the other nodes whether to count on this one. As long as it recovers, they go on in all channels as if it
+//! Notifies the other nodes whether to count on this one. As long as it recovers, they go on in all channels as if it
 //! were gone: what it would refuse holds up nobody.
 
 use std::sync::Arc;
@@ -13,33 +13,33 @@ use super::state::Recovery;
 use crate::kind;
 use crate::witness::Witness;
 
-/// How long another node may take to hear it, and until it is told again.
-const TELL_DEADLINE: Duration = Duration::from_secs(2);
-const TELL_AGAIN: Duration = Duration::from_millis(200);
+/// How long another node may take to answer, and the pause before the next attempt.
+const REPORT_DEADLINE: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Tells one of them, until it has heard it or cannot be reached.
-pub(crate) fn tell(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: NodeId) {
+/// Sends the request to one node, until that node has answered or cannot be reached.
+pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: NodeId) {
     if recovery.incarnation() == 0 {
         return;
     }
     let (recovery, witness) = (Arc::clone(recovery), Arc::clone(witness));
-    let telling = async move {
+    let reporting = async move {
         let ctx = &witness.ctx;
         while let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
             // Its only source cannot go on without it.
             let is_needed = witness.sole_source().is_some();
             let is_out = !is_needed && recovery.is_out();
             let body = Bytes::copy_from_slice(&[u8::from(is_out)]);
-            let told = peer.call(kind::RECOVERS, body, TELL_DEADLINE);
-            let is_told = told.await.is_ok() && (is_needed || is_out == recovery.is_out());
-            if is_told {
+            let reported = peer.call(kind::RECOVERS, body, REPORT_DEADLINE);
+            let is_delivered = reported.await.is_ok() && (is_needed || is_out == recovery.is_out());
+            if is_delivered {
                 return;
             }
-            pause(TELL_AGAIN).await;
+            pause(RETRY_PAUSE).await;
             if ctx.is_stopping() {
                 return;
             }
         }
     };
-    tokio::spawn(vital::task("recovery-news", telling));
+    tokio::spawn(vital::task("recovery-news", reporting));
 }

@@ -15,7 +15,7 @@ use crate::group::storage_error;
 use crate::kind;
 use crate::witness::Witness;
 
-/// How long another voter may take to tell its term, or who leads.
+/// How long another voter may take to report its term, or who leads.
 pub(super) const INQUIRY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// # Errors
@@ -34,8 +34,8 @@ pub(crate) async fn promise(
         // Being asked opens the group on the others, in vain as long as one of them is missing.
         return Err(waits_for(recovery, group, &away));
     }
-    let told = inquire(group, &others).await;
-    let term = match rules::promised_term(&others, |node| told.get(&node).copied()) {
+    let reported = inquire(group, &others).await;
+    let term = match rules::promised_term(&others, |node| reported.get(&node).copied()) {
         Ok(term) => term,
         Err(silent) => return Err(waits_for(recovery, group, &silent)),
     };
@@ -62,11 +62,11 @@ async fn inquire(group: &Group, others: &[NodeId]) -> BTreeMap<NodeId, u64> {
         let call = group.ask(*node, kind::TERM, INQUIRY_DEADLINE)?;
         Some(async move { (*node, call.await) })
     });
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     for (node, answer) in futures_util::future::join_all(calls).await {
         match answer {
             Ok(body) => match kind::number(&body) {
-                Some(term) => drop(told.insert(node, term)),
+                Some(term) => drop(reported.insert(node, term)),
                 None => tracing::warn!(node, "an answer to an inquiry cannot be read"),
             },
             Err(error) => {
@@ -74,7 +74,7 @@ async fn inquire(group: &Group, others: &[NodeId]) -> BTreeMap<NodeId, u64> {
             }
         }
     }
-    told
+    reported
 }
 
 fn waits_for(recovery: &Recovery, group: &Group, nodes: &[NodeId]) -> ReadError {

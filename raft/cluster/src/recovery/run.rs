@@ -35,9 +35,9 @@ use crate::witness::Witness;
 /// Groups that recover at the same time: enough to hide the way to the others, few enough that each
 /// gets its snapshot soon.
 const GROUPS_AT_ONCE_MAX: usize = 16;
-/// Bounds of how long one try takes at reaching what a leader confirms; it doubles in between. The
-/// first one is short: a leader that has been woken is heard in less, and if it was not, somebody else
-/// is to be asked. A replica with much to fetch gets the time for it.
+/// Bounds of how long one try takes at reaching what a leader confirms; it doubles in between. The first one is
+/// short: a leader that has been woken makes contact sooner, and if it was not, another node is to be asked. A
+/// replica with much to fetch gets the time for it.
 const CATCH_UP_MIN: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 /// Tries of a group at a time, a dozen seconds; then others that wait go first.
@@ -142,7 +142,7 @@ impl Rejoin {
     fn come_back(&self) {
         if self.recovery.come_back() {
             for node in self.ctx.nodes() {
-                news::tell(&self.recovery, &self.witness, node);
+                news::report(&self.recovery, &self.witness, node);
             }
         }
     }
@@ -184,7 +184,7 @@ impl Rejoin {
         Ok(())
     }
 
-    /// Opens the replica, which inquires first if it must, and brings it level with a leader.
+    /// Opens the replica, which inquires first if it must, and has it catch up with a leader.
     ///
     /// # Errors
     /// `Recovering` if the others do not do their part for now. It can be tried again; what it has promised
@@ -232,8 +232,8 @@ impl Rejoin {
         Ok(replica)
     }
 
-    /// Has the leader bring this replica level. Where the group sleeps on the others, or they replicate it
-    /// without openraft, nobody would do so before somebody asks.
+    /// Has the leader catch this replica up. Where the group sleeps on the others, or they replicate it on the fast
+    /// path, no leader would do so without a request.
     async fn wake_leader(&self, group: &Group) {
         let mut asked = others(&self.witness, group);
         asked.retain(|node| self.ctx.is_up(*node));
@@ -274,7 +274,7 @@ fn become_ordinary(group: &Group, replica: &Replica) {
     group.look();
 }
 
-/// Which of the others leads, by the word of the one that knows the latest term.
+/// Which of the others leads, according to the node that knows the latest term.
 async fn leader_by(group: &Group, others: &[NodeId]) -> Option<NodeId> {
     let calls = others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::STATUS, INQUIRY_DEADLINE)?;

@@ -33,7 +33,7 @@ pub(crate) struct Recovery {
     incarnation: u64,
     spared_from: AtomicU64,
     complete: AtomicBool,
-    /// What the others are told: they go on in all channels as if this node were gone.
+    /// What is reported to the other nodes: they go on in all channels as if this node were gone.
     is_out: AtomicBool,
     /// Groups that are known to be waiting or under way.
     groups_left: AtomicU64,

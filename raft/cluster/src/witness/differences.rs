@@ -1,6 +1,6 @@
-//! Names the channels whose histories differ, when a disk that went back is found out too late: after it took
-//! part with a node that could not know (docs/adr/0027). What only one side has must not be overwritten before
-//! an operator has heard of it.
+//! Names the channels whose histories differ, when a disk that went back is found out too late: after it took part
+//! with a node that could not know (docs/adr/0027). What only one side has must not be overwritten before an operator
+//! has been warned of it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use accord_transport::codec::Malformed;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::HEARD_WITHIN;
+use super::INTRODUCED_WITHIN;
 use super::Witness;
 use crate::api::Channel;
 use crate::context::Context;
@@ -40,7 +40,7 @@ type Position = (u64, u64, u64);
 
 /// Compares what this node has applied with what the others hold in its place, and says what differs. A node
 /// that was just started opens no replica before that is done.
-pub(super) async fn tell(witness: Arc<Witness>, gone_back: NodeId) {
+pub(super) async fn report(witness: Arc<Witness>, gone_back: NodeId) {
     let ctx = &witness.ctx;
     let rows = UnopenedRows::new(ctx.store.clone(), DIRECTORY);
     compare(ctx, &rows, gone_back).await;
@@ -81,7 +81,7 @@ async fn compare(ctx: &Context, rows: &UnopenedRows, gone_back: NodeId) {
 
 /// Whether there is a link to the node, or will be in a moment: this one may have started just now.
 async fn is_reached(ctx: &Context, node: NodeId) -> bool {
-    let end = Instant::now() + HEARD_WITHIN;
+    let end = Instant::now() + INTRODUCED_WITHIN;
     while !ctx.is_up(node) && Instant::now() < end {
         pause(LOOK_AGAIN).await;
     }
@@ -117,8 +117,8 @@ fn look(
     Ok((from < end).then_some((channels, group)))
 }
 
-/// Those in which `node` and this one have applied different entries. Of two logs that differ the rest differs
-/// too, so the last entry that both have applied tells.
+/// Those in which `node` and this one have applied different entries. Of two logs that differ the rest differs too,
+/// so the last entry that both have applied decides.
 async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> Vec<&'a Channel> {
     let groups: Vec<GroupId> = channels
         .iter()
@@ -127,11 +127,11 @@ async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> 
     let Some(peer) = ctx.peer(node) else {
         return Vec::new();
     };
-    let Ok(told) = positions::ask(&peer, &groups, DEADLINE).await else {
+    let Ok(reported) = positions::ask(&peer, &groups, DEADLINE).await else {
         return Vec::new();
     };
     let (mut found, mut asked, mut positions) = (Vec::new(), Vec::new(), Vec::new());
-    for (channel, theirs) in channels.iter().zip(told) {
+    for (channel, theirs) in channels.iter().zip(reported) {
         let theirs = theirs.position;
         let group = GroupId(channel.group);
         let ours = ctx

@@ -1,8 +1,8 @@
 //! Eras: which copy of the data a cluster goes by. Pure.
 //!
-//! A new cluster is in its first era. When an operator has decided that one node's copy counts
-//! (`accord recover`), a new one begins with that node as its source, and whoever belongs to an earlier era
-//! has data that may contradict it.
+//! A new cluster is in its first era. When an operator has decided that one node's copy counts (`accord recover`), a
+//! new one begins with that node as its source, and a node that belongs to an earlier era has data that may
+//! contradict it.
 
 use accord_transport::NodeId;
 use bincode::Decode;

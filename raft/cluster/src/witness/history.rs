@@ -1,10 +1,10 @@
 //! The starts of a node on one disk, and whether that disk holds all that others saw of it. Pure.
 //!
-//! A disk cannot tell that it is an older copy of itself: everything in it fits together. But each start
-//! adds a random number to a list on the disk before any other node hears of it, and the others remember
-//! the last one, with the number of the last record that was on the disk by then. A copy from before that
-//! start lacks it; a copy from the middle of it shows that it ended too early; and of two copies that both
-//! run, the one that was started last has a start that the other lacks.
+//! A disk cannot detect that it is an older copy of itself: everything in it fits together. But each start adds a
+//! random number to a list on the disk before any other node learns of it, and the others remember the last one, with
+//! the number of the last record that was on the disk by then. A copy from before that start lacks it; a copy from
+//! the middle of it shows that it ended too early; and of two copies that both run, the one that was started last has
+//! a start that the other lacks.
 
 use bincode::Decode;
 use bincode::Encode;
@@ -28,7 +28,7 @@ pub(crate) struct History {
     starts: Vec<Start>,
 }
 
-/// How far a disk was when its node last told of it.
+/// How far a disk was when its node last reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Reached {
     /// How many starts there were before the one that was under way.
@@ -84,12 +84,12 @@ impl History {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
-    fn history(starts: &[(u64, u64)]) -> History {
+    pub(crate) fn history(starts: &[(u64, u64)]) -> History {
         let mut history = History::default();
         for (tag, found) in starts {
             history.begin(*tag, *found);

@@ -24,7 +24,7 @@ pub(crate) const FIRST: Levels = Levels {
 
 /// This program.
 ///
-/// 2: nodes tell each other how far their disks are, and the directory has a level. 3: grants and bans.
+/// 2: nodes report to each other how far their disks are, and the directory has a level. 3: grants and bans.
 pub(crate) const OURS: Levels = Levels {
     lowest: 1,
     highest: 3,

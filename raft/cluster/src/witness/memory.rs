@@ -1,7 +1,7 @@
 //! What a node remembers of another one's disk. Pure.
 //!
-//! A mark is only given up for a later one when the disk itself has shown that it holds both: what others tell
-//! may come from those who met an old copy and could not know.
+//! A mark is only given up for a later one when the disk itself has shown that it holds both: what other nodes report
+//! may come from nodes that met an old copy and could not know.
 
 use accord_transport::Disk;
 use bincode::Decode;
@@ -10,8 +10,8 @@ use bincode::Encode;
 use super::history::History;
 use super::history::Reached;
 
-/// Starts that were told of and not yet shown: those of a node that cannot be reached from here and is
-/// restarted again and again.
+/// Starts that other nodes have reported and the disk has not yet shown: those of a node that cannot be reached from
+/// here and is restarted again and again.
 const MARKS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -20,7 +20,7 @@ pub(super) struct Memory {
     marks: Vec<Reached>,
 }
 
-/// What was new in something that was told.
+/// What was new in a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum News {
     Nothing,
@@ -48,8 +48,8 @@ impl Memory {
         disk != self.disk || self.marks().all(|mark| history.holds(mark))
     }
 
-    /// Adds what another node tells.
-    pub(super) fn hear(&mut self, disk: Disk, reached: Reached) -> News {
+    /// Merges another node's report.
+    pub(super) fn merge(&mut self, disk: Disk, reached: Reached) -> News {
         if disk.incarnation > self.disk.incarnation {
             *self = Self::new(disk, reached);
             return News::Start;
@@ -79,6 +79,7 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::witness::history::tests::history;
 
     fn disk(identity: u8, incarnation: u64) -> Disk {
         Disk {
@@ -87,22 +88,14 @@ mod tests {
         }
     }
 
-    fn history(starts: &[(u64, u64)]) -> History {
-        let mut history = History::default();
-        for (tag, found) in starts {
-            history.begin(*tag, *found);
-        }
-        history
-    }
-
     #[test]
-    fn what_is_told_of_a_copy_does_not_make_it_welcome() {
+    fn a_report_of_a_copy_does_not_admit_it() {
         let original = history(&[(1, 0), (2, 10)]);
         let copy = history(&[(1, 0), (3, 10), (4, 500)]);
         let mut memory = Memory::new(disk(1, 0), original.reached(90).unwrap());
         // By a node that met the copy while this one was away.
         assert_eq!(
-            memory.hear(disk(1, 0), copy.reached(700).unwrap()),
+            memory.merge(disk(1, 0), copy.reached(700).unwrap()),
             News::Start
         );
         assert!(!memory.admits(disk(1, 0), &copy));
@@ -115,12 +108,12 @@ mod tests {
         let history = history(&[(1, 0)]);
         let reached = |records| history.reached(records).unwrap();
         let mut memory = Memory::new(disk(1, 0), reached(10));
-        assert_eq!(memory.hear(disk(1, 0), reached(10)), News::Nothing);
-        assert_eq!(memory.hear(disk(1, 0), reached(5)), News::Nothing);
-        assert_eq!(memory.hear(disk(1, 0), reached(11)), News::Records);
-        assert_eq!(memory.hear(disk(9, 0), reached(99)), News::Nothing);
-        assert_eq!(memory.hear(disk(2, 7), reached(1)), News::Start);
-        assert_eq!(memory.hear(disk(1, 0), reached(99)), News::Nothing);
+        assert_eq!(memory.merge(disk(1, 0), reached(10)), News::Nothing);
+        assert_eq!(memory.merge(disk(1, 0), reached(5)), News::Nothing);
+        assert_eq!(memory.merge(disk(1, 0), reached(11)), News::Records);
+        assert_eq!(memory.merge(disk(9, 0), reached(99)), News::Nothing);
+        assert_eq!(memory.merge(disk(2, 7), reached(1)), News::Start);
+        assert_eq!(memory.merge(disk(1, 0), reached(99)), News::Nothing);
         assert_eq!(memory, Memory::new(disk(2, 7), reached(1)));
     }
 
@@ -129,8 +122,8 @@ mod tests {
         let first = history(&[(1, 0)]).reached(10).unwrap();
         let mut memory = Memory::new(disk(1, 0), first);
         for tag in 2..50 {
-            let told = history(&[(1, 0), (tag, 10)]).reached(20).unwrap();
-            assert_eq!(memory.hear(disk(1, 0), told), News::Start);
+            let reported = history(&[(1, 0), (tag, 10)]).reached(20).unwrap();
+            assert_eq!(memory.merge(disk(1, 0), reported), News::Start);
         }
         assert_eq!(memory.marks().count(), MARKS_MAX);
         assert_eq!(memory.marks().next(), Some(first));

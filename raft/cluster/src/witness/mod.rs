@@ -1,13 +1,13 @@
 //! Nodes are witnesses of each other's disks: a disk that went back to an earlier state is found out, by
 //! the others, before it can do harm (docs/adr/0027).
 //!
-//! Whenever a link comes up, each end says first what its disk is ([`wire::Introduction`]): all starts on it,
-//! how far it is, and how far it has ever seen those of the others. While nodes run they go on telling each
-//! other how far they are. All of it is remembered on the disk, and passed on.
+//! Whenever a link comes up, each end says first what its disk is ([`wire::Introduction`]): all starts on it, how far
+//! it is, and how far it has ever seen those of the others. While nodes run they go on reporting to each other how
+//! far they are. All of it is remembered on the disk, and passed on.
 //!
 //! Invariants:
 //! - No request goes from one node to another before both have judged each other's disk.
-//! - No replica is opened before every node that can be reached has done so ([`Witness::heard_all`]).
+//! - No replica is opened before every node that can be reached has done so ([`Witness::wait_for_introductions`]).
 //! - A new cluster begins only when all nodes of the configuration have said that they are new.
 //!
 //! `history`, `era` and `levels` are pure.
@@ -66,16 +66,16 @@ const VERDICT_FACT: &str = "disk is out of date";
 /// What a program says to a kind of request that it does not know; those of the first level say it to an
 /// introduction.
 pub(crate) const NO_SUCH_REQUEST: &str = "this node knows no such request";
-/// Has room for the longest history.
+/// Large enough for the longest history.
 const FACT_BYTES_MAX: usize = 64 << 10;
 
 /// How long a node waits for the others' judgement after its start: one that is there answers within
 /// milliseconds, and one that starts together with it within its first dials. A node that restarts while
 /// another one is away for good is late by this much.
-const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const INTRODUCED_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long a node whose disk must not be used still answers what it is.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const EXIT_DELAY: Duration = Duration::from_millis(500);
 
 /// What another node said of itself since this one started.
 #[derive(Clone, Copy, Debug)]
@@ -217,7 +217,7 @@ impl Witness {
     }
 
     /// Resolves when every other node has judged this one's disk, or has had the time to.
-    pub(crate) async fn heard_all(&self) {
+    pub(crate) async fn wait_for_introductions(&self) {
         let mut gate = self.gate.subscribe();
         // The sender lives as long as `self`.
         let _ = gate
@@ -233,8 +233,7 @@ impl Witness {
         self.is_new && self.others.iter().all(is_new)
     }
 
-    /// The nodes that a new node has yet to hear of before the cluster can begin; none if it waits for
-    /// nobody.
+    /// The nodes that a new node has yet to meet before the cluster can begin; none if it waits for nobody.
     pub(crate) fn missing_for_bootstrap(&self) -> Vec<NodeId> {
         let met = self.met.borrow();
         // Where there is a directory already, its leader brings it here.
@@ -293,8 +292,8 @@ impl Witness {
             && !self.has_compared.swap(true, Ordering::AcqRel)
         {
             self.gate.send_modify(|gate| gate.is_comparing = true);
-            let telling = differences::tell(Arc::clone(self), node);
-            tokio::spawn(vital::task("differences", telling));
+            let reporting = differences::report(Arc::clone(self), node);
+            tokio::spawn(vital::task("differences", reporting));
         }
         self.conclude(judged)?;
         self.note_met(
@@ -344,7 +343,7 @@ impl Witness {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub(crate) fn hear(&self, said: &[u8]) -> Result<(), Rejection> {
+    pub(crate) fn receive_report(&self, said: &[u8]) -> Result<(), Rejection> {
         let said = wire::decode_seen(said).map_err(Rejection::of)?;
         let judged = self.learn(&said);
         self.conclude(judged)
@@ -362,7 +361,7 @@ impl Witness {
         self.learn(&said.seen)?;
         let Some(reached) = said.history.reached(said.records) else {
             return Err(Refusal::Theirs(
-                format!("node {node} tells of no start").into(),
+                format!("node {node} reports no start").into(),
             ));
         };
         if known.as_ref().is_some_and(|known| known.disk != said.disk) {
@@ -425,38 +424,41 @@ impl Witness {
 
     /// Remembers what is further than what was known. What it says of this node's own disk must be in it.
     fn learn(&self, said: &[Seen]) -> Result<(), Refusal> {
-        for told in said {
-            if told.node == self.node {
-                let is_ours = told.disk == self.disk;
-                if is_ours && !self.history.holds(told.reached) {
+        for reported in said {
+            if reported.node == self.node {
+                let is_ours = reported.disk == self.disk;
+                if is_ours && !self.history.holds(reported.reached) {
                     let why = out_of_date(self.node, "the others remember more of it");
                     return Err(Refusal::Ours(why));
                 }
                 continue;
             }
-            if !self.others.contains(&told.node) {
+            if !self.others.contains(&reported.node) {
                 continue;
             }
             let mut seen = lock(&self.seen);
-            let known = seen.get_mut(&told.node);
+            let known = seen.get_mut(&reported.node);
             let was_disk = known.as_ref().map(|known| known.disk);
             let news = match known {
-                Some(known) => known.hear(told.disk, told.reached),
+                Some(known) => known.merge(reported.disk, reported.reached),
                 None => {
-                    seen.insert(told.node, Memory::new(told.disk, told.reached));
+                    seen.insert(reported.node, Memory::new(reported.disk, reported.reached));
                     News::Start
                 }
             };
             if news == News::Nothing {
                 continue;
             }
-            let memory = seen.get(&told.node).map(codec::encode).unwrap_or_default();
+            let memory = seen
+                .get(&reported.node)
+                .map(codec::encode)
+                .unwrap_or_default();
             drop(seen);
             let store = &self.ctx.store;
-            store.note_fact(&seen_fact(told.node), memory);
-            if was_disk.is_some_and(|was| was != told.disk) {
+            store.note_fact(&seen_fact(reported.node), memory);
+            if was_disk.is_some_and(|was| was != reported.disk) {
                 // Its old disk is refused from now on, though it was replaced while this node was away.
-                store.note_fact(&disk_fact(told.node), told.disk.encode());
+                store.note_fact(&disk_fact(reported.node), reported.disk.encode());
             }
             if news == News::Start {
                 self.has_news.store(true, Ordering::Relaxed);
@@ -551,9 +553,9 @@ fn not_noted(error: storage::Error) -> Refusal {
     Refusal::Theirs(Rejection::of(error))
 }
 
-/// Ends the process when the other nodes have had the time to hear why.
+/// Ends the process when the other nodes have had the time to learn why.
 async fn end_soon() {
-    accord_runtime::pause(LAST_WORDS).await;
+    accord_runtime::pause(EXIT_DELAY).await;
     accord_runtime::end_process(storage::EXIT_CODE_FATAL);
 }
 

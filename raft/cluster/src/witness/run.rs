@@ -10,35 +10,35 @@ use accord_transport::PING_EVERY;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::HEARD_WITHIN;
+use super::INTRODUCED_WITHIN;
 use super::Witness;
 use super::wire;
 use crate::groups::Groups;
 use crate::kind;
 
-/// How long telling may take. Nobody waits for it.
-const TELL_DEADLINE: Duration = Duration::from_secs(1);
+/// How long sending a report may take. Nobody waits for it.
+const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 /// How often the directory is asked for the level in force.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How long all nodes have to offer a higher level before it comes into force: an upgrade can be taken back
 /// until then.
 const RISES_AFTER: Duration = Duration::from_secs(600);
 
-/// Tells the others how far this node's disk is whenever it has gone on, until the node stops.
+/// Reports to the other nodes how far this node's disk is whenever it has gone on, until the node stops.
 pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
     let ctx = &witness.ctx;
     let started = Instant::now();
-    let mut told_records = 0;
+    let mut reported_records = 0;
     let mut looked = started;
     let mut rising: Option<(u32, Instant)> = None;
     while !ctx.is_stopping() {
-        if started.elapsed() >= HEARD_WITHIN && !witness.gate.borrow().has_waited {
+        if started.elapsed() >= INTRODUCED_WITHIN && !witness.gate.borrow().has_waited {
             witness.gate.send_modify(|gate| gate.has_waited = true);
         }
         let records = ctx.store.records_synced();
-        if records != told_records || witness.has_news.swap(false, Ordering::Relaxed) {
-            told_records = records;
-            tell(&witness, records);
+        if records != reported_records || witness.has_news.swap(false, Ordering::Relaxed) {
+            reported_records = records;
+            report(&witness, records);
         }
         if looked.elapsed() >= LOOK_EVERY {
             looked = Instant::now();
@@ -46,17 +46,17 @@ pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
         }
         tokio::time::sleep_until(ctx.next_beat(PING_EVERY)).await;
     }
-    // Whoever waits is told that the node stops.
+    // The tasks that wait learn that the node stops.
     witness.gate.send_modify(|gate| gate.has_waited = true);
 }
 
-fn tell(witness: &Witness, records: u64) {
+fn report(witness: &Witness, records: u64) {
     let seen = Bytes::from(wire::encode_seen(&witness.all_seen(records)));
     for node in &witness.others {
         let peer = witness.ctx.peer(*node).filter(|peer| peer.is_up());
         if let Some(peer) = peer.filter(|_| witness.has_met(*node)) {
-            // What is lost is told again with the next record.
-            drop(peer.call(kind::DISKS_SEEN, seen.clone(), TELL_DEADLINE));
+            // A lost report is repeated with the next record.
+            drop(peer.call(kind::DISKS_SEEN, seen.clone(), REPORT_DEADLINE));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What nodes tell each other of themselves and of others' disks, as bytes.
+//! What nodes report to each other of themselves and of others' disks, as bytes.
 
 use accord_transport::Disk;
 use accord_transport::NodeId;
@@ -12,10 +12,10 @@ use super::history::History;
 use super::history::Reached;
 use super::levels::Levels;
 
-/// Has room for the longest history and for what is remembered of as many nodes as a cluster can have.
+/// Large enough for the longest history and for what is remembered of as many nodes as a cluster can have.
 const BYTES_MAX: usize = 256 << 10;
 
-/// How far a node's disk was when it was last heard of.
+/// How far a node's disk was at the latest report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Seen {
     pub(super) node: NodeId,

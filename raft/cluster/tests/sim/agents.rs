@@ -34,21 +34,21 @@ const TRIES_MAX: usize = 3;
 const AGAIN_MS: u64 = 100;
 const BODY_BYTES_MAX: usize = 100;
 
-/// Takes every job that is due, until it is told that it has ended.
+/// Takes every job that is due, until the node reports that the job has ended.
 #[derive(Default)]
 pub struct Agent {
-    state: Mutex<State>,
+    state: Mutex<Inbox>,
     arrived: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct Inbox {
     due: Vec<(Arc<Channel>, Job)>,
     ended: Vec<Uuid>,
 }
 
 impl Agent {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Inbox> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -72,7 +72,7 @@ pub async fn run(node: Node, agent: Arc<Agent>) {
     let mut attempts: BTreeMap<Uuid, AbortHandle> = BTreeMap::new();
     loop {
         agent.arrived.notified().await;
-        let State { due, ended } = std::mem::take(&mut *agent.state());
+        let Inbox { due, ended } = std::mem::take(&mut *agent.state());
         for job in ended {
             if let Some(attempt) = attempts.remove(&job) {
                 attempt.abort();
@@ -80,7 +80,7 @@ pub async fn run(node: Node, agent: Arc<Agent>) {
             }
         }
         for (channel, job) in due {
-            // It is told again and again of what it has already.
+            // The node offers jobs again that the agent has already.
             if !busy.borrow_mut().insert(job.id) {
                 continue;
             }

@@ -11,7 +11,7 @@ use crate::world::World;
 const WAIT_MS_MAX: u64 = 60_000;
 /// Longer than a link takes to be lost, or to be made again.
 const LINKS_MS: u64 = 5_000;
-/// How long nobody may have noticed anything, or somebody reads.
+/// How long nobody may have noticed anything, or a client reads.
 const WHILE_MS: u64 = 20_000;
 const SEEDS: std::ops::Range<u64> = 0..4;
 
@@ -109,7 +109,7 @@ fn what_is_read_on_any_node_stays_awake() {
     }
 }
 
-/// How often replicas were closed while somebody read on one node what that node has.
+/// How often replicas were closed while a client read on one node what that node has.
 fn read_all_the_time(seed: u64, reader: NodeId) -> Result<u64, String> {
     let mut world = sleepy(seed)?;
     world.watch(&[reader]);

@@ -29,7 +29,7 @@ const DIGEST_EVERY_STEPS: u64 = 1_024;
 /// Violations kept; the first is what matters.
 const VIOLATIONS_MAX: usize = 16;
 
-/// A message that a client was told has its place for good.
+/// A message that was acknowledged to a client.
 #[derive(Debug, Clone, Copy)]
 pub struct Acknowledged {
     pub group: u64,
@@ -38,8 +38,8 @@ pub struct Acknowledged {
     pub timestamp_ms: u64,
 }
 
-/// What a node told its sockets.
-pub enum Told {
+/// What a node delivered to its sockets.
+pub enum Delivered {
     Attached { group: u64, head: u64 },
     Committed { group: u64, batch: Arc<Committed> },
     Skipped { group: u64, head: u64 },
@@ -91,10 +91,10 @@ struct Replica {
 /// What the sockets of a node know of a channel.
 #[derive(Clone, Copy)]
 enum Known {
-    /// Messages up to here are read, those above are told; so may be some of the former.
+    /// Messages up to here are read, those above are delivered; so may be some of the former.
     UpTo(u64),
-    /// The last one told.
-    Told(u64),
+    /// The last message delivered.
+    Delivered(u64),
 }
 
 #[derive(Default)]
@@ -104,8 +104,8 @@ struct NodeState {
     replicas: BTreeMap<u64, Replica>,
     disk_version: Option<u64>,
     /// What its sockets know, by group.
-    told: BTreeMap<u64, Known>,
-    /// Its disk was full once: what it has been told of by others its own replicas may tell again.
+    delivered: BTreeMap<u64, Known>,
+    /// Its disk was full once: what other nodes have fed it, its own replicas may deliver again.
     may_repeat: bool,
 }
 
@@ -174,14 +174,12 @@ impl Checker {
         self.logs.get(&group).map_or(0, |log| log.floor)
     }
 
-    /// A client was told that its message has its place. Checked when the step has ended.
-    pub fn acknowledge(&mut self, told: Acknowledged) {
-        self.trace.note(format_args!(
-            "ack {} {} {:x?}",
-            told.group, told.seq, told.id
-        ));
+    /// A message was acknowledged to a client. Checked when the step has ended.
+    pub fn acknowledge(&mut self, ack: Acknowledged) {
+        self.trace
+            .note(format_args!("ack {} {} {:x?}", ack.group, ack.seq, ack.id));
         self.coverage.acknowledged += 1;
-        self.acknowledged.push(told);
+        self.acknowledged.push(ack);
     }
 
     /// A linearizable read that began when the floor was `floor` found `head`.
@@ -197,7 +195,7 @@ impl Checker {
         log.floor = log.floor.max(head);
     }
 
-    /// How far a node has shown a group to those who took its word, since it was started.
+    /// How far a node has shown a group to clients that read its own replica, since it was started.
     pub fn shown_at(&self, node: NodeId, group: u64) -> u64 {
         let shown = self
             .nodes
@@ -249,34 +247,36 @@ impl Checker {
         }
     }
 
-    pub fn told(&mut self, node: NodeId, told: Told) {
+    pub fn delivered(&mut self, node: NodeId, delivered: Delivered) {
         let (group, last, problem) = {
             let state = self.nodes.entry(node).or_default();
-            let (heard, may_repeat) = (&mut state.told, state.may_repeat);
-            match &told {
-                Told::Attached { group, head } => {
-                    heard.entry(*group).or_insert(Known::UpTo(*head));
+            let (received, may_repeat) = (&mut state.delivered, state.may_repeat);
+            match &delivered {
+                Delivered::Attached { group, head } => {
+                    received.entry(*group).or_insert(Known::UpTo(*head));
                     (*group, *head, false)
                 }
-                Told::Skipped { group, head } => {
-                    let before = match heard.get(group) {
-                        Some(Known::Told(before)) if may_repeat => *before,
+                Delivered::Skipped { group, head } => {
+                    let before = match received.get(group) {
+                        Some(Known::Delivered(before)) if may_repeat => *before,
                         _ => 0,
                     };
-                    heard.insert(*group, Known::Told(before.max(*head)));
+                    received.insert(*group, Known::Delivered(before.max(*head)));
                     self.coverage.snapshots += 1;
                     (*group, *head, false)
                 }
-                Told::Committed { group, batch } => {
+                Delivered::Committed { group, batch } => {
                     let first = batch.first_seq;
                     let last = first + batch.messages.len() as u64 - 1;
-                    let (has_gap, before) = match heard.get(group) {
+                    let (has_gap, before) = match received.get(group) {
                         None => (false, 0),
                         Some(Known::UpTo(head)) => (first > head + 1, 0),
-                        Some(Known::Told(before)) if may_repeat => (first > before + 1, *before),
-                        Some(Known::Told(before)) => (first != before + 1, *before),
+                        Some(Known::Delivered(before)) if may_repeat => {
+                            (first > before + 1, *before)
+                        }
+                        Some(Known::Delivered(before)) => (first != before + 1, *before),
                     };
-                    heard.insert(*group, Known::Told(last.max(before)));
+                    received.insert(*group, Known::Delivered(last.max(before)));
                     (*group, last, has_gap)
                 }
             }
@@ -288,7 +288,7 @@ impl Checker {
                 "node {node} did not deliver group {group} without a gap, at {last}"
             ));
         }
-        if let Told::Committed { group, batch } = told {
+        if let Delivered::Committed { group, batch } = delivered {
             for message in &batch.messages {
                 self.shown(group, message.seq, message.id, message.timestamp_ms);
                 self.answers(group, message);
@@ -297,7 +297,7 @@ impl Checker {
         }
     }
 
-    /// A client was told that its message is a command and has its place, or will be one.
+    /// A client was answered that its message is a command and has its place, or will be one.
     pub fn commanded(&mut self, group: u64, id: [u8; 16]) {
         self.logs
             .entry(group)
@@ -307,7 +307,7 @@ impl Checker {
             .insert(id);
     }
 
-    /// A client was told that its message comes later.
+    /// A client was answered that its message comes later.
     pub fn scheduled(&mut self, group: u64, id: [u8; 16], deliver_at_ms: u64) {
         self.coverage.scheduled += 1;
         let agenda = &mut self.logs.entry(group).or_default().agenda;
@@ -390,7 +390,7 @@ impl Checker {
         }
     }
 
-    /// Others told `node` what is said while its disk was full.
+    /// Other nodes fed `node` the messages while its disk was full.
     pub fn was_full(&mut self, node: NodeId) {
         self.nodes.entry(node).or_default().may_repeat = true;
     }
@@ -399,7 +399,7 @@ impl Checker {
     pub fn crashed(&mut self, node: NodeId) {
         let state = self.nodes.entry(node).or_default();
         state.shown.clear();
-        state.told.clear();
+        state.delivered.clear();
         state.disk_version = None;
         for replica in state.replicas.values_mut() {
             replica.compared = 0;
@@ -457,21 +457,21 @@ impl Checker {
         self.replicas.get(&group).cloned().unwrap_or_default()
     }
 
-    /// What the sockets of some node have not been told, though somebody was shown it. Every node has
-    /// sockets for every channel.
+    /// What the sockets of some node have not received, though a client was shown it. Every node has sockets for
+    /// every channel.
     pub fn untold(&self) -> Option<String> {
         let channels = self.logs.iter().filter(|(group, _)| **group != 0);
         for (group, log) in channels {
             let last = log.seqs.keys().next_back().copied().unwrap_or(0);
             for (node, state) in &self.nodes {
-                let told = match state.told.get(group) {
+                let delivered = match state.delivered.get(group) {
                     Some(Known::UpTo(head)) => *head,
-                    Some(Known::Told(seq)) => *seq,
+                    Some(Known::Delivered(seq)) => *seq,
                     None => 0,
                 };
-                if told < last {
+                if delivered < last {
                     return Some(format!(
-                        "node {node} has told its sockets of group {group} up to {told}, not up to {last}"
+                        "node {node} has delivered group {group} up to {delivered}, not up to {last}"
                     ));
                 }
             }
@@ -639,18 +639,18 @@ impl Checker {
     }
 
     fn check_acknowledged(&mut self) {
-        for told in std::mem::take(&mut self.acknowledged) {
-            let log = self.logs.entry(told.group).or_default();
-            let is_committed = log.messages.contains_key(&told.id);
-            log.floor = log.floor.max(told.seq);
-            log.acknowledged.insert(told.seq, told.timestamp_ms);
+        for ack in std::mem::take(&mut self.acknowledged) {
+            let log = self.logs.entry(ack.group).or_default();
+            let is_committed = log.messages.contains_key(&ack.id);
+            log.floor = log.floor.max(ack.seq);
+            log.acknowledged.insert(ack.seq, ack.timestamp_ms);
             if !is_committed {
                 self.violation(format!(
                     "message {} of group {} was acknowledged and no replica has it in its log",
-                    told.seq, told.group
+                    ack.seq, ack.group
                 ));
             }
-            self.shown(told.group, told.seq, told.id, told.timestamp_ms);
+            self.shown(ack.group, ack.seq, ack.id, ack.timestamp_ms);
         }
     }
 
@@ -673,8 +673,8 @@ impl Checker {
         }
     }
 
-    /// At the end, when all replicas have applied the same: every acknowledged message was shown, no
-    /// seq is missing, all sockets were told of all, and all rows are equal.
+    /// At the end, when all replicas have applied the same: every acknowledged message was shown, no seq is missing,
+    /// all sockets received all messages, and all rows are equal.
     pub fn finish(&mut self, nodes: &BTreeMap<NodeId, Node>) {
         for (id, node) in nodes {
             for probe in node.probe() {

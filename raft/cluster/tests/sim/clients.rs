@@ -21,7 +21,7 @@ use accord_storage::sim::random;
 use uuid::Uuid;
 
 use crate::check::Acknowledged;
-use crate::check::Told;
+use crate::check::Delivered;
 use crate::world::Common;
 
 /// Between two looks for new channels, and between two reads of one that is watched.
@@ -75,11 +75,11 @@ pub async fn listen(common: Rc<Common>, node: Node) {
             let Ok(attachment) = node.attach(&channel).await else {
                 break;
             };
-            let told = Told::Attached {
+            let delivered = Delivered::Attached {
                 group: channel.group,
                 head: attachment.head,
             };
-            common.checker.borrow_mut().told(node.id(), told);
+            common.checker.borrow_mut().delivered(node.id(), delivered);
             attached.push(attachment);
         }
         pause(LOOK_EVERY_MS).await;
@@ -128,7 +128,7 @@ fn draft(key: Option<IdempotencyKey>) -> Draft {
     }
 }
 
-/// Sends one message and tells the checker what it came to. Answers whether that is final.
+/// Sends one message and reports its outcome to the checker. Answers whether that is final.
 async fn send(common: &Common, node: &Node, channel: &Arc<Channel>, draft: Draft) -> bool {
     let result = node.submit(channel, draft).await;
     let mut checker = common.checker.borrow_mut();

@@ -11,8 +11,8 @@ use crate::world::World;
 
 /// Time for a small cluster to do something, in simulated milliseconds.
 const WAIT_MS_MAX: u64 = 60_000;
-/// As long as a node may take to tell the others how far its disk is.
-const TOLD_MS: u64 = 700;
+/// As long as a node may take to report to the others how far its disk is.
+const REPORT_MS: u64 = 700;
 /// Messages between the copy and its return.
 const WRITES: u64 = 30;
 const SEEDS: std::ops::Range<u64> = 0..40;
@@ -29,8 +29,8 @@ fn an_old_copy_is_refused_before_it_does_harm() {
     }
 }
 
-/// A copy of one node's disk is made while it runs or rests, and put back later, while another node was
-/// away or is just starting.
+/// A copy of one node's disk is made while it runs or is stopped, and put back later, while another node was away or
+/// is just starting.
 fn put_back(seed: u64) -> Result<(), String> {
     let mut world = World::new(Shape {
         nodes: 3,
@@ -54,11 +54,11 @@ fn put_back(seed: u64) -> Result<(), String> {
         // One that misses what follows makes a majority with the copy.
         world.cut_off(other);
         world.acknowledge(WRITES, WAIT_MS_MAX)?;
-        world.pass(TOLD_MS)?;
+        world.pass(REPORT_MS)?;
         world.crash(node, Loss::Nothing);
         world.join(other);
     } else {
-        world.pass(TOLD_MS)?;
+        world.pass(REPORT_MS)?;
         world.crash(node, Loss::Nothing);
     }
     if random().is_multiple_of(2) {

@@ -15,8 +15,7 @@ use crate::world::World;
 
 /// Time for a cluster to do something, in simulated milliseconds.
 const WAIT_MS_MAX: u64 = 60_000;
-/// Longer than it takes each replica to hear who leads, and a group of which nobody wants anything to
-/// fall asleep.
+/// Longer than it takes each replica to learn who leads, and a group of which nobody wants anything to fall asleep.
 const SETTLE_MS: u64 = 1_000;
 /// A third of them lose their leader.
 const CHANNELS: usize = 120;
@@ -98,9 +97,9 @@ fn terms_raised(seed: u64, slept: bool) -> Result<BTreeMap<u64, usize>, String> 
     Ok(raised)
 }
 
-/// The leader's first word may be heard after its death was seen, and by one follower only. Found here,
-/// with no leader for 20 s: nobody was told to replace it then, and its lease refused pre-votes. And for
-/// 4.6 s: candidates that knew of it and candidates that did not each waited for the other.
+/// The leader's first request may arrive after its death was seen, and at one follower only. Found here, with no
+/// leader for 20 s: no election was started to replace it then, and its lease refused pre-votes. And for 4.6 s:
+/// candidates that knew of it and candidates that did not each waited for the other.
 #[test]
 fn a_leader_that_dies_as_soon_as_it_has_won_is_replaced() {
     for seed in SHORT_REIGNS {
@@ -125,8 +124,8 @@ fn short_reign(seed: u64) -> Result<(), String> {
     })
 }
 
-/// Found on real clusters: one group in thousands had no leader for 11 s, since the only replica that could
-/// win had led it itself, not yet confirmed, and nobody told it that it did not any more.
+/// Found on real clusters: one group in thousands had no leader for 11 s, since the only replica that could win had
+/// led it itself, not yet confirmed, and never learned that it did not any more.
 #[test]
 fn leaders_that_die_one_after_the_other_under_load_are_replaced() {
     for seed in BUSY_LIVES {
@@ -135,7 +134,7 @@ fn leaders_that_die_one_after_the_other_under_load_are_replaced() {
 }
 
 /// The last leader of a third of the groups comes back without the end of its log, and cannot win. The others
-/// remember it, and hear of nobody but it that a leader is wanted.
+/// remember it, and learn only from it that a leader is wanted.
 #[test]
 fn a_leader_that_lost_its_end_is_replaced_when_only_its_clients_ask() {
     for seed in SEEDS {

@@ -17,8 +17,8 @@ const DAYS: i64 = 6;
 const MESSAGES_A_DAY: u64 = 200;
 const SEEDS: Range<u64> = 0..4;
 
-/// Found by reading: a node that heard nothing of a message sent it again as a new one, to be answered by its
-/// key, and it was posted twice if the key was forgotten by then. Clients send each message once here.
+/// Found by reading: a node that got no answer for a message sent it again as a new one, to be answered by its key,
+/// and it was posted twice if the key was forgotten by then. Clients send each message once here.
 #[test]
 fn a_message_whose_key_was_forgotten_meanwhile_is_not_posted_again() {
     for seed in SEEDS {

@@ -87,7 +87,7 @@ fn reopened_leader(seed: u64, restores: bool) -> Result<(), String> {
         .borrow()
         .first()
         .map_or(0, |channel| channel.group);
-    world.until("somebody leads", WAIT_MS_MAX, |world| {
+    world.until("a node leads", WAIT_MS_MAX, |world| {
         world.leader(group).is_some()
     })?;
     let leader = world.leader(group).expect("it was just there");

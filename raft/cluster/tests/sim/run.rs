@@ -18,8 +18,8 @@ use crate::world::World;
 const TROUBLE_MS: u64 = 30_000;
 /// How long a healed cluster may take to serve again and to become even.
 const RECOVERY_MS_MAX: u64 = 60_000;
-/// How long what was left to do may take: the furthest time ahead, an attempt or two, and the pause of
-/// whoever looks again.
+/// How long what was left to do may take: the furthest time ahead, an attempt or two, and the pause before the agenda
+/// is read again.
 const SERVED_MS_MAX: u64 = 120_000;
 /// Writes that must succeed once everything is healed.
 const WRITES_AFTER: u64 = 20;

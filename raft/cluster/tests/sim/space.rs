@@ -1,4 +1,4 @@
-//! A disk that runs full: the others go on, whoever is connected where.
+//! A disk that runs full: the others go on, wherever the clients are connected.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ const CHANNELS: usize = 6;
 fn one_full_disk_costs_nobody_a_write() {
     for seed in SEEDS {
         for space in [Space::Short, Space::Scarce, Space::Full] {
-            // Groups that are asleep while it happens are found by whoever needs them next.
+            // Groups that are asleep while it happens are found by the next request for them.
             for idle_ms in [200, 600_000] {
                 let result = one_full(seed, space, idle_ms);
                 assert_eq!(result, Ok(0), "seed {seed}, {space:?}, idle {idle_ms}");
@@ -72,7 +72,7 @@ fn one_full(seed: u64, space: Space, idle_ms: u64) -> Result<u64, String> {
 }
 
 #[test]
-fn two_full_disks_refuse_writes_until_there_is_room() {
+fn two_full_disks_refuse_writes_until_space_is_freed() {
     for seed in SEEDS {
         for space in [Space::Short, Space::Scarce, Space::Full] {
             assert_eq!(two_full(seed, space), Ok(()), "seed {seed}, {space:?}");

@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use crate::agents;
 use crate::agents::Agent;
 use crate::check::Checker;
-use crate::check::Told;
+use crate::check::Delivered;
 use crate::clients;
 
 const PORT: u16 = 7_000;
@@ -92,11 +92,11 @@ pub struct Common {
     pub channels: RefCell<Vec<Arc<Channel>>>,
     /// Nodes whose clients do nothing new.
     quiet: RefCell<BTreeSet<NodeId>>,
-    /// Nodes where somebody reads the channels all the time, as far as the node has them.
+    /// Nodes where a client reads the channels all the time, as far as the node has them.
     watched: RefCell<BTreeSet<NodeId>>,
     /// Replicas that nodes opened and closed before they were restarted.
     before: RefCell<Naps>,
-    told: Arc<Mutex<Vec<(NodeId, GroupId, Heard)>>>,
+    delivered: Arc<Mutex<Vec<(NodeId, GroupId, Received)>>>,
     followed: Arc<Mutex<Vec<GroupId>>>,
     leave: RefCell<BTreeMap<NodeId, Rc<Notify>>>,
 }
@@ -139,7 +139,7 @@ fn whole(count: f64) -> u64 {
     count as u64
 }
 
-enum Heard {
+enum Received {
     Committed(Arc<Committed>),
     Skipped(u64),
 }
@@ -156,7 +156,7 @@ impl Common {
         self.quiet.borrow().contains(&node)
     }
 
-    /// Whether somebody reads the channels through `node` all the time.
+    /// Whether a client reads the channels through `node` all the time.
     pub fn is_watched(&self, node: NodeId) -> bool {
         self.watched.borrow().contains(&node)
     }
@@ -180,38 +180,50 @@ impl Common {
     }
 }
 
-/// Puts what a node tells its sockets aside until the step has ended.
-struct Ear {
+/// Puts what a node delivers to its sockets aside until the step has ended.
+struct DeliveryRecorder {
     node: NodeId,
-    told: Arc<Mutex<Vec<(NodeId, GroupId, Heard)>>>,
+    delivered: Arc<Mutex<Vec<(NodeId, GroupId, Received)>>>,
     followed: Arc<Mutex<Vec<GroupId>>>,
-    /// As a socket that sleeps does, it hears of these when they are announced.
-    unheard: Mutex<BTreeMap<GroupId, Vec<Arc<Committed>>>>,
+    /// As a socket that sleeps does, it receives these when they are announced.
+    unannounced: Mutex<BTreeMap<GroupId, Vec<Arc<Committed>>>>,
 }
 
-impl Ear {
-    fn hear(&self, channel: GroupId, heard: Heard) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        told.push((self.node, channel, heard));
+impl DeliveryRecorder {
+    fn record(&self, channel: GroupId, received: Received) {
+        let mut delivered = self
+            .delivered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        delivered.push((self.node, channel, received));
     }
 }
 
-impl Delivery for Ear {
+impl Delivery for DeliveryRecorder {
     fn committed(&self, channel: GroupId, batch: &Arc<Committed>) {
-        let mut unheard = self.unheard.lock().unwrap_or_else(PoisonError::into_inner);
-        unheard.entry(channel).or_default().push(Arc::clone(batch));
+        let mut unannounced = self
+            .unannounced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        unannounced
+            .entry(channel)
+            .or_default()
+            .push(Arc::clone(batch));
     }
 
     fn announce(&self, channel: GroupId) {
-        let mut unheard = self.unheard.lock().unwrap_or_else(PoisonError::into_inner);
-        for batch in unheard.remove(&channel).unwrap_or_default() {
-            self.hear(channel, Heard::Committed(batch));
+        let mut unannounced = self
+            .unannounced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for batch in unannounced.remove(&channel).unwrap_or_default() {
+            self.record(channel, Received::Committed(batch));
         }
     }
 
     fn skipped(&self, channel: GroupId, head: u64) {
         self.announce(channel);
-        self.hear(channel, Heard::Skipped(head));
+        self.record(channel, Received::Skipped(head));
     }
 
     fn ephemeral(&self, _: GroupId, _: &Bytes) {}
@@ -255,7 +267,7 @@ impl World {
             quiet: RefCell::default(),
             watched: RefCell::default(),
             before: RefCell::default(),
-            told: Arc::default(),
+            delivered: Arc::default(),
             followed: Arc::default(),
             leave: RefCell::default(),
         });
@@ -311,22 +323,22 @@ impl World {
         self.now_ms += 1;
         let mut checker = self.common.checker.borrow_mut();
         checker.trace.at(self.now_ms);
-        let told = std::mem::take(
+        let delivered = std::mem::take(
             &mut *self
                 .common
-                .told
+                .delivered
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner),
         );
-        for (node, GroupId(group), heard) in told {
+        for (node, GroupId(group), received) in delivered {
             if !self.common.has_channel(group) {
                 continue;
             }
-            checker.told(
+            checker.delivered(
                 node,
-                match heard {
-                    Heard::Committed(batch) => Told::Committed { group, batch },
-                    Heard::Skipped(head) => Told::Skipped { group, head },
+                match received {
+                    Received::Committed(batch) => Delivered::Committed { group, batch },
+                    Received::Skipped(head) => Delivered::Skipped { group, head },
                 },
             );
         }
@@ -419,7 +431,7 @@ impl World {
         let lost = self.disks.get(&node).map_or(0, |disk| disk.crash(loss));
         self.running.insert(node, false);
         let mut checker = self.common.checker.borrow_mut();
-        // What it said before is heard first.
+        // What the node delivered before is checked first.
         checker
             .trace
             .note(format_args!("crash {node} {loss:?} {lost}"));
@@ -486,7 +498,7 @@ impl World {
             .replace(nodes.iter().copied().collect::<BTreeSet<_>>());
     }
 
-    /// Has somebody read all channels through these nodes all the time.
+    /// Has a client read all channels through these nodes all the time.
     pub fn watch(&self, nodes: &[NodeId]) {
         self.common
             .watched
@@ -510,8 +522,8 @@ impl World {
         open.filter(|probe| probe.group() != 0).count() == 0
     }
 
-    /// Whether every replica, open or asleep, has applied all that anybody has, and every node has
-    /// told its sockets of it.
+    /// Whether every replica, open or asleep, has applied all that any replica has, and every node has delivered it
+    /// to its sockets.
     pub fn is_even(&self) -> bool {
         self.divergence().is_none()
     }
@@ -608,17 +620,17 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
 /// What runs on a node's machine: the node, and the clients that talk to it. They end with it.
 async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     accord_raft::sim::runs_here(id);
-    let ear = Ear {
+    let recorder = DeliveryRecorder {
         node: id,
-        told: Arc::clone(&common.told),
+        delivered: Arc::clone(&common.delivered),
         followed: Arc::clone(&common.followed),
-        unheard: Mutex::default(),
+        unannounced: Mutex::default(),
     };
     let leave = Rc::new(Notify::new());
     common.leave.borrow_mut().insert(id, Rc::clone(&leave));
     let agent = Arc::new(Agent::default());
     let executor = Arc::clone(&agent) as Arc<dyn Executor>;
-    let node = Node::start(options(common.shape, id), Arc::new(ear), executor).await?;
+    let node = Node::start(options(common.shape, id), Arc::new(recorder), executor).await?;
     common.nodes.borrow_mut().insert(id, node.clone());
     for client in 0..common.shape.clients_per_node {
         tokio::task::spawn_local(clients::run(Rc::clone(&common), node.clone(), client));

@@ -61,7 +61,7 @@ pub enum Command<'a> {
 /// A message to be added. The edge has checked its texts; the machine takes any.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Post<'a> {
-    /// The id that the message gets, minted by whoever asks.
+    /// The id that the message gets, minted by the proposer.
     pub id: [u8; 16],
     /// Who writes it.
     pub username: &'a str,
@@ -83,7 +83,7 @@ pub struct Call<'a> {
     pub agent: &'a str,
     /// After so many attempts the executor lets the job fail.
     pub attempts_max: u32,
-    /// The agent asks somebody outside. The edge says so, since the machine knows no agents.
+    /// The agent calls an external service. The edge says so, since the machine knows no agents.
     pub is_outward: bool,
 }
 

@@ -107,7 +107,7 @@ fn put_down(
     Ok(outcome)
 }
 
-/// A scheduled message becomes part of the channel, once: whoever comes second finds nothing.
+/// A scheduled message becomes part of the channel, once: a second command finds nothing.
 fn take_up(
     overlay: &mut Overlay<'_>,
     head: &mut Head,
@@ -127,7 +127,7 @@ fn take_up(
     }
     let call = row.call.as_ref();
     if call.is_some_and(|call| agenda.jobs.is_full(call.is_outward)) {
-        // It stays, and is tried again when there is room.
+        // The message stays, and is tried again when a job has ended.
         return Ok(Outcome::TooManyJobs);
     }
     agenda.scheduled.remove(overlay, &deliver.id, &row);

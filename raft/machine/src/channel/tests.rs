@@ -349,8 +349,7 @@ fn expired_keys_go_a_bounded_number_at_a_time() {
         assert_eq!(after, before.saturating_sub(64).max(1));
         before = after;
     }
-    // New ones make room for as many, and more. A hundred of these keys have
-    // expired rows of their own, which are replaced.
+    // New ones evict as many, and more. A hundred of these keys have expired rows of their own, which are replaced.
     let posts: Vec<_> = names
         .iter()
         .map(|name| Post {
@@ -678,7 +677,7 @@ proptest! {
         let mut replicas = Replicas::new(Kind::Channel);
         let mut model = Model::default();
         let mut log = BTreeMap::new();
-        let mut told = BTreeMap::new();
+        let mut published = BTreeMap::new();
         for sent in history {
             let (payload, expected) = match sent {
                 Sent::Join => {
@@ -709,14 +708,14 @@ proptest! {
                     prop_assert_eq!(&committed.messages, new);
                     prop_assert_eq!(committed.first_seq, before + 1);
                     prop_assert_eq!(committed.timestamp_ms, new[0].timestamp_ms);
-                    told.insert(committed.first_seq, committed.clone());
+                    published.insert(committed.first_seq, committed.clone());
                 }
             }
             log.insert(replicas.applied(), payload);
         }
         replicas.catch_up();
         check_window(replicas.rows());
-        check_history(replicas.rows(), &log, &told, &model);
+        check_history(replicas.rows(), &log, &published, &model);
     }
 
     /// The machine takes any bytes as an entry, and any as the commands of a
@@ -770,18 +769,18 @@ fn replicas_head(replicas: &Replicas) -> u64 {
     head(replicas.rows()).unwrap().seq
 }
 
-/// Every message is found by its seq and is what was told when it was applied.
+/// Every message is found by its seq and is what was delivered when it was applied.
 fn check_history(
     rows: &Rows,
     log: &BTreeMap<u64, Bytes>,
-    told: &BTreeMap<u64, Committed>,
+    published: &BTreeMap<u64, Committed>,
     model: &Model,
 ) {
     let mut last_ms = 0;
     for (expected, seq) in model.messages.iter().zip(1..) {
         let (first_seq, row) = index_at(rows, seq).unwrap().unwrap();
         let found = committed(first_seq, &row, &log[&row.log_index]).unwrap();
-        assert_eq!(found, told[&first_seq]);
+        assert_eq!(found, published[&first_seq]);
         assert_eq!(&found.messages[(seq - first_seq) as usize], expected);
         assert_eq!(expected.seq, seq);
         assert!(expected.timestamp_ms >= last_ms);
@@ -793,21 +792,24 @@ fn check_history(
         assert_eq!(earlier[0].0, first_seq);
         assert_eq!(
             later.get(1).map(|next| next.0),
-            told.range(first_seq + 1..).next().map(|next| *next.0)
+            published.range(first_seq + 1..).next().map(|next| *next.0)
         );
         assert_eq!(
             earlier.get(1).map(|next| next.0),
-            told.range(..first_seq).next_back().map(|next| *next.0)
+            published.range(..first_seq).next_back().map(|next| *next.0)
         );
     }
     let head = model.head();
     assert_eq!(index_at(rows, 0).unwrap(), None);
     assert_eq!(index_at(rows, head + 1).unwrap(), None);
     assert_eq!(index_from(rows, head + 1, 9).unwrap(), []);
-    assert_eq!(index_from(rows, 0, usize::MAX).unwrap().len(), told.len());
+    assert_eq!(
+        index_from(rows, 0, usize::MAX).unwrap().len(),
+        published.len()
+    );
     assert_eq!(
         index_up_to(rows, u64::MAX, usize::MAX).unwrap().len(),
-        told.len()
+        published.len()
     );
 }
 

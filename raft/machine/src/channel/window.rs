@@ -239,8 +239,8 @@ pub(super) fn forget(
         _ => return Ok(()),
     };
     let mut left = FORGET_MIN.max(added * FORGET_PER_ADDED);
-    // In a steady stream of keys about as many expire as are added, so little
-    // is read in vain; more only when there is more to catch up with.
+    // In a constant stream of keys about as many expire as are added, so little is read in vain; more only when there
+    // is more to catch up with.
     let mut page = added + 2;
     loop {
         let rows = expiries_from(overlay, &next, page)?;

@@ -41,7 +41,7 @@ const NODE_VERSION: u8 = 1;
 const POINTER_VERSION: u8 = 1;
 const LEVEL_VERSION: u8 = 1;
 
-/// The feature level of a directory that was never told of one.
+/// The feature level of a directory in which it was never raised.
 pub const FIRST_LEVEL: u32 = 1;
 
 /// What can be asked of the directory. New kinds are added at the end, because
@@ -50,7 +50,7 @@ pub const FIRST_LEVEL: u32 = 1;
 pub enum Command<'a> {
     /// Make a server. Answered [`Outcome::ServerCreated`].
     CreateServer {
-        /// Its id, minted by whoever asks.
+        /// Its id, minted by the proposer.
         id: [u8; 16],
         /// Its name.
         name: &'a str,
@@ -59,7 +59,7 @@ pub enum Command<'a> {
     /// [`Outcome::ChannelCreated`], [`Outcome::NoSuchServer`] or
     /// [`Outcome::NoNodes`].
     CreateChannel {
-        /// Its id, minted by whoever asks.
+        /// Its id, minted by the proposer.
         id: [u8; 16],
         /// The server that it belongs to.
         server: [u8; 16],

@@ -140,7 +140,7 @@ pub(super) fn change(
         return Ok(Outcome::Done);
     }
     rules.extend((new != nothing).then_some(new));
-    // Rules in channels leave room for those in servers, and both for the one of the whole cluster.
+    // Rules in channels leave capacity for those in servers, and both for the one of the whole cluster.
     let alike = rules
         .iter()
         .filter(|rule| discriminant(&rule.scope) == discriminant(&scope));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_and_changes_are_bounded_and_a_ban_still_has_room() {
+    fn grants_and_changes_are_bounded_and_a_ban_still_fits() {
         let rows = Rows::default();
         let mut overlay = Overlay::new(&rows);
         let server = |number: usize| Scope::Server((number as u128).to_be_bytes());

@@ -109,7 +109,7 @@ async fn bodies_of_all_sizes_arrive_whole() {
 }
 
 #[tokio::test]
-async fn refusals_and_dropped_replies_are_told() {
+async fn refusals_and_dropped_replies_reach_the_caller() {
     let cluster = pair().await;
     let peer = cluster.nodes[&1].peer(2);
     assert_eq!(
@@ -207,7 +207,7 @@ async fn a_full_queue_refuses_and_empties_again() {
 }
 
 #[tokio::test]
-async fn answers_without_room_are_lost_and_the_link_stays() {
+async fn answers_that_do_not_fit_are_lost_and_the_link_stays() {
     let cluster = pair().await;
     let peer = cluster.nodes[&1].peer(2);
     let calls: Vec<Call> = (0..200).map(|i| peer.call(HOLD, number(i), LONG)).collect();

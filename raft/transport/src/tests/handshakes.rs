@@ -1,4 +1,4 @@
-//! Who is let in, who is not, and what they are told.
+//! Which nodes are admitted, which are not, and what they are answered.
 
 use super::*;
 
@@ -126,7 +126,7 @@ async fn a_replaced_disk_is_refused_by_either_end_until_it_is_accepted() {
 }
 
 #[tokio::test]
-async fn another_version_is_refused_and_told_so() {
+async fn another_version_is_refused_with_a_reason() {
     let node = lone_node(|_| {}).await;
     let mut dialler = Dialler::connect(node.transport.local_addr()).await;
     let mut bytes = hello::encode(&Message::Hello(hello_of(1, 2)));
@@ -217,7 +217,7 @@ async fn strangers_at_the_door_are_bounded() {
     }
     drop(strangers);
     let mut refused = node.refused(Reason::TooMany);
-    until("there is room again", || {
+    until("there is capacity again", || {
         std::mem::replace(&mut refused, node.refused(Reason::TooMany)) == refused
     })
     .await;

@@ -266,7 +266,7 @@ async fn a_majority_is_seen_to_miss_a_node() {
     // Only node 1 loses node 2: no majority for that.
     cluster.wires[&(1, 2)].lead_nowhere();
     cluster.wires[&(1, 2)].cut();
-    until("node 2 hears that node 1 does not see it", || {
+    until("node 2 learns that node 1 does not see it", || {
         view(2).missed_by(2) == 1
     })
     .await;
@@ -316,9 +316,9 @@ async fn dropping_stops_too() {
     cluster.stop().await;
 }
 
-/// What was answered before the stop reaches the other end, if its socket has room.
+/// What was answered before the stop reaches the other end, if its socket is not full.
 #[tokio::test]
-async fn the_last_words_are_said() {
+async fn answers_are_flushed_before_a_stop() {
     let cluster = pair().await;
     let call = cluster.nodes[&1].peer(2).call(HOLD, number(4), LONG);
     let held = &cluster.nodes[&2].desk.held;

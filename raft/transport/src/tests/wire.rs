@@ -12,12 +12,12 @@ use tokio::task::JoinSet;
 
 pub(super) struct Wire {
     pub(super) addr: SocketAddr,
-    state: Arc<State>,
+    state: Arc<Relay>,
     _accepting: JoinSet<()>,
 }
 
 #[derive(Default)]
-struct State {
+struct Relay {
     /// Where it leads; nowhere: connections are closed at once.
     target: Mutex<Option<SocketAddr>>,
     relays: Mutex<JoinSet<()>>,
@@ -28,7 +28,7 @@ impl Wire {
     pub(super) async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let state = Arc::new(State::default());
+        let state = Arc::new(Relay::default());
         let mut accepting = JoinSet::new();
         accepting.spawn(accept(listener, Arc::clone(&state)));
         Self {
@@ -57,7 +57,7 @@ impl Wire {
     }
 }
 
-async fn accept(listener: TcpListener, state: Arc<State>) {
+async fn accept(listener: TcpListener, state: Arc<Relay>) {
     while let Ok((near, _)) = listener.accept().await {
         let Some(target) = *lock(&state.target) else {
             continue;

@@ -25,8 +25,8 @@ use crate::{MachineError, Outcome, Overlay, Row, View, codec};
 
 /// Jobs that have not ended. A command beyond them is refused: agents do not keep up.
 pub const JOBS_LIVE_MAX: usize = 256;
-/// So many, and one for somebody outside is refused. Those may hang, all of them; what is left of the room
-/// is for the ones that answer at once, with which the others are cancelled.
+/// With so many live jobs, one that calls an external service is refused. Those may hang, all of them; the remaining
+/// capacity is for the ones that answer at once, with which the others are cancelled.
 pub const JOBS_OUTWARD_MAX: usize = 240;
 /// Ended jobs that are kept for listing, the last ones.
 pub const JOBS_ENDED_MAX: usize = 256;
@@ -92,7 +92,7 @@ pub enum Stage {
         /// When, Unix milliseconds of the channel's clock.
         ended_ms: u64,
     },
-    /// Somebody did not want it any more.
+    /// A client did not want the job any more.
     Cancelled {
         /// When, Unix milliseconds of the channel's clock.
         ended_ms: u64,
@@ -143,7 +143,7 @@ impl Jobs {
         u32::try_from(self.rows.len()).unwrap_or(u32::MAX)
     }
 
-    /// Whether there is no room for another job, of somebody outside or not.
+    /// Whether another job, outward or not, would exceed its limit.
     pub(in super::super) fn is_full(&self, is_outward: bool) -> bool {
         let most = if is_outward {
             JOBS_OUTWARD_MAX
@@ -165,8 +165,8 @@ impl Jobs {
         self.live.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// The job of a command that has just become the message `seq`. There is one job for each id, also if
-    /// somebody gave two messages the same.
+    /// The job of a command that has just become the message `seq`. There is one job for each id, also if a client
+    /// gave two messages the same.
     pub(in super::super) fn create(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -198,7 +198,7 @@ impl Jobs {
         };
         let is_free = match row.stage {
             Stage::Pending | Stage::Waiting => true,
-            // Whoever led then does not lead any more, and its settlement comes too late from here on.
+            // The node that led then does not lead any more, and its settlement comes too late from here on.
             Stage::Running { term, .. } => claim.term > term,
             Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
         };
@@ -288,7 +288,7 @@ impl Jobs {
             .is_some_and(|(_, row)| row.stage.ended_ms().is_none())
     }
 
-    /// What somebody hears who comes with an attempt that is not under way.
+    /// The outcome of a command that names an attempt which is not under way.
     pub(in super::super) fn refusal(&self, job: &[u8; 16]) -> Outcome {
         match self.find(job) {
             Some(_) => Outcome::Superseded,

@@ -1,8 +1,8 @@
 //! What the channel has yet to do: jobs, and messages for later.
 //!
-//! Time decides nothing here but by the channel's clock, which is that of its leaders: a scheduled
-//! message is refused before its time. When something is due, the shell is told by [`Agenda::outlook`]
-//! and comes back with a command.
+//! Time decides nothing here but by the channel's clock, which is that of its leaders: a scheduled message is refused
+//! before its time. When something is due, the shell learns it from [`Agenda::outlook`] and comes back with a
+//! command.
 //!
 //! Invariants:
 //! - What is in memory is a copy of the rows. The head says how many there are of each kind, so a

@@ -47,7 +47,7 @@ pub struct CallRow {
     pub agent: String,
     /// After so many attempts the executor gives up.
     pub attempts_max: u32,
-    /// The agent asks somebody outside.
+    /// The agent calls an external service.
     pub is_outward: bool,
 }
 

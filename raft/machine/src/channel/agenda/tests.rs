@@ -22,12 +22,12 @@ const CALL: Call<'_> = Call {
     is_outward: false,
 };
 
-/// A channel to which one session sends commands, with all that it was told.
+/// A channel to which one session sends commands, with all that was committed.
 struct Sender {
     replicas: Replicas,
     sent: u64,
     log: BTreeMap<u64, Bytes>,
-    told: Vec<Committed>,
+    published: Vec<Committed>,
     cancelled: Vec<[u8; 16]>,
 }
 
@@ -37,7 +37,7 @@ impl Sender {
             replicas: Replicas::new(Kind::Channel),
             sent: 0,
             log: BTreeMap::new(),
-            told: Vec::new(),
+            published: Vec::new(),
             cancelled: Vec::new(),
         }
     }
@@ -48,7 +48,7 @@ impl Sender {
         let payload = Batch::concat(now_ms, &[part]).unwrap();
         let applied = self.replicas.apply(&payload);
         self.log.insert(self.replicas.applied(), payload);
-        self.told.extend(applied.committed);
+        self.published.extend(applied.committed);
         self.cancelled.extend(applied.cancelled);
         applied.outcomes
     }
@@ -65,14 +65,14 @@ impl Sender {
         scheduled_after(self.replicas.rows(), None, usize::MAX).unwrap()
     }
 
-    /// Everything that was told is found again from the rows and the log.
+    /// Everything that was committed is found again from the rows and the log.
     fn check_history(&self) {
         let rows = index_from(self.replicas.rows(), 1, usize::MAX).unwrap();
         let found: Vec<_> = rows
             .iter()
             .map(|(first, row)| committed(*first, row, &self.log[&row.log_index]).unwrap())
             .collect();
-        assert_eq!(found, self.told);
+        assert_eq!(found, self.published);
     }
 }
 
@@ -171,7 +171,7 @@ fn a_command_is_answered_once() {
     let both = [Command::Reply(reply(1, 2)), Command::Reply(reply(1, 2))];
     let outcomes = sender.send(9, &both);
     assert_eq!(outcomes, [posted(2, 9, 100), Outcome::Superseded]);
-    let message = &sender.told[1].messages[0];
+    let message = &sender.published[1].messages[0];
     assert_eq!(message.username, "ask");
     assert_eq!(message.agent.as_deref(), Some("ask"));
     assert_eq!(message.reply_to, Some([1; 16]));
@@ -284,7 +284,7 @@ fn bounds() {
     assert_eq!(sender.one(5, call(0)), Outcome::TooManyJobs);
     sender.one(5, schedule(200, 6, None, true));
     assert_eq!(sender.one(6, deliver(200)), Outcome::TooManyJobs);
-    assert_eq!(sender.scheduled().len(), 1, "it waits for room");
+    assert_eq!(sender.scheduled().len(), 1, "it waits for capacity");
     for round in 0..2 {
         let number = |it| round * JOBS_LIVE_MAX + it;
         let cancel = |it| Command::Cancel {
@@ -323,7 +323,7 @@ fn bounds() {
 }
 
 #[test]
-fn those_outside_leave_some_room() {
+fn outward_jobs_leave_capacity_for_others() {
     let mut sender = Sender::new();
     let id = |number: usize| {
         let mut id = [0; 16];
@@ -351,24 +351,28 @@ fn those_outside_leave_some_room() {
     };
     sender.send(5, &[later(200, true), later(201, false)]);
     assert_eq!(sender.one(6, deliver(200)), Outcome::TooManyJobs);
-    let told = sender.told.len();
+    let published = sender.published.len();
     sender.one(6, deliver(201));
-    assert_eq!(sender.told.len(), told + 1, "it had room");
+    assert_eq!(
+        sender.published.len(),
+        published + 1,
+        "it was within the limit"
+    );
 
     let rest = JOBS_OUTWARD_MAX + 1..JOBS_LIVE_MAX;
     let calls: Vec<_> = rest.map(|it| call(it, false)).collect();
     sender.send(7, &calls);
     assert_eq!(sender.jobs().len(), JOBS_LIVE_MAX);
     assert_eq!(sender.one(7, call(998, false)), Outcome::TooManyJobs);
-    // Two that end make room for one of those who need little.
+    // Two that end free capacity for one of those who need little.
     for number in [1, 2] {
         let job = id(number);
         sender.one(8, Command::Cancel { job });
     }
     assert_eq!(sender.one(8, call(997, true)), Outcome::TooManyJobs);
-    let told = sender.told.len();
+    let published = sender.published.len();
     sender.one(8, call(996, false));
-    assert_eq!(sender.told.len(), told + 1);
+    assert_eq!(sender.published.len(), published + 1);
     sender.check_history();
 }
 
@@ -389,7 +393,7 @@ fn a_channel_without_an_agenda_has_the_rows_that_it_always_had() {
 
 /// One command of a random history, about things that are few.
 #[derive(Debug, Clone)]
-enum Step {
+enum AgendaAction {
     Post,
     Call {
         id: u8,
@@ -431,41 +435,41 @@ enum Step {
     Join,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = AgendaAction> {
     let id = || 0..4_u8;
     let attempt = || 0..4_u32;
     prop_oneof![
-        Just(Step::Post),
-        (id(), any::<bool>()).prop_map(|(id, keyed)| Step::Call { id, keyed }),
+        Just(AgendaAction::Post),
+        (id(), any::<bool>()).prop_map(|(id, keyed)| AgendaAction::Call { id, keyed }),
         (id(), 0..20_u64, any::<bool>(), any::<bool>()).prop_map(|(id, in_ms, call, keyed)| {
-            Step::Schedule {
+            AgendaAction::Schedule {
                 id,
                 in_ms,
                 call,
                 keyed,
             }
         }),
-        id().prop_map(|id| Step::Deliver { id }),
-        id().prop_map(|id| Step::Unschedule { id }),
-        (id(), attempt(), 1..4_u64).prop_map(|(id, attempt, term)| Step::Claim {
+        id().prop_map(|id| AgendaAction::Deliver { id }),
+        id().prop_map(|id| AgendaAction::Unschedule { id }),
+        (id(), attempt(), 1..4_u64).prop_map(|(id, attempt, term)| AgendaAction::Claim {
             id,
             attempt,
             term
         }),
-        (id(), attempt(), 1..4_u64).prop_map(|(id, attempt, term)| Step::Claim {
+        (id(), attempt(), 1..4_u64).prop_map(|(id, attempt, term)| AgendaAction::Claim {
             id,
             attempt,
             term
         }),
-        (id(), attempt()).prop_map(|(id, attempt)| Step::Reply { id, attempt }),
-        (id(), attempt(), 0..200_u64).prop_map(|(id, attempt, until_ms)| Step::Retry {
+        (id(), attempt()).prop_map(|(id, attempt)| AgendaAction::Reply { id, attempt }),
+        (id(), attempt(), 0..200_u64).prop_map(|(id, attempt, until_ms)| AgendaAction::Retry {
             id,
             attempt,
             until_ms
         }),
-        (id(), attempt()).prop_map(|(id, attempt)| Step::Fail { id, attempt }),
-        id().prop_map(|id| Step::Cancel { id }),
-        Just(Step::Join),
+        (id(), attempt()).prop_map(|(id, attempt)| AgendaAction::Fail { id, attempt }),
+        id().prop_map(|id| AgendaAction::Cancel { id }),
+        Just(AgendaAction::Join),
     ]
 }
 
@@ -554,10 +558,10 @@ impl Model {
         None
     }
 
-    fn decide(&mut self, step: &Step) -> Outcome {
+    fn decide(&mut self, step: &AgendaAction) -> Outcome {
         match *step {
-            Step::Post => self.posted(90),
-            Step::Call { id, keyed } => {
+            AgendaAction::Post => self.posted(90),
+            AgendaAction::Call { id, keyed } => {
                 if keyed && let Some(outcome) = self.keyed("k", false, 0) {
                     return outcome;
                 }
@@ -569,7 +573,7 @@ impl Model {
                 self.begin(id);
                 outcome
             }
-            Step::Schedule {
+            AgendaAction::Schedule {
                 id,
                 in_ms,
                 call,
@@ -596,7 +600,7 @@ impl Model {
                 }
                 outcome
             }
-            Step::Deliver { id } => match self.scheduled.get(&id).copied() {
+            AgendaAction::Deliver { id } => match self.scheduled.get(&id).copied() {
                 None => Outcome::NotFound,
                 Some((due_ms, _)) if due_ms > self.clock_ms => Outcome::NotDue,
                 Some((_, call)) => {
@@ -608,11 +612,11 @@ impl Model {
                     outcome
                 }
             },
-            Step::Unschedule { id } => match self.scheduled.remove(&id) {
+            AgendaAction::Unschedule { id } => match self.scheduled.remove(&id) {
                 Some(_) => Outcome::Done,
                 None => Outcome::NotFound,
             },
-            Step::Claim { id, attempt, term } => {
+            AgendaAction::Claim { id, attempt, term } => {
                 let Some(job) = self.jobs.get_mut(&id) else {
                     return Outcome::NotFound;
                 };
@@ -628,13 +632,13 @@ impl Model {
                 (job.attempt, job.due_ms) = (attempt, 0);
                 Outcome::Done
             }
-            Step::Reply { id, attempt } | Step::Fail { id, attempt } => {
+            AgendaAction::Reply { id, attempt } | AgendaAction::Fail { id, attempt } => {
                 match self.ends(id, attempt, ModelState::Over) {
                     Some(refusal) => refusal,
                     None => self.posted(100),
                 }
             }
-            Step::Retry {
+            AgendaAction::Retry {
                 id,
                 attempt,
                 until_ms,
@@ -647,7 +651,7 @@ impl Model {
                 }
                 Outcome::Done
             }
-            Step::Cancel { id } => match self.jobs.get_mut(&id) {
+            AgendaAction::Cancel { id } => match self.jobs.get_mut(&id) {
                 None => Outcome::NotFound,
                 Some(job) if job.state == ModelState::Over => Outcome::Superseded,
                 Some(job) => {
@@ -655,7 +659,7 @@ impl Model {
                     Outcome::Done
                 }
             },
-            Step::Join => Outcome::Done,
+            AgendaAction::Join => Outcome::Done,
         }
     }
 
@@ -673,22 +677,22 @@ impl Model {
     }
 }
 
-fn command(step: &Step) -> Option<Command<'static>> {
+fn command(step: &AgendaAction) -> Option<Command<'static>> {
     let key = |keyed: bool| keyed.then_some("k");
     Some(match *step {
-        Step::Post => Command::Post(post(90, None)),
-        Step::Call { id, keyed } => Command::Call(post(id, key(keyed)), CALL),
-        Step::Schedule {
+        AgendaAction::Post => Command::Post(post(90, None)),
+        AgendaAction::Call { id, keyed } => Command::Call(post(id, key(keyed)), CALL),
+        AgendaAction::Schedule {
             id,
             in_ms,
             call,
             keyed,
         } => schedule(id, in_ms * 10, key(keyed), call),
-        Step::Deliver { id } => deliver(id),
-        Step::Unschedule { id } => Command::Unschedule { id: [id; 16] },
-        Step::Claim { id, attempt, term } => claim(id, attempt, term),
-        Step::Reply { id, attempt } => Command::Reply(reply(id, attempt)),
-        Step::Retry {
+        AgendaAction::Deliver { id } => deliver(id),
+        AgendaAction::Unschedule { id } => Command::Unschedule { id: [id; 16] },
+        AgendaAction::Claim { id, attempt, term } => claim(id, attempt, term),
+        AgendaAction::Reply { id, attempt } => Command::Reply(reply(id, attempt)),
+        AgendaAction::Retry {
             id,
             attempt,
             until_ms,
@@ -698,12 +702,12 @@ fn command(step: &Step) -> Option<Command<'static>> {
             until_ms,
             reason: "r",
         },
-        Step::Fail { id, attempt } => Command::Fail {
+        AgendaAction::Fail { id, attempt } => Command::Fail {
             reply: reply(id, attempt),
             reason: "r",
         },
-        Step::Cancel { id } => Command::Cancel { job: [id; 16] },
-        Step::Join => return None,
+        AgendaAction::Cancel { id } => Command::Cancel { job: [id; 16] },
+        AgendaAction::Join => return None,
     })
 }
 
@@ -720,10 +724,10 @@ proptest! {
         let mut sender = Sender::new();
         let mut model = Model::default();
         for (now_ms, steps) in batches {
-            if steps.iter().any(|step| matches!(step, Step::Join)) {
+            if steps.iter().any(|step| matches!(step, AgendaAction::Join)) {
                 sender.replicas.join();
             }
-            let steps: Vec<_> = steps.iter().filter(|step| !matches!(step, Step::Join)).collect();
+            let steps: Vec<_> = steps.iter().filter(|step| !matches!(step, AgendaAction::Join)).collect();
             let commands: Vec<_> = steps.iter().filter_map(|step| command(step)).collect();
             if commands.is_empty() {
                 continue;
@@ -739,7 +743,7 @@ proptest! {
         }
         sender.replicas.catch_up();
         sender.check_history();
-        let messages: Vec<_> = sender.told.iter().flat_map(|batch| &batch.messages).collect();
+        let messages: Vec<_> = sender.published.iter().flat_map(|batch| &batch.messages).collect();
         let jobs: BTreeMap<_, _> = sender.jobs().into_iter().map(|(seq, row)| (row.id[0], (seq, row))).collect();
         for (id, job) in &model.jobs {
             let (seq, row) = &jobs[id];
