@@ -43,6 +43,8 @@ pub use client::wire::{
 pub use cluster::config::{ConfigFile, LimitOptions, NodeEntry, RaftOptions};
 pub use cluster::ports::free_port;
 pub use cluster::process::{Launch, NodeProcess, Stopped};
-pub use cluster::{Cluster, ClusterError, ClusterOptions, NodePlace, Oddity, sweep_abandoned};
+pub use cluster::{
+    Cluster, ClusterError, ClusterOptions, NodePlace, Oddity, binary_under_test, sweep_abandoned,
+};
 pub use rng::Rng;
 pub use wait::{TimedOut, wait_until};

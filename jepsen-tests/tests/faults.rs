@@ -10,29 +10,14 @@ use std::time::Duration;
 
 use accord_jepsen::history::clock::RunClock;
 use accord_jepsen::history::{Bite, FaultRecord};
-use accord_jepsen::nemesis::{self, FaultKind, Lane, Step};
+use accord_jepsen::nemesis::{self, FaultKind, FaultTrack, PlannedFault};
 use accord_jepsen::wait::wait_until;
 use accord_jepsen::world::{NetworkKind, World, WorldOptions};
-use accord_jepsen::{Api, ChannelRef, RaftOptions};
+use accord_jepsen::{Api, ChannelRef, RaftOptions, binary_under_test};
 
 const LONG: Duration = Duration::from_secs(60);
 /// For a strike that waits for a node to catch up.
 const LONGEST: Duration = Duration::from_secs(600);
-
-/// The product, or none and a line that says so.
-fn binary() -> Option<PathBuf> {
-    let named = std::env::var_os("ACCORD_BIN").map(PathBuf::from);
-    let built = || {
-        let test = std::env::current_exe().ok()?;
-        let built = test.parent()?.parent()?.join("accord");
-        built.is_file().then_some(built)
-    };
-    let found = named.or_else(built);
-    if found.is_none() {
-        eprintln!("not tested: there is no binary; set ACCORD_BIN");
-    }
-    found
-}
 
 fn options(binary: PathBuf, network: NetworkKind) -> WorldOptions {
     WorldOptions {
@@ -122,7 +107,7 @@ async fn strike(world: &World, load: &Load, kind: FaultKind, seed: u64) -> Fault
         FaultKind::Nats => 3_000,
         _ => 1_500,
     };
-    let step = Step {
+    let step = PlannedFault {
         at: Duration::ZERO,
         lasts: Duration::from_millis(lasts),
         kind,
@@ -182,36 +167,42 @@ fn took_effect(kind: FaultKind, bite: &Bite) -> bool {
     }
 }
 
-fn of_lane(lane: Lane) -> Vec<FaultKind> {
+fn of_track(track: FaultTrack) -> Vec<FaultKind> {
     FaultKind::ALL
         .into_iter()
-        .filter(|kind| kind.lane() == lane)
+        .filter(|kind| kind.track() == track)
         .collect()
 }
 
 #[tokio::test]
 async fn faults_of_processes_and_disks_bite() {
-    let Some(binary) = binary() else { return };
+    let Some(binary) = binary_under_test() else {
+        return;
+    };
     let world = World::start(options(binary, NetworkKind::Plain))
         .await
         .unwrap();
-    each_bites(&world, &of_lane(Lane::Nodes)).await;
+    each_bites(&world, &of_track(FaultTrack::Nodes)).await;
 }
 
 #[tokio::test]
 async fn faults_of_packets_and_clocks_bite() {
-    let Some(binary) = binary() else { return };
+    let Some(binary) = binary_under_test() else {
+        return;
+    };
     let world = World::start(options(binary, NetworkKind::Best))
         .await
         .unwrap();
     eprintln!("the network is {:?}", world.network_kind());
-    each_bites(&world, &of_lane(Lane::Network)).await;
-    each_bites(&world, &of_lane(Lane::Clocks)).await;
+    each_bites(&world, &of_track(FaultTrack::Network)).await;
+    each_bites(&world, &of_track(FaultTrack::Clocks)).await;
 }
 
 #[tokio::test]
 async fn faults_of_connections_bite() {
-    let Some(binary) = binary() else { return };
+    let Some(binary) = binary_under_test() else {
+        return;
+    };
     let options = WorldOptions {
         own_disks: false,
         shim: false,
@@ -220,12 +211,14 @@ async fn faults_of_connections_bite() {
     let world = World::start(options).await.unwrap();
     let lacks = |kind| world.cannot().iter().any(|(cannot, _)| *cannot == kind);
     assert!(lacks(FaultKind::PowerLoss) && lacks(FaultKind::ClockJump));
-    each_bites(&world, &of_lane(Lane::Network)).await;
+    each_bites(&world, &of_track(FaultTrack::Network)).await;
 }
 
 #[tokio::test]
-async fn a_plan_runs_with_all_lanes_at_once_and_healing_ends_it() {
-    let Some(binary) = binary() else { return };
+async fn a_plan_runs_with_all_tracks_at_once_and_healing_ends_it() {
+    let Some(binary) = binary_under_test() else {
+        return;
+    };
     let world = World::start(options(binary, NetworkKind::Best))
         .await
         .unwrap();
@@ -249,8 +242,8 @@ async fn a_plan_runs_with_all_lanes_at_once_and_healing_ends_it() {
         eprintln!("{record:?}");
     }
     // A nemesis that is cut off in the middle leaves everything broken; healing ends that.
-    let whole: Vec<Step> = [FaultKind::KillAll, FaultKind::PartitionOne]
-        .map(|kind| Step {
+    let whole: Vec<PlannedFault> = [FaultKind::KillAll, FaultKind::PartitionOne]
+        .map(|kind| PlannedFault {
             at: Duration::ZERO,
             lasts: LONG,
             kind,
@@ -273,15 +266,17 @@ async fn a_plan_runs_with_all_lanes_at_once_and_healing_ends_it() {
 }
 
 #[tokio::test]
-async fn a_strike_that_does_not_end_in_time_is_broken_off_and_told_of() {
-    let Some(binary) = binary() else { return };
+async fn a_strike_that_does_not_end_in_time_is_broken_off_and_reported() {
+    let Some(binary) = binary_under_test() else {
+        return;
+    };
     let options = WorldOptions {
         own_disks: false,
         shim: false,
         ..options(binary, NetworkKind::Plain)
     };
     let world = World::start(options).await.unwrap();
-    let step = |kind, lasts| Step {
+    let step = |kind, lasts| PlannedFault {
         at: Duration::ZERO,
         lasts,
         kind,

@@ -38,8 +38,8 @@ const ATTEMPT_WITHIN: Duration = Duration::from_secs(2);
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
 /// A write that takes longer than this is reported as such.
 const GAP_MAX: Duration = Duration::from_secs(60);
-/// For a restarted node to be ready and level.
-const LEVEL_WITHIN: Duration = Duration::from_secs(120);
+/// For a restarted node to be ready and caught up.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(120);
 
 /// How a leader is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum Loss {
     Kill,
     /// SIGSTOP: its connections stay, and nothing comes on them.
     Pause,
-    /// Nothing travels between it and the other nodes any more, and nobody is told.
+    /// Nothing travels between it and the other nodes any more, and no node is notified.
     Partition,
 }
 
@@ -96,7 +96,7 @@ pub struct Gaps {
     pub never: u64,
 }
 
-/// What a gap is, for whoever reads the figures.
+/// What a gap is, for the reader of the figures.
 pub const DEFINITION: &str = "gap: from the loss of the node that leads most channels to the first \
     acknowledgement of a write invoked after it, for each sampled channel that this node \
     led, as seen by a client that repeats the write with the same key on the other nodes";
@@ -150,7 +150,7 @@ pub async fn run(settings: &GapSettings, say: Say<'_>) -> Result<Gaps, RunError>
         gaps.extend(measured);
         world.heal().await?;
         cluster.wait_ready(victim).await.map_err(WorldError::from)?;
-        wait_level(cluster, &sample).await?;
+        wait_caught_up(cluster, &sample).await?;
     }
     Ok(Gaps {
         channels: channels.len(),
@@ -228,7 +228,7 @@ async fn most_leading(
     let leaders = stream::iter(sample)
         .map(|channel| {
             let api = api.clone();
-            async move { (channel, api.leader_of(channel, LEVEL_WITHIN).await) }
+            async move { (channel, api.leader_of(channel, CAUGHT_UP_WITHIN).await) }
         })
         .buffered(AT_ONCE)
         .collect::<Vec<_>>()
@@ -270,9 +270,9 @@ async fn first_write(
 }
 
 /// Every node shows the same heads, and knows a leader.
-async fn wait_level(cluster: &Cluster, sample: &[ChannelRef]) -> Result<(), RunError> {
+async fn wait_caught_up(cluster: &Cluster, sample: &[ChannelRef]) -> Result<(), RunError> {
     let apis = cluster.apis(&cluster.ids());
-    wait_until("level nodes", LEVEL_WITHIN, || async {
+    wait_until("nodes to catch up", CAUGHT_UP_WITHIN, || async {
         for channel in sample {
             let looks = join_all(apis.iter().map(|api| api.channel_view(&channel.channel))).await;
             let mut heads = Vec::new();

@@ -22,7 +22,7 @@ pub const IDLE_CONNECTIONS_MAX: usize = 2_000;
 /// The answers that a load needs are short; a longer one is none.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 2_048;
-/// The product answers or refuses within 5 s; this leaves room for a slow machine.
+/// The product answers or refuses within 5 s; this leaves a margin for a slow machine.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 /// Why a request was not acknowledged.
@@ -178,7 +178,7 @@ struct Connection {
     received: Vec<u8>,
 }
 
-struct Answer {
+struct RawResponse {
     status: u16,
     body: Vec<u8>,
     keeps_open: bool,
@@ -198,7 +198,7 @@ impl Connection {
         })
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> Result<Answer, Failure> {
+    async fn exchange(&mut self, request: &[u8]) -> Result<RawResponse, Failure> {
         let broken = |error: std::io::Error| Failure::Broken(error.to_string());
         self.received.clear();
         self.stream.write_all(request).await.map_err(broken)?;
@@ -207,7 +207,7 @@ impl Connection {
             if let Some(head) = Head::parse(&self.received).map_err(Failure::Broken)? {
                 let end = head.bytes + head.body_bytes;
                 if self.received.len() >= end {
-                    return Ok(Answer {
+                    return Ok(RawResponse {
                         status: head.status,
                         body: self.received[head.bytes..end].to_vec(),
                         keeps_open: head.keeps_open && self.received.len() == end,
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_without_an_answer_is_told_from_no_connection() {
+    async fn an_end_without_an_answer_differs_from_no_connection() {
         let (client, server) =
             scripted(vec![vec!["HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"]]).await;
         assert_eq!(

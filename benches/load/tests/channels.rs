@@ -10,25 +10,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use accord_jepsen::binary_under_test;
 use accord_load::channels::figures::{Figures, Outcomes};
-use accord_load::channels::{self, Data, Mode, Settings, Step};
+use accord_load::channels::{self, Data, Mode, Settings, Stage};
 
 const CHANNELS: u64 = 30;
-
-/// The product, or none and a line that says so.
-fn binary() -> Option<PathBuf> {
-    let named = std::env::var_os("ACCORD_BIN").map(PathBuf::from);
-    let built = || {
-        let test = std::env::current_exe().ok()?;
-        let built = test.parent()?.parent()?.join("accord");
-        built.is_file().then_some(built)
-    };
-    let found = named.or_else(built);
-    if found.is_none() {
-        eprintln!("not tested: there is no binary; set ACCORD_BIN");
-    }
-    found
-}
 
 fn settings(binary: PathBuf, data: &std::path::Path, mode: Mode) -> Settings {
     Settings {
@@ -64,7 +50,9 @@ fn add_up(outcomes: &Outcomes) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn channels_are_made_once_and_measured_often() {
-    let Some(binary) = binary() else { return };
+    let Some(binary) = binary_under_test() else {
+        return;
+    };
     let parent = tempfile::tempdir().unwrap();
     let data = parent.path().join("data");
 
@@ -76,7 +64,7 @@ async fn channels_are_made_once_and_measured_often() {
 
     // What is there is extended, and measured by the same processes.
     let extend = Settings {
-        steps: vec![Step::Idle],
+        steps: vec![Stage::Idle],
         ..settings(binary.clone(), &data, Mode::Both)
     };
     let figures = run(&extend).await.unwrap();
@@ -135,6 +123,6 @@ fn every_step_was_done(figures: &Figures) {
         .iter()
         .map(|moment| moment.after.as_str())
         .collect();
-    let steps = Step::ALL.map(|step| step.to_string());
+    let steps = Stage::ALL.map(|step| step.to_string());
     assert_eq!(after, steps);
 }

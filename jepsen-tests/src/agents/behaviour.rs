@@ -97,10 +97,10 @@ impl Script {
     /// What to do with the `call`th call, from 0, of this key. A command can say so itself:
     /// `/ask 500,429,ok: why?` is answered with 500 first, and from the third call on well.
     pub fn behaviour(self, command: &str, key: &str, call: u64) -> Behaviour {
-        if let Some(told) = told(command) {
-            let last = told.len() - 1;
+        if let Some(requested) = requested(command) {
+            let last = requested.len() - 1;
             let place = usize::try_from(call).unwrap_or(last).min(last);
-            return told[place];
+            return requested[place];
         }
         match self {
             Script::Kind => Behaviour::Answer,
@@ -118,7 +118,7 @@ impl Script {
     }
 }
 
-fn told(command: &str) -> Option<Vec<Behaviour>> {
+fn requested(command: &str) -> Option<Vec<Behaviour>> {
     let (_, text) = command.split_once(' ')?;
     let (words, _) = text.split_once(':')?;
     words.split(',').map(Behaviour::parse).collect()

@@ -1,4 +1,4 @@
-//! A model server that fails as it is told: chat completions over real HTTP on loopback.
+//! A model server that fails on demand: chat completions over real HTTP on loopback.
 //!
 //! Agents of the nodes under test are pointed at it. What it does with a call is decided by the
 //! command itself, or by a seed, so that a test and a replay know what comes; what it was asked it

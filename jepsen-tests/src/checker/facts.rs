@@ -77,7 +77,7 @@ pub enum Source {
     Stream(u64),
 }
 
-/// Somebody saw a channel reach `point`.
+/// A client saw a channel reach `point`.
 #[derive(Debug, Clone, Copy)]
 pub struct Sight {
     pub at: Nanos,
@@ -319,7 +319,7 @@ impl<'h> Channel<'h> {
         appends.chain(reads).chain(events).collect()
     }
 
-    /// What an acknowledgement tells of the channel, where F confirms it.
+    /// What an acknowledgement shows of the channel, where F confirms it.
     pub fn own(&self, append: &Append<'h>) -> Option<Sight> {
         let (at, seen) = append.ok?;
         let answered = seen.body == append.body && self.confirms(seen);

@@ -205,7 +205,7 @@ impl Gaps {
     /// that never returned count at their invocation only.
     fn new(channel: &Channel<'_>) -> Gaps {
         #[derive(PartialEq, Eq, PartialOrd, Ord)]
-        enum Step {
+        enum AppendEvent {
             Begun,
             Failed,
             Acknowledged,
@@ -216,10 +216,10 @@ impl Gaps {
             let Some(returned) = operation.returned else {
                 continue;
             };
-            steps.push((operation.invoked, Step::Begun));
+            steps.push((operation.invoked, AppendEvent::Begun));
             let end = match append.ok {
-                Some(_) => Step::Acknowledged,
-                None => Step::Failed,
+                Some(_) => AppendEvent::Acknowledged,
+                None => AppendEvent::Failed,
             };
             steps.push((returned, end));
         }
@@ -230,13 +230,13 @@ impl Gaps {
         let mut last = 0;
         for (at, step) in steps {
             last = at;
-            if step == Step::Begun {
+            if step == AppendEvent::Begun {
                 under_way += 1;
                 since.get_or_insert(at);
                 continue;
             }
             under_way = under_way.saturating_sub(1);
-            if step == Step::Acknowledged {
+            if step == AppendEvent::Acknowledged {
                 if let Some(since) = since {
                     gaps.push((since, at));
                 }

@@ -6,8 +6,8 @@
 //! Invariants:
 //! - the checker is a pure function of the history: no clock, no randomness, no I/O, so that a
 //!   kept history gives the same report to anybody at any time;
-//! - it reports what no correct system can show, and nothing else. Where the history leaves room
-//!   (an operation of unknown outcome, two things at the same time) the room is the system's;
+//! - it reports what no correct system can show, and nothing else. Where the history is ambiguous (an operation of
+//!   unknown outcome, two things at the same time) the system has the benefit of the doubt;
 //! - what could not be checked is said in [`Report::unchecked`], never passed over;
 //! - O(n log n) in operations, events and messages. A million operations with 1.3 million events
 //!   and 670,000 messages on each of three nodes took ten seconds of processor time, unoptimised.

@@ -38,8 +38,8 @@ fn after_what_was_seen(channel: &Channel<'_>, log: &[Seen], report: &mut Report)
     }
 }
 
-/// Without F, acknowledgements tell the places. An attempt with a key may have been answered with
-/// the message of an earlier one, so the first attempt at the body counts.
+/// Without F, acknowledgements give the places. An attempt with a key may have been answered with the message of an
+/// earlier one, so the first attempt at the body counts.
 fn acknowledged_only(channel: &Channel<'_>, report: &mut Report) {
     for append in &channel.appends {
         let Some((_, seen)) = append.ok else {

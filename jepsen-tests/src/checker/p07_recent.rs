@@ -72,8 +72,8 @@ type Scope<'h> = Option<&'h str>;
 struct Known<'h> {
     since: Nanos,
     id: &'h str,
-    /// The operation that told.
-    told: u64,
+    /// The operation that reported it.
+    reported_by: u64,
 }
 
 struct Directory<'h> {
@@ -86,12 +86,18 @@ struct Directory<'h> {
 impl<'h> Directory<'h> {
     fn new(history: &'h History) -> Directory<'h> {
         let mut first: HashMap<(Scope<'h>, &'h str), Known<'h>> = HashMap::new();
-        let mut note = |scope, id, since, told| {
-            let known = first
-                .entry((scope, id))
-                .or_insert(Known { since, id, told });
+        let mut note = |scope, id, since, reported_by| {
+            let known = first.entry((scope, id)).or_insert(Known {
+                since,
+                id,
+                reported_by,
+            });
             if since < known.since {
-                *known = Known { since, id, told };
+                *known = Known {
+                    since,
+                    id,
+                    reported_by,
+                };
             }
         };
         for operation in &history.operations {
@@ -126,7 +132,7 @@ impl<'h> Directory<'h> {
             since.insert(id, known.since);
         }
         for known in entries.values_mut() {
-            known.sort_by_key(|one| (one.since, one.told, one.id));
+            known.sort_by_key(|one| (one.since, one.reported_by, one.id));
         }
         Directory {
             history,
@@ -167,7 +173,7 @@ impl<'h> Directory<'h> {
                         missed.since,
                         operation.returned.unwrap_or(operation.invoked),
                     )
-                    .operations([missed.told, operation.id]),
+                    .operations([missed.reported_by, operation.id]),
             );
         }
     }

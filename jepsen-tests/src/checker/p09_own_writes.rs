@@ -1,8 +1,7 @@
 //! P9: a linearizable read on any node sees the reader's own writes.
 //!
-//! Own are the appends of the same process, and of the users whose name the process sent with.
-//! P7 says more, since it knows of everybody's writes; this one tells which reader was deceived.
-//! O((appends + reads) log n).
+//! Own are the appends of the same process, and of the users whose name the process sent with. P7 says more, since it
+//! knows of everybody's writes; this one shows which reader was deceived. O((appends + reads) log n).
 
 use std::collections::{BTreeSet, HashMap};
 

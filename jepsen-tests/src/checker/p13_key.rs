@@ -1,9 +1,8 @@
 //! P13: one key is one message and one answer.
 //!
-//! All attempts of a user with one key on one channel: those that are acknowledged tell the same
-//! message; only one of their bodies is in F; 422 is the answer to another body only; and once one
-//! is acknowledged, its repetition is not refused for a condition. Holds for as many messages as
-//! the contract remembers keys. O(appends log n).
+//! All attempts of a user with one key on one channel: those that are acknowledged name the same message; only one of
+//! their bodies is in F; 422 is the answer to another body only; and once one is acknowledged, its repetition is not
+//! refused for a condition. Holds for as many messages as the contract remembers keys. O(appends log n).
 
 use std::collections::BTreeMap;
 

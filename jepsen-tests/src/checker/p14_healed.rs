@@ -21,7 +21,7 @@ pub fn check(facts: &Facts<'_>, report: &mut Report) {
         let ready = ending.ready.iter().find(|(one, _)| one == node);
         let ready = ready.and_then(|(_, at)| *at);
         if let Some(late) = late(ending.healed, ready) {
-            report.add(late.told(format!("node {node} was not ready within 30 s of healing")));
+            report.add(late.describe(format!("node {node} was not ready within 30 s of healing")));
         }
     }
     let written: BTreeMap<ChannelIx, Option<Nanos>> = ending.writable.iter().copied().collect();
@@ -34,7 +34,7 @@ pub fn check(facts: &Facts<'_>, report: &mut Report) {
     for ix in (0..).take(facts.history.channels.len()).map(ChannelIx) {
         if let Some(late) = late(ending.healed, written.get(&ix).copied().flatten()) {
             let what = "no write was acknowledged within 30 s of healing".to_owned();
-            report.add(late.told(what).channel(ix));
+            report.add(late.describe(what).channel(ix));
         }
         for node in &facts.history.nodes {
             if !hashes.logs.contains(&(ix, *node)) {
@@ -53,7 +53,7 @@ struct Late {
 }
 
 impl Late {
-    fn told(self, what: String) -> Anomaly {
+    fn describe(self, what: String) -> Anomaly {
         Anomaly::new(Property::P14, what).at(self.healed, self.came)
     }
 }

@@ -1,8 +1,7 @@
 //! P15: every command in F has one reply, after it, by the agent that it calls.
 //!
-//! However often an attempt failed, and whoever led the channel meanwhile: an agent that gave up says
-//! so in a reply too. Looked at after the run, when nothing is under way any more. O(messages of the
-//! different final logs).
+//! However often an attempt failed, and whichever node led the channel meanwhile: an agent that gave up says so in a
+//! reply too. Looked at after the run, when nothing is under way any more. O(messages of the different final logs).
 
 use std::collections::HashMap;
 

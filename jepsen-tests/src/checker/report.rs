@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::figures::Figures;
 use crate::history::{ChannelIx, Nanos, Operation};
 
-/// How many anomalies of one property a report describes. A broken run breaks a promise thousands
-/// of times over; the first ones tell what happened, and all are counted.
+/// How many anomalies of one property a report describes. A broken run breaks a promise thousands of times over; the
+/// first ones show what happened, and all are counted.
 pub const ANOMALIES_KEPT_MAX: usize = 20;
 
 /// How many operations or streams an anomaly names.

@@ -32,6 +32,22 @@ pub(crate) const KEEP_VARIABLE: &str = "ACCORD_KEEP";
 /// The environment variable that names the binary under test.
 const BINARY_VARIABLE: &str = "ACCORD_BIN";
 
+/// The binary that `ACCORD_BIN` names, or the one that cargo built beside the running test. Without either, prints
+/// that nothing is tested.
+pub fn binary_under_test() -> Option<PathBuf> {
+    let named = std::env::var_os(BINARY_VARIABLE).map(PathBuf::from);
+    let built = || {
+        let test = std::env::current_exe().ok()?;
+        let built = test.parent()?.parent()?.join("accord");
+        built.is_file().then_some(built)
+    };
+    let found = named.or_else(built);
+    if found.is_none() {
+        eprintln!("not tested: there is no binary; set {BINARY_VARIABLE}");
+    }
+    found
+}
+
 /// How a cluster is started. `..ClusterOptions::new(3)` gives the rest.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
@@ -379,8 +395,8 @@ impl Cluster {
         self.wait_ended(node, started, within).await
     }
 
-    /// Waits for the end of a node that was told to stop or that should refuse
-    /// to start; `started` is where `Stopped::took` begins.
+    /// Waits for the end of a node that was asked to stop or that should refuse to start; `started` is where
+    /// `Stopped::took` begins.
     pub async fn wait_ended(
         &self,
         node: u64,

@@ -115,8 +115,7 @@ impl NodeProcess {
         self.signal(Signal::CONT)
     }
 
-    /// Nothing is ever sent to a process that has been awaited: its id may
-    /// belong to somebody else by now.
+    /// Nothing is ever sent to a process that has been awaited: its id may belong to another process by now.
     fn signal(&mut self, signal: Signal) -> io::Result<()> {
         if let Some(status) = self.ended()? {
             return Err(io::Error::other(format!(

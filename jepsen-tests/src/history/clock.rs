@@ -1,8 +1,8 @@
 //! The one clock of a run.
 //!
-//! Every client, stream and fault of a run stamps its times from clones of one `RunClock`, so that
-//! two times can be compared whoever took them. It is monotonic and belongs to the harness: faults
-//! that bend the clocks of nodes do not reach it.
+//! Every client, stream and fault of a run stamps its times from clones of one `RunClock`, so that two times can be
+//! compared whichever task took them. It is monotonic and belongs to the harness: faults that bend the clocks of
+//! nodes do not reach it.
 
 use std::time::Instant;
 

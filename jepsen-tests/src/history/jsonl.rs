@@ -19,8 +19,8 @@ use super::{Ending, FaultRecord, FinalLog, History, Nanos, Operation, Seen, Stre
 const FORMAT: &str = "accord-history";
 const VERSION: u32 = 1;
 
-/// The longest line that is read: a page of a thousand messages of the greatest size that the
-/// contract allows, each byte written as a six-byte escape, with room to spare.
+/// The longest line that is read: a page of a thousand messages of the greatest size that the contract allows, each
+/// byte written as a six-byte escape, with a margin.
 pub const LINE_BYTES_MAX: u64 = 128 << 20;
 
 /// Why a history could not be read.

@@ -147,7 +147,7 @@ pub struct Listed {
     pub name: String,
 }
 
-/// One message as somebody saw it.
+/// One message as a client saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     pub seq: u64,

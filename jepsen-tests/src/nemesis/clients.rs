@@ -6,15 +6,15 @@ use std::time::Duration;
 use super::strike::{Strike, StrikeError, Struck, judged};
 use crate::wait::wait_until;
 
-/// How much longer than planned it lasts, where other faults keep channels from sleeping: a group
-/// that has no leader does not close, and a node that is down tells nothing.
+/// How much longer than planned it lasts, where other faults keep channels from sleeping: a group that has no leader
+/// does not close, and a node that is down reports nothing.
 const LONGER_MAX: Duration = Duration::from_secs(3);
 
 /// Nobody asks for anything, and then everybody at once.
 pub async fn lull(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let before = strike.world.slept().await;
     strike.begin();
-    strike.rest();
+    strike.pause_clients();
     strike.last(strike.step.lasts).await;
     // The first one that is closed is among others that are closing.
     let looking = wait_until("a replica to be closed", LONGER_MAX, || async {
@@ -26,14 +26,14 @@ pub async fn lull(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     });
     let closed = looking.await.unwrap_or_default();
     strike.work();
-    let told = closed
+    let reported = closed
         .iter()
         .map(|(node, count)| format!("node {node} closed {count} replicas"));
-    let told: Vec<String> = told.collect();
+    let reported: Vec<String> = reported.collect();
     Ok(Struck {
         detail: "no requests".to_owned(),
         nodes: strike.ids(),
-        bite: judged(!closed.is_empty(), told.join(", ")),
+        bite: judged(!closed.is_empty(), reported.join(", ")),
     })
 }
 

@@ -129,7 +129,7 @@ pub async fn corrupt(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     })
 }
 
-/// A node's disk has less room than the node wants to keep. Others lead what it led, and it serves its clients
+/// A node's disk has less free space than the node wants to keep. Others lead what it led, and it serves its clients
 /// all the same: as a follower, or as if it had no replicas.
 pub async fn fill(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let _turn = strike.world.disk_turn(TURN_WITHIN).await?;
@@ -267,12 +267,12 @@ async fn cut_power(strike: &mut Strike<'_>, nodes: &[u64]) -> Result<Bite, Strik
         disk.mount()?;
         let aftermath = disk.aftermath(&cut);
         lost &= aftermath.is_power_loss();
-        seen.push(told(node, &aftermath));
+        seen.push(describe(node, &aftermath));
     }
     Ok(judged(lost, seen.join("; ")))
 }
 
-fn told(node: u64, aftermath: &Aftermath) -> String {
+fn describe(node: u64, aftermath: &Aftermath) -> String {
     let is = |kept: bool| if kept { "still there" } else { "gone" };
     let (before, after) = aftermath.log_bytes;
     format!(

@@ -38,7 +38,7 @@ pub enum FaultKind {
     Pause,
     PauseLeader,
     PauseMajority,
-    /// The leader hears and reaches no other node.
+    /// The leader is cut off from all other nodes, in both directions.
     PartitionLeader,
     PartitionOne,
     /// Every node reaches a majority, and no two the same one. With fewer than five nodes there is
@@ -46,7 +46,7 @@ pub enum FaultKind {
     PartitionRing,
     /// Two halves that do not reach each other, and one node that reaches both.
     PartitionBridge,
-    /// One node is not heard, or does not hear.
+    /// One node cannot send, or cannot receive.
     PartitionOneWay,
     /// One node is cut off and reconnected, again and again.
     PartitionFlapping,
@@ -87,9 +87,9 @@ pub enum FaultKind {
     Lull,
 }
 
-/// Faults of different lanes may overlap; those of one lane follow each other.
+/// Faults of different tracks may overlap; those of one track follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Lane {
+pub enum FaultTrack {
     /// Processes and disks: at most one such fault at a time, which keeps a majority of the disks
     /// honest.
     Nodes,
@@ -100,7 +100,7 @@ pub enum Lane {
 
 /// A fault at its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Step {
+pub struct PlannedFault {
     /// Since the beginning of the run.
     pub at: Duration,
     /// From the strike to the beginning of its undoing.
@@ -194,12 +194,12 @@ impl FaultKind {
         }
     }
 
-    pub fn lane(self) -> Lane {
+    pub fn track(self) -> FaultTrack {
         match self.need() {
-            Need::Links => Lane::Network,
-            Need::Shim if matches!(self, Self::ClockJump | Self::ClockSkew) => Lane::Clocks,
-            Need::Nothing if self == Self::Lull => Lane::Clients,
-            Need::Nothing | Need::Disks | Need::Shim | Need::Rejoin => Lane::Nodes,
+            Need::Links => FaultTrack::Network,
+            Need::Shim if matches!(self, Self::ClockJump | Self::ClockSkew) => FaultTrack::Clocks,
+            Need::Nothing if self == Self::Lull => FaultTrack::Clients,
+            Need::Nothing | Need::Disks | Need::Shim | Need::Rejoin => FaultTrack::Nodes,
         }
     }
 

@@ -133,7 +133,7 @@ async fn shape_of(strike: &mut Strike<'_>) -> Result<Shape, StrikeError> {
     })
 }
 
-/// Nobody hears this node or is heard by it.
+/// No other node reaches this one or is reached by it.
 fn isolation(nodes: &[u64], alone: u64) -> Shape {
     let links = nodes
         .iter()
@@ -165,8 +165,8 @@ fn one_way(nodes: &[u64], node: u64, deaf: bool) -> Shape {
     }
 }
 
-/// The first half and the second half do not reach each other; whoever is between reaches both.
-/// With an even number of nodes the second half is the larger one.
+/// The first half and the second half do not reach each other; a node between them reaches both. With an even number
+/// of nodes the second half is the larger one.
 fn bridge(nodes: &[u64]) -> Shape {
     let half = (nodes.len().saturating_sub(1)) / 2;
     let (one, rest) = nodes.split_at(half);

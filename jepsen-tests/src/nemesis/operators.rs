@@ -16,8 +16,8 @@ use super::strike::{Strike, StrikeError, Struck, judged};
 const TURN_WITHIN: Duration = Duration::from_secs(30);
 /// A node must have refused by then.
 const REFUSAL_WITHIN: Duration = Duration::from_secs(30);
-/// In which nodes tell each other how far their disks are.
-const TOLD_WITHIN: Duration = Duration::from_secs(1);
+/// In which nodes report to each other how far their disks are.
+const REPORTED_WITHIN: Duration = Duration::from_secs(1);
 /// A node that nobody has.
 const STRANGER: &str = "\n[[node]]\nid = 99\napi = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\n\
                         data_dir = \"stranger\"\n";
@@ -35,7 +35,7 @@ pub async fn restore_copy(strike: &mut Strike<'_>) -> Result<Struck, StrikeError
     copy_all(data_dir, &copy)?;
     strike.up(node)?;
     strike.last(strike.step.lasts / 2).await;
-    // Somebody who was there has to be there when it comes back: that is what the product promises.
+    // A node that was up then has to be up when the copy comes back: that is what the product promises.
     wait_until("whole links and ready nodes", TURN_WITHIN, || async {
         if !world.rules().are_none() {
             return Err("links are broken".to_owned());
@@ -48,7 +48,7 @@ pub async fn restore_copy(strike: &mut Strike<'_>) -> Result<Struck, StrikeError
         Ok(())
     })
     .await?;
-    moment(TOLD_WITHIN).await;
+    moment(REPORTED_WITHIN).await;
     strike.take_down(node)?;
     world.mark_damaged(node);
     clear(data_dir)?;

@@ -1,36 +1,36 @@
 //! From a seed to a plan. Pure.
 //!
-//! Each lane is planned on its own. A lane deals its kinds in a shuffled round, then in another one,
+//! Each track is planned on its own. A track deals its kinds in a shuffled round, then in another one,
 //! until its time is used; so every kind comes before any comes twice. Each fault has a slot: a
-//! calm before it, its length, and a calm after it that the undoing may take. Slots of one lane do
+//! calm before it, its length, and a calm after it that the undoing may take. Slots of one track do
 //! not overlap, and that is the whole safety argument for disks: all faults of processes and disks
-//! share one lane.
+//! share one track.
 
 use std::time::Duration;
 
 use crate::rng::Rng;
 
-use super::{FaultKind, Lane, Step};
+use super::{FaultKind, FaultTrack, PlannedFault};
 
 /// The steps that strike within `time`, in the order of their times. Every kind occurs if the time
 /// allows; of a time too short for all, the seed chooses which do.
-pub fn plan(kinds: &[FaultKind], time: Duration, seed: u64) -> Vec<Step> {
+pub fn plan(kinds: &[FaultKind], time: Duration, seed: u64) -> Vec<PlannedFault> {
     let mut steps = Vec::new();
-    for (lane, salt) in [
-        (Lane::Nodes, 1),
-        (Lane::Network, 2),
-        (Lane::Clocks, 3),
-        (Lane::Clients, 4),
+    for (track, salt) in [
+        (FaultTrack::Nodes, 1),
+        (FaultTrack::Network, 2),
+        (FaultTrack::Clocks, 3),
+        (FaultTrack::Clients, 4),
     ] {
         let mut dealt: Vec<FaultKind> = kinds
             .iter()
             .copied()
-            .filter(|kind| kind.lane() == lane)
+            .filter(|kind| kind.track() == track)
             .collect();
         dealt.sort_unstable();
         dealt.dedup();
         let mut rng = Rng::new(seed ^ u64::wrapping_mul(salt, 0x9e37_79b9_7f4a_7c15));
-        plan_lane(&dealt, millis(time), &mut rng, &mut steps);
+        plan_track(&dealt, millis(time), &mut rng, &mut steps);
     }
     steps.sort_by_key(|step| (step.at, step.kind));
     steps
@@ -72,8 +72,8 @@ fn longest(kind: FaultKind) -> Slot {
 
 /// How long a fault lasts and the calm after it, at least and at most, in milliseconds.
 ///
-/// The calm after a corruption has room for a fresh replica to catch up; the run waits longer where
-/// that takes longer.
+/// The calm after a corruption is long enough for a fresh replica to catch up; the run waits longer where that takes
+/// longer.
 fn bounds(kind: FaultKind) -> ((u64, u64), (u64, u64)) {
     use FaultKind as F;
     match kind {
@@ -98,12 +98,12 @@ fn bounds(kind: FaultKind) -> ((u64, u64), (u64, u64)) {
         F::DiskFull => ((3_000, 1_500), (15_000, 6_000)),
         F::SlowDisk => ((1_500, 500), (15_000, 4_000)),
         F::FsyncError => ((2_000, 1_500), (5_000, 6_000)),
-        // The calm after it has room for waiting until something sleeps.
+        // The calm after it is long enough to wait until something sleeps.
         F::Lull => ((500, 4_000), (3_000, 6_000)),
     }
 }
 
-fn plan_lane(kinds: &[FaultKind], time: u64, rng: &mut Rng, steps: &mut Vec<Step>) {
+fn plan_track(kinds: &[FaultKind], time: u64, rng: &mut Rng, steps: &mut Vec<PlannedFault>) {
     let mut now = 0;
     let mut first_round = true;
     while !kinds.is_empty() {
@@ -132,7 +132,7 @@ fn plan_lane(kinds: &[FaultKind], time: u64, rng: &mut Rng, steps: &mut Vec<Step
                 spare
             };
             let slot = drawn(kind, share, rng);
-            steps.push(Step {
+            steps.push(PlannedFault {
                 at: Duration::from_millis(now + slot.before),
                 lasts: Duration::from_millis(slot.lasts),
                 kind,
@@ -191,8 +191,8 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::select;
 
-    fn needed_ms(kinds: &[FaultKind], lane: Lane) -> u64 {
-        let mut kinds: Vec<_> = kinds.iter().filter(|kind| kind.lane() == lane).collect();
+    fn needed_ms(kinds: &[FaultKind], track: FaultTrack) -> u64 {
+        let mut kinds: Vec<_> = kinds.iter().filter(|kind| kind.track() == track).collect();
         kinds.sort();
         kinds.dedup();
         kinds.iter().map(|kind| shortest(**kind).length()).sum()
@@ -215,21 +215,21 @@ mod tests {
                 let (least, most) = (shortest(step.kind).lasts, longest(step.kind).lasts);
                 prop_assert!((least..=most).contains(&millis(step.lasts)), "{step:?}");
             }
-            for lane in [Lane::Nodes, Lane::Network, Lane::Clocks, Lane::Clients] {
-                let own: Vec<_> = steps.iter().filter(|step| step.kind.lane() == lane).collect();
+            for track in [FaultTrack::Nodes, FaultTrack::Network, FaultTrack::Clocks, FaultTrack::Clients] {
+                let own: Vec<_> = steps.iter().filter(|step| step.kind.track() == track).collect();
                 for pair in own.windows(2) {
                     let calm = shortest(pair[0].kind).after + shortest(pair[1].kind).before;
                     let free = pair[1].at.saturating_sub(pair[0].at + pair[0].lasts);
                     prop_assert!(millis(free) >= calm, "{:?} then {:?}", pair[0], pair[1]);
                 }
-                if needed_ms(&kinds, lane) <= time_ms {
-                    for kind in kinds.iter().filter(|kind| kind.lane() == lane) {
+                if needed_ms(&kinds, track) <= time_ms {
+                    for kind in kinds.iter().filter(|kind| kind.track() == track) {
                         prop_assert!(own.iter().any(|step| step.kind == *kind), "no {kind}");
                     }
                 }
             }
             // Whatever a fault does to a disk, no other fault of a disk or process is on meanwhile.
-            let disks: Vec<_> = steps.iter().filter(|step| step.kind.lane() == Lane::Nodes).collect();
+            let disks: Vec<_> = steps.iter().filter(|step| step.kind.track() == FaultTrack::Nodes).collect();
             for pair in disks.windows(2) {
                 prop_assert!(pair[0].at + pair[0].lasts <= pair[1].at);
             }

@@ -11,14 +11,14 @@ use crate::history::{Bite, FaultRecord};
 use crate::wait::moment;
 use crate::world::World;
 
-use super::strike::{Leader, Rest, Strike, StrikeError, Struck};
-use super::{FaultKind, Step, clients, clocks, disks, networks, operators, processes};
+use super::strike::{Leader, PauseClients, Strike, StrikeError, Struck};
+use super::{FaultKind, PlannedFault, clients, clocks, disks, networks, operators, processes};
 
 /// Strikes with every step at its time, and undoes each. One record for each step, in the order of
 /// their beginnings.
 ///
-/// `leader_of` says which node leads what the run is about, as far as it knows;
-/// [`World::leader`] serves. `rest` has its clients rest, or work again.
+/// `leader_of` says which node leads what the run is about, as far as it knows; [`World::leader`] serves.
+/// `pause_clients` pauses or resumes the run's clients.
 ///
 /// Undoing may take longer than the plan: a damaged node has to catch up. A strike that is not over
 /// at `until`, a time since the run's beginning as those of the steps, is broken off and undone,
@@ -26,11 +26,11 @@ use super::{FaultKind, Step, clients, clocks, disks, networks, operators, proces
 /// on.
 pub async fn run<L, F>(
     world: &World,
-    steps: &[Step],
+    steps: &[PlannedFault],
     clock: &RunClock,
     until: Duration,
     leader_of: L,
-    rest: impl Fn(bool) + Sync,
+    pause_clients: impl Fn(bool) + Sync,
 ) -> Vec<FaultRecord>
 where
     L: Fn() -> F + Sync,
@@ -39,7 +39,7 @@ where
     let leader = || -> BoxFuture<'_, Option<u64>> { Box::pin(leader_of()) };
     let strikes = steps
         .iter()
-        .map(|step| run_step(world, *step, clock, until, &leader, &rest));
+        .map(|step| run_step(world, *step, clock, until, &leader, &pause_clients));
     let mut records = join_all(strikes).await;
     records.sort_by_key(|record| record.began);
     records
@@ -47,14 +47,14 @@ where
 
 async fn run_step<'a>(
     world: &'a World,
-    step: Step,
+    step: PlannedFault,
     clock: &'a RunClock,
     until: Duration,
     leader: &'a Leader<'a>,
-    rest: &'a Rest<'a>,
+    pause_clients: &'a PauseClients<'a>,
 ) -> FaultRecord {
     moment(till(step.at, clock)).await;
-    let mut strike = Strike::new(world, step, clock, leader, rest);
+    let mut strike = Strike::new(world, step, clock, leader, pause_clients);
     let result = match world.cannot().iter().find(|(kind, _)| *kind == step.kind) {
         Some((_, why)) => Err(StrikeError(why.clone())),
         None => {
@@ -64,7 +64,7 @@ async fn run_step<'a>(
         }
     };
     let touched = strike.touched();
-    let undone = strike.undo_rest();
+    let undone = strike.undo_remaining();
     let (detail, nodes, mut bite) = match result {
         Ok(Struck {
             detail,
@@ -77,7 +77,7 @@ async fn run_step<'a>(
             Bite::No { evidence: why },
         ),
     };
-    // Whoever runs a real cluster has a supervisor that starts what ended by itself.
+    // A real cluster has a supervisor that starts what ended by itself.
     let raised = match (undone, world.raise_ended()) {
         (Err(why), _) => vec![format!("undoing it FAILED: {why}")],
         (Ok(()), Err(why)) => vec![format!("a node could not be started: {why}")],

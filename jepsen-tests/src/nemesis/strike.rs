@@ -14,13 +14,13 @@ use crate::world::rules::{Link, Rule, RuleId};
 use crate::world::shim::Control;
 use crate::world::{LOOK_MAX, World, WorldError};
 
-use super::{FaultKind, Step};
+use super::{FaultKind, PlannedFault};
 
 /// Asks who leads what the run is about.
 pub type Leader<'a> = dyn Fn() -> BoxFuture<'a, Option<u64>> + Sync + 'a;
 
-/// Has clients rest, or work again.
-pub type Rest<'a> = dyn Fn(bool) + Sync + 'a;
+/// Pauses the clients, or resumes them.
+pub type PauseClients<'a> = dyn Fn(bool) + Sync + 'a;
 
 /// What a strike came to.
 #[derive(Debug)]
@@ -60,11 +60,11 @@ impl From<TimedOut> for StrikeError {
 
 pub struct Strike<'a> {
     pub world: &'a World,
-    pub step: Step,
+    pub step: PlannedFault,
     pub rng: Rng,
     clock: &'a RunClock,
     leader: &'a Leader<'a>,
-    rest: &'a Rest<'a>,
+    pause_clients: &'a PauseClients<'a>,
     began: Nanos,
     /// What is on, to be undone.
     down: Vec<u64>,
@@ -73,16 +73,16 @@ pub struct Strike<'a> {
     clocks: Vec<u64>,
     syncs: Vec<u64>,
     disks: Vec<u64>,
-    resting: bool,
+    clients_paused: bool,
 }
 
 impl<'a> Strike<'a> {
     pub fn new(
         world: &'a World,
-        step: Step,
+        step: PlannedFault,
         clock: &'a RunClock,
         leader: &'a Leader<'a>,
-        rest: &'a Rest<'a>,
+        pause_clients: &'a PauseClients<'a>,
     ) -> Self {
         Self {
             world,
@@ -90,7 +90,7 @@ impl<'a> Strike<'a> {
             rng: Rng::new(step.seed),
             clock,
             leader,
-            rest,
+            pause_clients,
             began: clock.now(),
             down: Vec::new(),
             still: Vec::new(),
@@ -98,7 +98,7 @@ impl<'a> Strike<'a> {
             clocks: Vec::new(),
             syncs: Vec::new(),
             disks: Vec::new(),
-            resting: false,
+            clients_paused: false,
         }
     }
 
@@ -196,15 +196,15 @@ impl<'a> Strike<'a> {
         Ok(())
     }
 
-    /// Clients rest until `work`.
-    pub fn rest(&mut self) {
-        self.resting = true;
-        (self.rest)(true);
+    /// Clients pause until `work`.
+    pub fn pause_clients(&mut self) {
+        self.clients_paused = true;
+        (self.pause_clients)(true);
     }
 
     pub fn work(&mut self) {
-        if std::mem::take(&mut self.resting) {
-            (self.rest)(false);
+        if std::mem::take(&mut self.clients_paused) {
+            (self.pause_clients)(false);
         }
     }
 
@@ -260,7 +260,7 @@ impl<'a> Strike<'a> {
     }
 
     /// Undoes what is still on. Goes on after an error, and gives back the first.
-    pub fn undo_rest(&mut self) -> Result<(), String> {
+    pub fn undo_remaining(&mut self) -> Result<(), String> {
         self.mend_links();
         self.work();
         let mut done = Ok(());
@@ -323,7 +323,9 @@ pub fn judged(bit: bool, evidence: String) -> Bite {
 pub fn listed(nodes: &[u64]) -> String {
     let texts: Vec<String> = nodes.iter().map(u64::to_string).collect();
     match texts.split_last() {
-        Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+        Some((last, pause_clients)) if !pause_clients.is_empty() => {
+            format!("{} and {last}", pause_clients.join(", "))
+        }
         _ => texts.join(""),
     }
 }

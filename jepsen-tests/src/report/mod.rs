@@ -8,8 +8,8 @@ use crate::history::{Bite, History};
 use crate::run::totals::{Percentiles, Totals};
 use timeline::Mark;
 
-/// Anomalies that are told in words, and drawn; more of them seldom tell more.
-pub const ANOMALIES_TOLD_MAX: usize = 12;
+/// Anomalies that are described in words, and drawn; more of them seldom show more.
+pub const ANOMALIES_SHOWN_MAX: usize = 12;
 
 /// The picture's subject, of an anomaly.
 pub fn mark(anomaly: &Anomaly) -> Mark {
@@ -77,7 +77,7 @@ pub fn lines(history: &History, report: &Report) -> Vec<String> {
             property.statement()
         ));
     }
-    for anomaly in report.anomalies.iter().take(ANOMALIES_TOLD_MAX) {
+    for anomaly in report.anomalies.iter().take(ANOMALIES_SHOWN_MAX) {
         lines.push(format!("  {anomaly}"));
     }
     for (property, why) in &report.unchecked {
@@ -156,18 +156,18 @@ mod tests {
             ..History::default()
         };
         let lines = lines(&history, &Report::default());
-        let told = lines
+        let reported = lines
             .iter()
             .find(|line| line.starts_with("fault pause"))
             .unwrap();
         assert_eq!(
-            told,
+            reported,
             "fault pause of [2], 1.5 s to the end: node 2; DID NOT BITE: it was dead"
         );
     }
 
     #[test]
-    fn a_campaign_tells_what_was_broken() {
+    fn a_campaign_reports_what_was_broken() {
         let mut totals = Totals::default();
         totals.anomalies.insert("P3".to_owned(), 2);
         assert!(campaign_lines(&totals).contains(&"BROKEN P3: 2 times".to_owned()));

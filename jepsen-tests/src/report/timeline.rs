@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::svg::escaped;
+use super::svg::{escaped, opening};
 use crate::history::{Action, ChannelIx, FaultRecord, History, Nanos, Operation, Outcome, Value};
 
 /// What the picture is about.
@@ -59,7 +59,7 @@ pub fn svg(history: &History, mark: &Mark) -> String {
     let mark = &placed(history, mark);
     let view = View::of(history, mark);
     let faults = faults_in(history, &view);
-    let (clients, left_out) = clients_in(history, mark, &view);
+    let (clients, omitted) = clients_in(history, mark, &view);
     let streams = streams_in(history, mark, &view);
     let rows = faults.len() + clients.len() + streams.len();
     let height = HEAD + FOOT + ROW * rows.max(1) as f64;
@@ -68,7 +68,7 @@ pub fn svg(history: &History, mark: &Mark) -> String {
         view,
         bottom: height - FOOT,
     };
-    out.frame(height, mark, left_out);
+    out.frame(height, mark, omitted);
     out.axis();
     out.anomaly(mark);
     let mut row = 0;
@@ -205,9 +205,9 @@ fn clients_in<'a>(
         }
         chosen.insert(process);
     }
-    let left_out = all.len() - chosen.len();
+    let omitted = all.len() - chosen.len();
     all.retain(|process, _| chosen.contains(process));
-    (all, left_out)
+    (all, omitted)
 }
 
 fn streams_in<'a>(
@@ -248,25 +248,16 @@ impl Picture {
         self.text.push('\n');
     }
 
-    fn frame(&mut self, height: f64, mark: &Mark, left_out: usize) {
+    fn frame(&mut self, height: f64, mark: &Mark, omitted: usize) {
         let seconds = |at: Nanos| at as f64 / SECOND as f64;
-        self.put(format_args!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
-             viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"11\">"
-        ));
-        self.put(format_args!(
-            "<rect width=\"{WIDTH}\" height=\"{height}\" fill=\"#ffffff\"/>"
-        ));
-        self.put(format_args!(
-            "<text x=\"16\" y=\"24\" font-size=\"16\" font-weight=\"bold\">{}</text>",
-            escaped(&cut(&mark.title))
-        ));
+        let opening = opening(WIDTH, height, &cut(&mark.title));
+        self.put(format_args!("{opening}"));
         self.put(format_args!(
             "<text x=\"16\" y=\"44\" font-size=\"12\">{}</text>",
             escaped(&cut(&mark.what))
         ));
         let (from, to) = mark.at;
-        let more = match left_out {
+        let more = match omitted {
             0 => String::new(),
             count => format!("; {count} more clients of this channel are not shown"),
         };
@@ -380,7 +371,7 @@ impl Picture {
                 "<rect x=\"{left:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{BAR}\" \
                  fill=\"{}\"{edge}><title>{}</title></rect>",
                 colour_of(&operation.outcome),
-                escaped(&told(operation))
+                escaped(&describe(operation))
             ));
             if marked {
                 self.text_beside(left + width + 5.0, y, &short(operation));
@@ -424,24 +415,24 @@ impl Picture {
     }
 
     fn label(&mut self, row: usize, label: &str, colour: &str) {
-        let room = ((LEFT - 20.0) / CHAR_WIDTH) as usize;
+        let chars_max = ((LEFT - 20.0) / CHAR_WIDTH) as usize;
         self.put(format_args!(
             "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\" fill=\"{colour}\">{}</text>",
             LEFT - 8.0,
             y_of(row) + BAR - 3.0,
-            escaped(&shortened(label, room))
+            escaped(&shortened(label, chars_max))
         ));
     }
 
     /// Only if it fits.
     fn text_in_bar(&mut self, left: f64, width: f64, y: f64, text: &str, colour: &str) {
-        let room = ((width - 8.0) / CHAR_WIDTH).max(0.0) as usize;
-        if room >= text.chars().count().min(12) && room > 0 {
+        let chars_max = ((width - 8.0) / CHAR_WIDTH).max(0.0) as usize;
+        if chars_max >= text.chars().count().min(12) && chars_max > 0 {
             self.put(format_args!(
                 "<text x=\"{:.1}\" y=\"{:.1}\" fill=\"{colour}\" font-size=\"10\">{}</text>",
                 left + 4.0,
                 y + BAR - 3.5,
-                escaped(&shortened(text, room))
+                escaped(&shortened(text, chars_max))
             ));
         }
     }
@@ -502,8 +493,8 @@ fn short(operation: &Operation) -> String {
     }
 }
 
-/// All about an operation, for whoever points at it.
-fn told(operation: &Operation) -> String {
+/// All about an operation, for its tooltip.
+fn describe(operation: &Operation) -> String {
     let what = match &operation.action {
         Action::Append { body, user, .. } => format!("{user}: {}", cut(body)),
         other => format!("{other:?}"),
@@ -689,9 +680,9 @@ mod tests {
                 .push(append(u64::from(process), process, 1_300, 1_310, ok(9)));
         }
         let view = View::of(&crowd, &mark());
-        let (clients, left_out) = clients_in(&crowd, &mark(), &view);
+        let (clients, omitted) = clients_in(&crowd, &mark(), &view);
         assert_eq!(clients.len(), CLIENTS_MAX);
-        assert_eq!(left_out, 92 - CLIENTS_MAX);
+        assert_eq!(omitted, 92 - CLIENTS_MAX);
         assert!(clients.contains_key(&1));
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::checker::Report;
 use crate::cluster::Cluster;
 use crate::history::{History, edn, jsonl};
-use crate::report::{self, ANOMALIES_TOLD_MAX, timeline};
+use crate::report::{self, ANOMALIES_SHOWN_MAX, timeline};
 
 /// A directory tree deeper than this is none that a node made.
 const DEPTH_MAX: usize = 16;
@@ -46,7 +46,7 @@ pub fn draw(directory: &Path, history: &History, report: &Report) -> io::Result<
         chosen.push((before, anomaly));
     }
     chosen.sort_by_key(|(before, _)| *before);
-    for (number, (_, anomaly)) in chosen.into_iter().take(ANOMALIES_TOLD_MAX).enumerate() {
+    for (number, (_, anomaly)) in chosen.into_iter().take(ANOMALIES_SHOWN_MAX).enumerate() {
         let file = directory.join(format!(
             "anomaly-{:02}-{}.svg",
             number + 1,

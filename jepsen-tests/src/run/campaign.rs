@@ -94,7 +94,7 @@ pub async fn run(settings: &Settings, time: Duration, say: Say<'_>) -> Result<Ca
                 }
             }
         };
-        tell(&entry, &campaign.totals, say);
+        report_entry(&entry, &campaign.totals, say);
         campaign.episodes.push(entry);
         campaign.elapsed_s = began.elapsed().as_secs();
         campaign.verdict = campaign.totals.verdict();
@@ -129,7 +129,7 @@ fn entry(number: u64, asked: &Settings, episode: &Episode, took: Duration) -> En
     }
 }
 
-fn tell(entry: &Entry, totals: &Totals, say: Say<'_>) {
+fn report_entry(entry: &Entry, totals: &Totals, say: Say<'_>) {
     say(&format!(
         "episode {}: {} after {} s, {} appends acknowledged ({} in all, {} power cuts)",
         entry.number,

@@ -15,7 +15,7 @@ use crate::client::access::Access;
 use crate::client::wire::ChannelRef;
 use crate::history::recorder::Setting;
 use crate::history::{Bite, FaultRecord, History, Outcome, Recorder, RunClock, Value};
-use crate::nemesis::{self, FaultKind, Step};
+use crate::nemesis::{self, FaultKind, PlannedFault};
 use crate::rng::Rng;
 use crate::workload::commands::agent_section;
 use crate::workload::context::{Context, NodeAddress, Oddities};
@@ -45,8 +45,7 @@ pub struct Episode {
     pub history: History,
     pub report: Report,
     pub oddities: Oddities,
-    /// Replicas that the nodes have closed because nobody used them, as far as processes that lived to
-    /// tell know.
+    /// Replicas that the nodes have closed because nobody used them, as far as the surviving processes know.
     pub slept: f64,
     /// Where history, logs and data are kept, if they are.
     pub kept: Option<PathBuf>,
@@ -72,7 +71,7 @@ pub enum RunError {
 
 /// Runs one episode. An error means that there is nothing to judge.
 pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError> {
-    // Before the nodes, which are told where it is, and until they have ended.
+    // Before the nodes, which are given its address, and until they have ended.
     let endpoint = match settings.has_commands() {
         true => Some(start_endpoint(settings).await?),
         false => None,
@@ -123,7 +122,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
 
     if let Some(endpoint) = &endpoint {
-        tell_calls(endpoint, say);
+        report_calls(endpoint, say);
     }
     reasons.extend(toothless(&kinds, &faults, settings, &cannot));
     for fault in faults {
@@ -179,7 +178,7 @@ async fn start_endpoint(settings: &Settings) -> Result<Endpoint, RunError> {
     })
 }
 
-fn tell_calls(endpoint: &Endpoint, say: Say<'_>) {
+fn report_calls(endpoint: &Endpoint, say: Say<'_>) {
     let ledger = endpoint.ledger();
     let calls: u64 = ledger.values().map(|asked| asked.calls).sum();
     let most = ledger.values().map(|asked| asked.calls).max().unwrap_or(0);
@@ -305,7 +304,7 @@ async fn load(
     world: &World,
     context: &Arc<Context>,
     phase: &watch::Sender<Phase>,
-    steps: &[Step],
+    steps: &[PlannedFault],
     settings: &Settings,
     say: Say<'_>,
 ) -> Vec<FaultRecord> {
@@ -325,9 +324,9 @@ async fn load(
         let began = Instant::now();
         tokio::time::sleep_until(began + WARM_UP).await;
         let offset = Duration::from_nanos(context.clock.now());
-        let steps: Vec<Step> = steps
+        let steps: Vec<PlannedFault> = steps
             .iter()
-            .map(|step| Step {
+            .map(|step| PlannedFault {
                 at: step.at + offset,
                 ..*step
             })
@@ -338,9 +337,9 @@ async fn load(
             .map(|channel| channel.channel.as_str());
         let until = offset + settings.time + UNDO_WITHIN;
         let leader = || world.leader(channel);
-        let rest = |rests| {
-            phase.send_replace(match rests {
-                true => Phase::Resting,
+        let rest = |is_paused| {
+            phase.send_replace(match is_paused {
+                true => Phase::Paused,
                 false => Phase::Running,
             });
         };
@@ -355,7 +354,7 @@ async fn load(
     }
 }
 
-/// Waits for tasks that were told to end; what went wrong with them.
+/// Waits for tasks that were asked to end; what went wrong with them.
 async fn drained(tasks: &mut tokio::task::JoinSet<()>, who: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     let waiting = async {

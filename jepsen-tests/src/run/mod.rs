@@ -45,5 +45,5 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Where a run tells of its progress: one line at a time.
+/// Where a run reports its progress: one line at a time.
 pub type Say<'a> = &'a (dyn Fn(&str) + Send + Sync);

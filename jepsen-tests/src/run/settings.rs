@@ -154,7 +154,7 @@ impl Settings {
         self.workloads.contains(&Workload::Commands)
     }
 
-    /// Whether clients are to rest, so that channels sleep.
+    /// Whether clients are to pause, so that channels sleep.
     fn lulls(&self) -> bool {
         match &self.nemesis {
             Nemesis::All => true,

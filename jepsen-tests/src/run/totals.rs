@@ -100,8 +100,8 @@ impl Totals {
                 self.write_gap_longest_during = faults_during(history, gap.from, gap.to);
             }
         }
-        let room = RECOVERIES_MAX.saturating_sub(self.samples.len());
-        self.samples.extend(recoveries(history).take(room));
+        let capacity = RECOVERIES_MAX.saturating_sub(self.samples.len());
+        self.samples.extend(recoveries(history).take(capacity));
         self.sum_up();
     }
 

@@ -66,19 +66,19 @@ pub fn some_range(rng: &mut Rng, head: u64) -> Range {
     }
 }
 
-/// Remembers the highest seq that an answer told of.
+/// Remembers the highest seq that an answer named.
 pub fn note_head(heads: &mut [u64], channel: ChannelIx, outcome: &crate::history::Outcome) {
     use crate::history::{Outcome, Value};
     let Outcome::Ok { value } = outcome else {
         return;
     };
-    let told = match value {
+    let reported = match value {
         Value::Appended(seen) => seen.seq,
         Value::Read { head, .. } => *head,
         Value::Created(_) | Value::Listed(_) => return,
     };
     let known = &mut heads[channel.0 as usize];
-    *known = (*known).max(told);
+    *known = (*known).max(reported);
 }
 
 #[cfg(test)]

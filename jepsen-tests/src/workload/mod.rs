@@ -38,7 +38,7 @@ pub enum Phase {
     /// Load the cluster.
     Running,
     /// Ask nothing for a while.
-    Resting,
+    Paused,
     /// Ask nothing any more; subscribers stay, and come back when their connection is lost.
     Settling,
     /// End.
@@ -49,13 +49,13 @@ pub enum Phase {
 pub(crate) async fn load_ended(phase: &mut watch::Receiver<Phase>) {
     // An error says that nobody steers the run any more, which ends it as well. What is borrowed
     // here must not live across an await of a task, hence a function.
-    let ended = |phase: &Phase| !matches!(phase, Phase::Running | Phase::Resting);
+    let ended = |phase: &Phase| !matches!(phase, Phase::Running | Phase::Paused);
     let _ = phase.wait_for(ended).await;
 }
 
-/// Waits until clients need not rest any more.
-pub(crate) async fn rest_over(phase: &mut watch::Receiver<Phase>) {
-    let _ = phase.wait_for(|phase| *phase != Phase::Resting).await;
+/// Waits until clients need not pause any more.
+pub(crate) async fn pause_over(phase: &mut watch::Receiver<Phase>) {
+    let _ = phase.wait_for(|phase| *phase != Phase::Paused).await;
 }
 
 /// Waits until the run is done, or gone.
@@ -82,8 +82,8 @@ pub enum Workload {
     Listing,
     /// Linearizable reads of sessions that stay on one node.
     Linearizable,
-    /// Commands to an agent whose server fails as it is told. Not among the usual ones: the nodes
-    /// must reach that server, which needs a plain network.
+    /// Commands to an agent whose server fails on demand. Not among the usual ones: the nodes must reach that server,
+    /// which needs a plain network.
     Commands,
 }
 

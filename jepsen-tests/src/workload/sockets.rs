@@ -17,7 +17,7 @@ use super::outcome;
 use super::pace::Pace;
 use super::rest::seen;
 use super::streams::{StreamLog, connect, ended, options};
-use super::{Bodies, Client, Phase, load_ended, rest_over};
+use super::{Bodies, Client, Phase, load_ended, pause_over};
 use crate::client::socket::{Event, Socket, SocketError};
 use crate::client::wire::{Frame, Kind, Message, Problem};
 use crate::history::recorder::Opening;
@@ -98,10 +98,10 @@ pub async fn run(mut client: Client) {
     }
 }
 
-/// Resolves when something is due and clients need not rest.
+/// Resolves when something is due and clients need not pause.
 async fn turn(due: Instant, phase: &mut watch::Receiver<Phase>) {
     tokio::time::sleep_until(due).await;
-    rest_over(phase).await;
+    pause_over(phase).await;
 }
 
 impl Sender {
@@ -156,7 +156,7 @@ impl Sender {
         new_body: &mut impl FnMut() -> String,
     ) -> StreamEnd {
         let mut phase = self.context.phase.clone();
-        let mut resting = self.context.phase.clone();
+        let mut paused = self.context.phase.clone();
         let mut leaving = false;
         loop {
             if leaving && self.unanswered.is_empty() {
@@ -164,7 +164,7 @@ impl Sender {
                 let _ = tokio::time::timeout(SEND_WITHIN, socket.close()).await;
                 return StreamEnd::Left;
             }
-            let has_room = !leaving && self.unanswered.len() < WINDOW;
+            let has_capacity = !leaving && self.unanswered.len() < WINDOW;
             let due = if self.again.is_empty() {
                 pace.due()
             } else {
@@ -188,7 +188,7 @@ impl Sender {
                         return StreamEnd::Broken { why: error.to_string() };
                     }
                 },
-                () = turn(due, &mut resting), if has_room => {
+                () = turn(due, &mut paused), if has_capacity => {
                     let draft = match self.again.pop_front() {
                         Some(draft) => draft,
                         None => {

@@ -26,7 +26,7 @@ const SYNCED: &str = "synced-marker";
 const UNSYNCED: &str = "unsynced-marker";
 /// An empty file, made to see whether files can be made.
 const PROBE: &str = "probe";
-/// Takes the room of a full disk.
+/// The file that fills a disk.
 const FILLER: &str = "filler";
 
 /// What a node's file system holds besides the data directory are our markers.
@@ -73,7 +73,7 @@ impl Disk {
             .map(|tool| format!("there is no `{tool}`"))
     }
 
-    /// Makes and mounts a new one in `home`, with `bytes` of room that take none until used.
+    /// Makes and mounts a new one in `home`, with `bytes` of space that take none until used.
     pub fn create(home: &Path, node: u64, bytes: u64) -> Result<Self, WorldError> {
         let image = home.join(format!("disk-{node}.ext4"));
         let mount = home.join(format!("disk-{node}"));
@@ -119,7 +119,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The power fails. Whoever uses the disk should be stopped before, so that nobody sees it.
+    /// The power fails. The node that uses the disk should be stopped before, so that no process sees it.
     pub fn cut_power(&self, nonce: u64) -> Result<PowerCut, WorldError> {
         let cut = PowerCut {
             synced: format!("synced before power loss {nonce}"),
@@ -154,7 +154,7 @@ impl Disk {
         }
     }
 
-    /// Takes room until no more than `free_bytes` are left; how much there is then.
+    /// Takes disk space until no more than `free_bytes` are left; how much there is then.
     pub fn fill(&self, free_bytes: u64) -> Result<u64, WorldError> {
         let fill = || -> io::Result<u64> {
             let filler = File::create(self.mount.join(FILLER))?;
@@ -165,7 +165,7 @@ impl Disk {
         fill().map_err(|source| io_error("filling a disk", source))
     }
 
-    /// Gives the room back; no error if none was taken.
+    /// Gives the disk space back; no error if none was taken.
     pub fn empty(&self) -> Result<(), WorldError> {
         match std::fs::remove_file(self.mount.join(FILLER)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

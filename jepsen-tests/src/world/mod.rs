@@ -44,10 +44,10 @@ use network::Network;
 use rules::{Rule, Rules};
 use shim::Shim;
 
-/// Each disk is a sparse file of this size. Room for an hour's messages, and small enough that
-/// filling it is a matter of one call.
+/// Each disk is a sparse file of this size. Large enough for an hour's messages, and small enough that filling it is
+/// a matter of one call.
 const DISK_BYTES: u64 = 2 << 30;
-/// What the nodes are told to keep free on such a disk. The product's default is a quarter of it.
+/// What the nodes are configured to keep free on such a disk. The product's default is a quarter of it.
 pub(crate) const DISK_FREE_BYTES_MIN: u64 = 128 << 20;
 /// The name of the server that the nemesis makes for its own channel.
 pub const PROBE_SERVER: &str = "nemesis";
@@ -254,18 +254,18 @@ impl World {
         !self.disks.is_empty()
     }
 
-    /// How many replicas each node has closed because nobody used them. One that is down or that
-    /// stands still tells nothing.
+    /// How many replicas each node has closed because nobody used them. A node that is down or that stands still
+    /// reports nothing.
     pub async fn slept(&self) -> BTreeMap<u64, f64> {
         let cluster = self.cluster();
-        let mut told = BTreeMap::new();
+        let mut reported = BTreeMap::new();
         for api in cluster.apis(&cluster.ids()) {
             let asked = tokio::time::timeout(LOOK_MAX, Box::pin(api.metric(SLEPT))).await;
             if let Ok(Ok(count)) = asked {
-                told.insert(api.node(), count);
+                reported.insert(api.node(), count);
             }
         }
-        told
+        reported
     }
 
     /// The leader of a channel's group, or of the directory if no channel is given: the one that a
@@ -678,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn small_disks_get_a_small_minimum_unless_somebody_says_otherwise() {
+    fn small_disks_get_a_small_minimum_by_default() {
         assert_eq!(with_storage("", false), "");
         assert!(with_storage("", true).contains("free_bytes_min = 134217728"));
         let own = "[storage]\nfree_bytes_min = 1\n";

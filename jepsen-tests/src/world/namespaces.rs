@@ -1,9 +1,8 @@
 //! A network namespace for each node.
 //!
-//! In each: `api0`, whose other end is in the harness's namespace, for clients; and `peer0`, a TAP
-//! whose other end is our switch, for the other nodes. There is no other way from node to node.
-//! Everything is named after the harness's process, so that a later one can tell what was left
-//! behind, and goes away with its namespace.
+//! In each: `api0`, whose other end is in the harness's namespace, for clients; and `peer0`, a TAP whose other end is
+//! our switch, for the other nodes. There is no other way from node to node. Everything is named after the harness's
+//! process, so that a later one can recognise what was left behind, and goes away with its namespace.
 //!
 //! Nodes enter by `nsenter`, not `ip netns exec`: the latter makes a mount namespace, whose copy
 //! of every mount would keep a disk in use that has lost its power.
@@ -37,7 +36,7 @@ const PEER_PORT: u16 = 9080;
 const PEER_NETWORK: [u8; 3] = [198, 18, 0];
 /// Each world has a /22 of 10.128.0.0/9: there are this many.
 const API_NETWORKS: u64 = 1 << 13;
-/// A range has /30s for more; the names of their interfaces have no room for more.
+/// A range has /30s for more; the names of their interfaces are too short for more.
 const NODES_MAX: u64 = 60;
 
 static WORLDS: AtomicU64 = AtomicU64::new(0);

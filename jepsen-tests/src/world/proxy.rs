@@ -1,9 +1,9 @@
 //! A TCP proxy for each ordered pair of nodes, where there is no root: node `i` believes node `j`
 //! to be at the proxy `i` to `j`.
 //!
-//! A proxy sees a stream, not packets, so its faults look as TCP makes them look: what a cut link
-//! swallows arrives once the link is whole again, unless the connection was reset; a lost chunk is
-//! late by a retransmission. Bytes from `i` to `j` meet the rule of that link whoever dialled.
+//! A proxy sees a stream, not packets, so its faults look as TCP makes them look: what a cut link swallows arrives
+//! once the link is whole again, unless the connection was reset; a lost chunk is late by a retransmission. Bytes
+//! from `i` to `j` meet the rule of that link whichever node dialled.
 //!
 //! Invariants: no byte is lost, added or reordered within a connection; what a proxy holds back is
 //! bounded, and beyond that its sender waits.

@@ -158,7 +158,7 @@ impl Rules {
         self.active().rules.is_empty()
     }
 
-    /// Tells of every change from now on.
+    /// Reports every change from now on.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_told_by_their_files() {
+    fn devices_are_recognised_by_their_files() {
         let listed = "/dev/loop1 /tmp/a/disk-1\n/dev/loop12  /tmp/ab/disk (deleted)\n";
         assert_eq!(devices_below(listed, Path::new("/tmp/a")), ["/dev/loop1"]);
         assert_eq!(devices_below(listed, Path::new("/tmp/ab")), ["/dev/loop12"]);

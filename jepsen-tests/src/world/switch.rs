@@ -19,7 +19,7 @@ use crate::rng::Rng;
 
 use super::rules::{Fate, Link, Rules};
 
-/// A frame of the MTU that `namespaces` sets, with its header and room to spare.
+/// A frame of the MTU that `namespaces` sets, with its header and a margin.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024;
 /// Frames held back in all: at most 64 MiB.
 const LATE_FRAMES_MAX: usize = 4096;

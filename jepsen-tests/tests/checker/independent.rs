@@ -1,9 +1,8 @@
 //! Our verdict on short histories agrees with that of a checker which we did not write:
 //! `LinearizabilityTester` of stateright, which searches for an order of all operations.
 //!
-//! It knows nothing of F, so the final log is one more read, after everything. Operations of
-//! unknown outcome are never told to have returned: the tester may place them anywhere after their
-//! invocation, or nowhere.
+//! It knows nothing of F, so the final log is one more read, after everything. Operations of unknown outcome are
+//! never reported to have returned: the tester may place them anywhere after their invocation, or nowhere.
 
 use std::collections::BTreeSet;
 
@@ -28,22 +27,22 @@ enum Asked {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Told {
+enum Returned {
     At(u64),
     All(Vec<String>),
 }
 
 impl SequentialSpec for Log {
     type Op = Asked;
-    type Ret = Told;
+    type Ret = Returned;
 
-    fn invoke(&mut self, asked: &Asked) -> Told {
+    fn invoke(&mut self, asked: &Asked) -> Returned {
         match asked {
             Asked::Append(body) => {
                 self.bodies.push(body.clone());
-                Told::At(self.bodies.len() as u64)
+                Returned::At(self.bodies.len() as u64)
             }
-            Asked::Read => Told::All(self.bodies.clone()),
+            Asked::Read => Returned::All(self.bodies.clone()),
         }
     }
 }
@@ -60,20 +59,20 @@ fn linearizable(history: &History) -> bool {
             Action::Append { body, .. } => Asked::Append(body.clone()),
             _ => Asked::Read,
         };
-        let told = match &operation.outcome {
+        let reported = match &operation.outcome {
             Outcome::Ok {
                 value: Value::Appended(seen),
-            } => Some(Told::At(seen.seq)),
+            } => Some(Returned::At(seen.seq)),
             Outcome::Ok {
                 value: Value::Read { messages, .. },
-            } => Some(Told::All(bodies(messages))),
+            } => Some(Returned::All(bodies(messages))),
             // What failed did not happen.
             Outcome::Fail { .. } => continue,
             _ => None,
         };
         steps.push((operation.invoked, operation.id, Ok(asked)));
-        if let (Some(told), Some(returned)) = (told, operation.returned) {
-            steps.push((returned, operation.id, Err(told)));
+        if let (Some(reported), Some(returned)) = (reported, operation.returned) {
+            steps.push((returned, operation.id, Err(reported)));
         }
     }
     steps.sort_by_key(|step| step.0);
@@ -81,27 +80,27 @@ fn linearizable(history: &History) -> bool {
     for (_, thread, step) in steps {
         match step {
             Ok(asked) => tester.on_invoke(thread, asked).map(drop),
-            Err(told) => tester.on_return(thread, told).map(drop),
+            Err(reported) => tester.on_return(thread, reported).map(drop),
         }
         .expect("each thread has one operation");
     }
     let last = u64::MAX;
     let log = &history.ending.as_ref().expect("these histories end").logs[0].messages;
     tester
-        .on_invret(last, Asked::Read, Told::All(bodies(log)))
+        .on_invret(last, Asked::Read, Returned::All(bodies(log)))
         .expect("nothing of this thread is under way");
     tester.is_consistent()
 }
 
 /// Whether we find none of the properties broken that make up linearizability.
 fn ours(history: &History) -> (bool, String) {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for anomaly in check(history).anomalies {
         if anomaly.property <= Property::P7 {
-            told.push(anomaly.to_string());
+            reported.push(anomaly.to_string());
         }
     }
-    (told.is_empty(), told.join("\n"))
+    (reported.is_empty(), reported.join("\n"))
 }
 
 /// The other checker knows of no timestamps, so they are not to matter.
@@ -206,8 +205,8 @@ proptest! {
     fn both_checkers_agree(seed in any::<u64>(), spoil in 0_u64..4) {
         let history = short(seed, spoil);
         if distinct(&history) {
-            let (ours, told) = ours(&history);
-            prop_assert_eq!(linearizable(&history), ours, "{}\n{:#?}", told, history);
+            let (ours, reported) = ours(&history);
+            prop_assert_eq!(linearizable(&history), ours, "{}\n{:#?}", reported, history);
         }
     }
 }

@@ -19,11 +19,15 @@ fn every_planted_anomaly_is_caught_and_nothing_else_is_reported() {
     let mut caught: Vec<Property> = Vec::new();
     for case in CASES {
         let mut history = (case.sound)();
-        let (found, told) = broken(&history);
-        assert!(found.is_empty(), "{}: the sound history: {told}", case.name);
+        let (found, reported) = broken(&history);
+        assert!(
+            found.is_empty(),
+            "{}: the sound history: {reported}",
+            case.name
+        );
         (case.breaks)(&mut history);
-        let (found, told) = broken(&history);
-        assert_eq!(found, case.properties, "{}: {told}", case.name);
+        let (found, reported) = broken(&history);
+        assert_eq!(found, case.properties, "{}: {reported}", case.name);
         caught.extend(found);
     }
     for property in Property::ALL {

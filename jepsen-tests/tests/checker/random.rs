@@ -174,7 +174,7 @@ const SPOILS: &[(&str, Spoil)] = &[
     ("leave a server out of a list", |history, rng| {
         let known = |operation: &Operation, one: &Listed| {
             history.operations.iter().any(|other| {
-                let told = match &other.outcome {
+                let reported = match &other.outcome {
                     Outcome::Ok {
                         value: Value::Created(id),
                     } => *id == one.id,
@@ -183,7 +183,7 @@ const SPOILS: &[(&str, Spoil)] = &[
                     } => listed.contains(one),
                     _ => false,
                 };
-                told && other.returned.is_some_and(|at| at < operation.invoked)
+                reported && other.returned.is_some_and(|at| at < operation.invoked)
             })
         };
         let mut choices = Vec::new();
@@ -402,8 +402,8 @@ proptest! {
 
     #[test]
     fn a_correct_system_has_no_anomaly(seed in any::<u64>()) {
-        let (found, told) = broken(&simulated::run(seed));
-        prop_assert!(found.is_empty(), "{}", told);
+        let (found, reported) = broken(&simulated::run(seed));
+        prop_assert!(found.is_empty(), "{}", reported);
     }
 
     #[test]

@@ -189,6 +189,6 @@ pub fn fault(kind: &str, began: Nanos, ended: Nanos) -> FaultRecord {
 pub fn broken(history: &History) -> (Vec<Property>, String) {
     let report = check(history);
     assert!(report.unchecked.is_empty(), "{:?}", report.unchecked);
-    let told: Vec<String> = report.anomalies.iter().map(ToString::to_string).collect();
-    (report.counts.into_keys().collect(), told.join("\n"))
+    let reported: Vec<String> = report.anomalies.iter().map(ToString::to_string).collect();
+    (report.counts.into_keys().collect(), reported.join("\n"))
 }

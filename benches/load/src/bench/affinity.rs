@@ -7,8 +7,8 @@ use rustix::thread::CpuSet;
 use rustix::thread::sched_getaffinity;
 use rustix::thread::sched_setaffinity;
 
-/// Keeps the calling thread on a processor that no other of so many threads is given. Where there are fewer
-/// threads than processors, the kernel has room to place them.
+/// Keeps the calling thread on a processor that no other of so many threads is given. Where there are fewer threads
+/// than processors, the kernel is free to place them.
 pub fn settle(index: usize, threads: usize) {
     let Ok(allowed) = sched_getaffinity(None) else {
         return;

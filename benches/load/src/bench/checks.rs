@@ -71,7 +71,7 @@ impl AddAssign for Faults {
 
 /// Where a message stands among those of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum Arrival {
     Next,
     /// A later one came before it.
     Late,
@@ -101,7 +101,7 @@ impl Seen {
     }
 
     /// Takes what was received; nothing for a sender that there is not.
-    pub fn take(&mut self, sender: u16, number: u32) -> Option<Turn> {
+    pub fn take(&mut self, sender: u16, number: u32) -> Option<Arrival> {
         let next = self.next.get_mut(usize::from(sender))?;
         let turn = if number >= *next {
             for skipped in *next..number {
@@ -112,11 +112,11 @@ impl Seen {
                 self.missing.insert((sender, skipped));
             }
             *next = number.saturating_add(1);
-            Turn::Next
+            Arrival::Next
         } else if self.missing.remove(&(sender, number)) {
-            Turn::Late
+            Arrival::Late
         } else {
-            return Some(Turn::Repeated);
+            return Some(Arrival::Repeated);
         };
         self.received += 1;
         // Any change of order changes this; the multiplier is an odd number without a pattern.
@@ -152,7 +152,7 @@ mod tests {
     fn turns() {
         let mut seen = Seen::new(2);
         let turns = [0, 3, 1, 1, 3, 4].map(|number| seen.take(1, number).unwrap());
-        use Turn::*;
+        use Arrival::*;
         assert_eq!(turns, [Next, Next, Late, Repeated, Repeated, Next]);
         assert_eq!(seen.take(2, 0), None);
         assert_eq!(seen.received(), 4);

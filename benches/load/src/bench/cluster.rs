@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio::time::timeout_at;
 
 use super::BenchError;
-use super::plan::Room;
+use super::plan::Channel;
 use super::product::LocalNodes;
 use super::product::NodeEvent;
 use super::product::Product;
@@ -43,7 +43,7 @@ const EVENTS_MAX: usize = 1_024;
 const LINES_KEPT: usize = 20;
 /// Where ports are looked for: below those that the system gives to connections.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
-/// Between two places to look, with room for the ports of all nodes.
+/// Between two places to look, enough for the ports of all nodes.
 const PORTS_STEP: u16 = 16;
 
 pub struct Cluster {
@@ -65,7 +65,7 @@ struct Own {
     states: watch::Receiver<Vec<NodeState>>,
 }
 
-/// What was heard of a node.
+/// What is known of a node from its events.
 #[derive(Clone, Debug, Default)]
 struct NodeState {
     /// Counted, since a node is started again.
@@ -97,7 +97,7 @@ struct Member {
 }
 
 impl Cluster {
-    /// One that somebody else runs.
+    /// A cluster that was started outside this program.
     pub fn running(urls: &[String], pids: &[u32]) -> Result<Cluster, BenchError> {
         let address = |url: &String| {
             let address = url
@@ -124,11 +124,11 @@ impl Cluster {
     ) -> Result<Cluster, BenchError> {
         let first = free_ports().ok_or(BenchError::Ports)?;
         let dir = new_directory(dir)?;
-        let (events, heard) = mpsc::channel(EVENTS_MAX);
+        let (events, incoming) = mpsc::channel(EVENTS_MAX);
         let nodes = product.prepare(&dir, NODES, first, events);
         let nodes = nodes.map_err(BenchError::Layout)?;
-        let (told, states) = watch::channel(vec![NodeState::default(); NODES.into()]);
-        tokio::spawn(listen(heard, told));
+        let (published, states) = watch::channel(vec![NodeState::default(); NODES.into()]);
+        tokio::spawn(listen(incoming, published));
         let mut cluster = Cluster {
             nodes: nodes.addresses(),
             trust: None,
@@ -155,20 +155,20 @@ impl Cluster {
     }
 
     /// Makes the channels of all crews, a server for each crew.
-    pub async fn rooms(&self, crews: &[Crew]) -> Result<Vec<Room>, BenchError> {
-        let mut rooms = Vec::new();
+    pub async fn channels(&self, crews: &[Crew]) -> Result<Vec<Channel>, BenchError> {
+        let mut channels = Vec::new();
         for (index, crew) in crews.iter().enumerate() {
             let server = self.post("/api/servers").await?;
-            let channels = format!("/api/servers/{}/channels", server.id);
+            let collection = format!("/api/servers/{}/channels", server.id);
             for _ in 0..crew.channels {
-                let made = self.post(&channels).await?;
-                rooms.push(Room {
-                    path: format!("{channels}/{}", made.id),
+                let made = self.post(&collection).await?;
+                channels.push(Channel {
+                    path: format!("{collection}/{}", made.id),
                     crew: index,
                 });
             }
         }
-        Ok(rooms)
+        Ok(channels)
     }
 
     async fn post(&self, path: &str) -> Result<Made, BenchError> {
@@ -198,10 +198,10 @@ impl Cluster {
         Client::new(index as u64 + 1, &self.nodes[index]).trusting(self.trust.clone())
     }
 
-    /// Who leads the channel of a room, as an index, asked until somebody knows. None if that is a node
-    /// whose address was not given.
-    pub async fn leader(&self, room: &Room) -> Result<Option<usize>, BenchError> {
-        let id = room.path.rsplit('/').next().unwrap_or_default();
+    /// The index of the node that leads a channel; asks until a node knows. None if that is a node whose address was
+    /// not given.
+    pub async fn leader(&self, channel: &Channel) -> Result<Option<usize>, BenchError> {
+        let id = channel.path.rsplit('/').next().unwrap_or_default();
         let path = format!("/api/cluster/channels/{id}");
         let end = Instant::now() + READY_MAX;
         while Instant::now() < end {
@@ -331,7 +331,7 @@ impl Drop for Own {
     fn drop(&mut self) {
         let states = self.states.borrow();
         for (index, pid) in self.nodes.pids().into_iter().enumerate() {
-            // One that has ended may have given its id to somebody else.
+            // A process that has ended may have given its id to another process.
             if states[index].ended < self.starts[index] {
                 let _ = kill(pid);
             }
@@ -345,16 +345,19 @@ impl Drop for Own {
     }
 }
 
-/// As a crash would. The supervisor hears of it and reaps the process, so the id is still its own.
+/// As a crash would. The supervisor is notified and reaps the process, so the id is still its own.
 pub fn kill(pid: u32) -> io::Result<()> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("no process id"))?;
     Ok(kill_process(pid, Signal::KILL)?)
 }
 
-async fn listen(mut heard: mpsc::Receiver<(u64, NodeEvent)>, told: watch::Sender<Vec<NodeState>>) {
-    while let Some((node, event)) = heard.recv().await {
-        told.send_modify(|states| {
+async fn listen(
+    mut incoming: mpsc::Receiver<(u64, NodeEvent)>,
+    published: watch::Sender<Vec<NodeState>>,
+) {
+    while let Some((node, event)) = incoming.recv().await {
+        published.send_modify(|states| {
             // Nodes of a layout are counted from 1.
             let index = usize::try_from(node).ok().and_then(|id| id.checked_sub(1));
             let Some(state) = index.and_then(|index| states.get_mut(index)) else {

@@ -9,8 +9,8 @@ use accord_os::transfers::Transfer;
 use accord_os::transfers::Transferred;
 use rustix::io::Errno;
 
+use super::checks::Arrival;
 use super::checks::Seen;
-use super::checks::Turn;
 use super::plan::Plan;
 use super::plan::Seating;
 use super::stamp;
@@ -30,7 +30,7 @@ const OUT_BYTES_MAX: usize = 1 << 20;
 pub struct Connection {
     stream: TcpStream,
     cipher: Option<Cipher>,
-    pub room: usize,
+    pub channel: usize,
     pub user: usize,
     crew: usize,
     node: usize,
@@ -57,10 +57,10 @@ struct Sender {
     acked: u32,
 }
 
-/// What a socket has to tell at the end.
+/// What a socket reports at the end.
 #[derive(Debug)]
 pub struct Ended {
-    pub room: usize,
+    pub channel: usize,
     pub crew: usize,
     pub seen: Option<Seen>,
     /// Messages sent and acknowledged, if it sends.
@@ -68,19 +68,19 @@ pub struct Ended {
 }
 
 impl Connection {
-    /// Connects the user of a room, and waits for the upgrade.
-    pub fn open(seating: &Seating, room: usize, user: usize) -> io::Result<Connection> {
-        let crew = seating.crew_of(room);
-        let node = seating.node_of(room, user);
+    /// Connects the user of a channel, and waits for the upgrade.
+    pub fn open(seating: &Seating, channel: usize, user: usize) -> io::Result<Connection> {
+        let crew = seating.crew_of(channel);
+        let node = seating.node_of(channel, user);
         let receive = match crew.receives(user) {
             true => "",
             false => "&receive=false",
         };
-        let path = &seating.rooms[room].path;
+        let path = &seating.channels[channel].path;
         let target = format!("{path}/connect?username=user{user}{receive}");
         let (stream, cipher, left) =
             wire::open(&seating.nodes[node], &target, seating.trust.as_ref())?;
-        let (period_ns, phase_ns) = crew.period_and_phase_ns(room, user).unwrap_or_default();
+        let (period_ns, phase_ns) = crew.period_and_phase_ns(channel, user).unwrap_or_default();
         let window = match crew.pace {
             Pace::Closed { window } => Some(window),
             Pace::Rate { .. } => None,
@@ -96,16 +96,16 @@ impl Connection {
         Ok(Connection {
             stream,
             cipher,
-            room,
+            channel,
             user,
-            crew: seating.rooms[room].crew,
+            crew: seating.channels[channel].crew,
             node,
             left,
             out: Vec::new(),
             written: 0,
             // Differs from socket to socket and message to message; nobody has to be kept from
             // guessing it, since no browser and no proxy is involved.
-            mask: 0x9e37_79b9 ^ ((room as u32) << 16) ^ user as u32,
+            mask: 0x9e37_79b9 ^ ((channel as u32) << 16) ^ user as u32,
             seen: crew.receives(user).then(|| Seen::new(crew.senders)),
             sender,
             open: true,
@@ -158,7 +158,7 @@ impl Connection {
             .sender
             .as_ref()
             .is_none_or(|sender| sender.next_answer == sender.next);
-        let received = || match (&self.seen, plan.sent(self.room)) {
+        let received = || match (&self.seen, plan.sent(self.channel)) {
             (Some(seen), Some(sent)) => seen.received() >= sent,
             (Some(_), None) => false,
             (None, _) => true,
@@ -181,7 +181,7 @@ impl Connection {
                 _ => return,
             };
             let stamp = Stamp {
-                room: self.room as u16,
+                channel: self.channel as u16,
                 user: self.user as u16,
                 number: sender.next,
                 due_ns,
@@ -226,9 +226,9 @@ impl Connection {
 
     /// Where bytes are to be received, in a buffer of the thread's: sockets keep only what is no whole frame yet.
     pub fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> Transfer<'a> {
-        let (kept, room) = buffer.split_at_mut(self.left.len());
+        let (kept, channel) = buffer.split_at_mut(self.left.len());
         kept.copy_from_slice(&self.left);
-        Transfer::Receive(self.stream.as_fd(), room)
+        Transfer::Receive(self.stream.as_fd(), channel)
     }
 
     /// Takes what came there by `now_ns`; true if there may be more.
@@ -280,7 +280,7 @@ impl Connection {
         while self.open {
             match wire::split(rest) {
                 Split::Text(text, after) => {
-                    self.hear(plan, tally, stamp::understand(text), now_ns);
+                    self.handle_frame(plan, tally, stamp::understand(text), now_ns);
                     rest = after;
                 }
                 Split::Ping(payload, after) => {
@@ -304,17 +304,17 @@ impl Connection {
         let counts = |sender: &Sender| (u64::from(sender.next), u64::from(sender.acked));
         if let Some(sender) = &self.sender {
             tally.faults.unacked += u64::from(sender.next - sender.next_answer);
-            plan.set_acked(self.room, self.user, sender.acked);
+            plan.set_acked(self.channel, self.user, sender.acked);
         }
         Ended {
-            room: self.room,
+            channel: self.channel,
             crew: self.crew,
             sent: self.sender.as_ref().map(counts),
             seen: self.seen,
         }
     }
 
-    fn hear(&mut self, plan: &Plan, tally: &mut Tally, said: Said, now_ns: u64) {
+    fn handle_frame(&mut self, plan: &Plan, tally: &mut Tally, said: Said, now_ns: u64) {
         match said {
             Said::Ack(stamp) => self.take_ack(plan, tally, &stamp, now_ns),
             Said::Message(stamp) => self.take_message(plan, tally, &stamp, now_ns),
@@ -329,7 +329,8 @@ impl Connection {
     }
 
     fn take_ack(&mut self, plan: &Plan, tally: &mut Tally, stamp: &Stamp, now_ns: u64) {
-        let mine = usize::from(stamp.room) == self.room && usize::from(stamp.user) == self.user;
+        let mine =
+            usize::from(stamp.channel) == self.channel && usize::from(stamp.user) == self.user;
         let sender = self
             .sender
             .as_mut()
@@ -352,14 +353,14 @@ impl Connection {
             tally.faults.unasked += 1;
             return;
         };
-        let turn = match usize::from(stamp.room) == self.room {
+        let turn = match usize::from(stamp.channel) == self.channel {
             true => seen.take(stamp.user, stamp.number),
             false => None,
         };
         match turn {
-            Some(Turn::Next) => {}
-            Some(Turn::Late) => tally.faults.out_of_order += 1,
-            Some(Turn::Repeated) => {
+            Some(Arrival::Next) => {}
+            Some(Arrival::Late) => tally.faults.out_of_order += 1,
+            Some(Arrival::Repeated) => {
                 tally.faults.duplicates += 1;
                 return;
             }
@@ -368,7 +369,7 @@ impl Connection {
                 return;
             }
         }
-        let same_node = plan.seating.node_of(self.room, stamp.user.into()) == self.node;
+        let same_node = plan.seating.node_of(self.channel, stamp.user.into()) == self.node;
         tally.delivered(self.crew, plan, same_node, stamp.due_ns, now_ns);
     }
 

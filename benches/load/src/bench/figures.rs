@@ -25,7 +25,7 @@ pub struct Figures {
     pub faults: Faults,
 }
 
-/// Numbers by name, in the order in which they were put in. One that cannot be told is left out.
+/// Numbers by name, in the order in which they were put in. One that cannot be determined is left out.
 #[derive(Clone, Debug, Default)]
 pub struct Values(Vec<(&'static str, f64)>);
 

@@ -136,16 +136,17 @@ fn watch(
 }
 
 fn open_all(seating: &Seating) -> io::Result<Vec<Connection>> {
-    let users = |room| (0..seating.crew_of(room).users).map(move |user| (room, user));
-    let places: Vec<(usize, usize)> = (0..seating.rooms.len()).flat_map(users).collect();
+    let users = |channel| (0..seating.crew_of(channel).users).map(move |user| (channel, user));
+    let places: Vec<(usize, usize)> = (0..seating.channels.len()).flat_map(users).collect();
     let share = places.len().div_ceil(OPENERS).max(1);
     std::thread::scope(|scope| {
         let opening: Vec<_> = places
             .chunks(share)
             .map(|places| {
                 scope.spawn(move || {
-                    let open =
-                        |(room, user): &(usize, usize)| Connection::open(seating, *room, *user);
+                    let open = |(channel, user): &(usize, usize)| {
+                        Connection::open(seating, *channel, *user)
+                    };
                     places.iter().map(open).collect::<io::Result<Vec<_>>>()
                 })
             })
@@ -169,15 +170,15 @@ fn summarise(plan: &Plan, watched: Watched) -> Outcome {
         client,
         stolen_percent,
     } = watched;
-    let acked: Vec<Vec<u32>> = (0..plan.seating.rooms.len())
-        .map(|room| plan.acked(room))
+    let acked: Vec<Vec<u32>> = (0..plan.seating.channels.len())
+        .map(|channel| plan.acked(channel))
         .collect();
     let mut orders: Vec<Option<u64>> = vec![None; acked.len()];
     let mut sender_acks = vec![(u64::MAX, 0); tally.crews.len()];
     for connection in &ended {
         if let Some(seen) = &connection.seen {
-            tally.faults.gaps += seen.gaps(&acked[connection.room]);
-            let first = orders[connection.room].get_or_insert(seen.order());
+            tally.faults.gaps += seen.gaps(&acked[connection.channel]);
+            let first = orders[connection.channel].get_or_insert(seen.order());
             tally.faults.order_mismatches += u64::from(*first != seen.order());
         }
         if let Some((_, acked)) = connection.sent {

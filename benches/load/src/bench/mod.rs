@@ -5,9 +5,8 @@
 //! nothing is missing, repeated or out of order, and that all receivers saw one order. A figure of a
 //! run in which that failed is not a figure: the exit status is then 1.
 //!
-//! `cases` says what is measured and `rounds` runs it; `load` makes one load, `worker` is a thread of
-//! it and `connection` a socket; `cluster` is what is measured, `figures` and `table` are what is told
-//! about it.
+//! `cases` says what is measured and `rounds` runs it; `load` makes one load, `worker` is a thread of it and
+//! `connection` a socket; `cluster` is what is measured, `figures` and `table` are what is reported about it.
 
 mod affinity;
 mod cases;
@@ -73,7 +72,7 @@ pub struct Options {
     /// A running cluster's nodes, http://HOST:PORT, with commas [default: a cluster of its own]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     urls: Vec<String>,
-    /// Processes of the nodes of that cluster, whose processor time and memory are told
+    /// Processes of the nodes of that cluster, whose processor time and memory are reported
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "urls")]
     pids: Vec<u32>,
     /// How often each case is run, each time on a new cluster if it is its own; k and m are run once

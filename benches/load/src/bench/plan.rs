@@ -19,7 +19,7 @@ const NEVER: u64 = u64::MAX;
 
 /// A channel in use.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct Channel {
     /// `/api/servers/…/channels/…`
     pub path: String,
     /// Index of its crew.
@@ -30,7 +30,7 @@ pub struct Room {
 #[derive(Debug)]
 pub struct Seating {
     pub workload: Workload,
-    pub rooms: Vec<Room>,
+    pub channels: Vec<Channel>,
     /// Addresses of the nodes that sockets go to.
     pub nodes: Vec<String>,
     /// None without TLS.
@@ -38,15 +38,15 @@ pub struct Seating {
 }
 
 impl Seating {
-    pub fn crew_of(&self, room: usize) -> &Crew {
-        &self.workload.crews[self.rooms[room].crew]
+    pub fn crew_of(&self, channel: usize) -> &Crew {
+        &self.workload.crews[self.channels[channel].crew]
     }
 
-    /// Users of a room go round over the nodes, and rooms begin with different ones. Leaders go round too, from
-    /// room to room, but not in the same rhythm: of three nodes' users one is on its leader's, as by chance.
-    pub fn node_of(&self, room: usize, user: usize) -> usize {
+    /// Users of a channel go round over the nodes, and channels begin with different ones. Leaders go round too, from
+    /// channel to channel, but not in the same rhythm: of three nodes' users one is on its leader's, as by chance.
+    pub fn node_of(&self, channel: usize, user: usize) -> usize {
         let nodes = self.nodes.len();
-        (room + room / nodes + user) % nodes
+        (channel + channel / nodes + user) % nodes
     }
 }
 
@@ -64,10 +64,10 @@ pub struct Plan {
 
 #[derive(Debug)]
 struct Shared {
-    /// Messages sent to each room, complete when all threads have stopped sending.
+    /// Messages sent to each channel, complete when all threads have stopped sending.
     sent: Vec<AtomicU64>,
     sending: AtomicUsize,
-    /// Acknowledgements of each sender of each room.
+    /// Acknowledgements of each sender of each channel.
     acked: Vec<Vec<AtomicU32>>,
     killed_ns: AtomicU64,
     first_ack_ns: AtomicU64,
@@ -81,14 +81,14 @@ impl Plan {
         let start_ns = nanos(after);
         let warm_ns = start_ns + nanos(workload.warm_up);
         let end_ns = warm_ns + nanos(workload.measured);
-        let senders = |room: &Room| {
-            let senders = workload.crews[room.crew].senders;
+        let senders = |channel: &Channel| {
+            let senders = workload.crews[channel.crew].senders;
             (0..senders).map(|_| AtomicU32::new(0)).collect()
         };
         let shared = Shared {
-            sent: seating.rooms.iter().map(|_| AtomicU64::new(0)).collect(),
+            sent: seating.channels.iter().map(|_| AtomicU64::new(0)).collect(),
             sending: AtomicUsize::new(threads),
-            acked: seating.rooms.iter().map(senders).collect(),
+            acked: seating.channels.iter().map(senders).collect(),
             killed_ns: AtomicU64::new(NEVER),
             first_ack_ns: AtomicU64::new(NEVER),
         };
@@ -111,28 +111,28 @@ impl Plan {
         (self.warm_ns..self.end_ns).contains(&at_ns)
     }
 
-    /// A thread sends no more; so much went to each room.
+    /// A thread sends no more; so much went to each channel.
     pub fn stop_sending(&self, sent: impl Iterator<Item = (usize, u64)>) {
-        for (room, count) in sent {
-            self.shared.sent[room].fetch_add(count, Relaxed);
+        for (channel, count) in sent {
+            self.shared.sent[channel].fetch_add(count, Relaxed);
         }
         // The last one to leave makes the counts of all readable.
         self.shared.sending.fetch_sub(1, AcqRel);
     }
 
-    /// What was sent to a room, once nobody sends any more.
-    pub fn sent(&self, room: usize) -> Option<u64> {
+    /// What was sent to a channel, once nobody sends any more.
+    pub fn sent(&self, channel: usize) -> Option<u64> {
         let sending = self.shared.sending.load(Acquire);
-        (sending == 0).then(|| self.shared.sent[room].load(Relaxed))
+        (sending == 0).then(|| self.shared.sent[channel].load(Relaxed))
     }
 
     /// At the end: what of a sender's was acknowledged.
-    pub fn set_acked(&self, room: usize, user: usize, acked: u32) {
-        self.shared.acked[room][user].store(acked, Relaxed);
+    pub fn set_acked(&self, channel: usize, user: usize, acked: u32) {
+        self.shared.acked[channel][user].store(acked, Relaxed);
     }
 
-    pub fn acked(&self, room: usize) -> Vec<u32> {
-        let counts = self.shared.acked[room].iter();
+    pub fn acked(&self, channel: usize) -> Vec<u32> {
+        let counts = self.shared.acked[channel].iter();
         counts.map(|count| count.load(Relaxed)).collect()
     }
 
@@ -163,7 +163,7 @@ mod tests {
     fn plan(threads: usize) -> Plan {
         let seating = Seating {
             workload: Workload::new(Crew::talkers(1, 1)),
-            rooms: vec![Room {
+            channels: vec![Channel {
                 path: String::new(),
                 crew: 0,
             }],

@@ -90,7 +90,7 @@ impl Progress {
     }
 }
 
-/// If nobody reads any more there is nobody to tell.
+/// A closed output has no reader to report the error to.
 pub fn note(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }

@@ -1,4 +1,4 @@
-//! A run of `accord bench`: round after round of its cases, and what is told of them.
+//! A run of `accord bench`: round after round of its cases, and what is reported of them.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -22,7 +22,7 @@ use super::figures::Values;
 use super::load;
 use super::load::Means;
 use super::load::Outcome;
-use super::plan::Room;
+use super::plan::Channel;
 use super::plan::Seating;
 use super::product::Product;
 use super::progress;
@@ -65,7 +65,7 @@ impl Bench {
                 values,
                 faults,
             };
-            self.tell(&figures);
+            self.report(&figures);
             self.write(&figures)?;
             self.all.push(figures);
         }
@@ -103,21 +103,21 @@ impl Bench {
         let has_pids = !cluster.pids.is_empty();
         match &case.kind {
             Kind::Load(load) => {
-                let rooms = cluster.rooms(&load.crews).await?;
-                let outcome = self.load(cluster, load, rooms).await?;
+                let channels = cluster.channels(&load.crews).await?;
+                let outcome = self.load(cluster, load, channels).await?;
                 let seconds = load.measured.as_secs_f64();
                 let values = figures::of_load(&outcome, seconds, has_pids);
                 Ok((values, outcome.tally.faults))
             }
             Kind::Beside(load) => {
                 // The same channels in both, since it matters how many of the users are on their leader's node.
-                let rooms = cluster.rooms(&load.crews).await?;
+                let channels = cluster.channels(&load.crews).await?;
                 let mut quiet = load.clone();
                 quiet.crews.pop();
-                let is_quiet = |room: &&Room| room.crew < quiet.crews.len();
-                let quiet_rooms = rooms.iter().filter(is_quiet).cloned().collect();
-                let alone = self.load(cluster, &quiet, quiet_rooms).await?;
-                let beside = self.load(cluster, load, rooms).await?;
+                let is_quiet = |channel: &&Channel| channel.crew < quiet.crews.len();
+                let quiet_channels = channels.iter().filter(is_quiet).cloned().collect();
+                let alone = self.load(cluster, &quiet, quiet_channels).await?;
+                let beside = self.load(cluster, load, channels).await?;
                 let seconds = load.measured.as_secs_f64();
                 let mut faults = alone.tally.faults;
                 faults += beside.tally.faults;
@@ -143,15 +143,15 @@ impl Bench {
 
     /// Loads the nodes other than the leader of the first channel, and kills that one meanwhile.
     async fn kill(&self, cluster: &mut Cluster, load: &Workload) -> Result<Outcome, BenchError> {
-        let rooms = cluster.rooms(&load.crews).await?;
-        let leader = cluster.leader(&rooms[0]).await?;
+        let channels = cluster.channels(&load.crews).await?;
+        let leader = cluster.leader(&channels[0]).await?;
         let leader = leader.ok_or(BenchError::NoLeader)?;
         let mut nodes = cluster.nodes.clone();
         nodes.remove(leader);
         let pid = cluster.pids[leader];
         let seating = Seating {
             workload: load.clone(),
-            rooms,
+            channels,
             nodes,
             trust: cluster.trust.clone(),
         };
@@ -160,25 +160,25 @@ impl Bench {
         Ok(outcome)
     }
 
-    /// Loads all nodes. The first user of the first room is on its leader's node, whatever was made before.
+    /// Loads all nodes. The first user of the first channel is on its leader's node, whatever was made before.
     async fn load(
         &self,
         cluster: &Cluster,
         load: &Workload,
-        rooms: Vec<Room>,
+        channels: Vec<Channel>,
     ) -> Result<Outcome, BenchError> {
         let mut nodes = cluster.nodes.clone();
-        nodes.rotate_left(cluster.leader(&rooms[0]).await?.unwrap_or(0));
+        nodes.rotate_left(cluster.leader(&channels[0]).await?.unwrap_or(0));
         let seating = Seating {
             workload: load.clone(),
-            rooms,
+            channels,
             nodes,
             trust: cluster.trust.clone(),
         };
         self.drive(seating, cluster, None).await
     }
 
-    /// The load has threads of its own; this one goes on hearing what the nodes say.
+    /// The load has threads of its own; this one goes on reading the nodes' output.
     async fn drive(
         &self,
         seating: Seating,
@@ -205,7 +205,7 @@ impl Bench {
             .map_err(BenchError::Load)
     }
 
-    fn tell(&self, figures: &Figures) {
+    fn report(&self, figures: &Figures) {
         let number = |name: &str| figures.values.get(name);
         let mut line = format!("{} (round {})", figures.case, figures.round);
         for (name, what) in HEADLINES {
@@ -214,7 +214,10 @@ impl Bench {
             }
         }
         if figures.faults.total() > 0 {
-            line.push_str(&format!("  CHECKS FAILED: {}", told(&figures.faults)));
+            line.push_str(&format!(
+                "  CHECKS FAILED: {}",
+                describe_faults(&figures.faults)
+            ));
         }
         self.progress.say(&line);
     }
@@ -273,7 +276,7 @@ impl Bench {
         })?;
         match faults.total() {
             0 => Ok(()),
-            _ => Err(BenchError::Checks(told(&faults))),
+            _ => Err(BenchError::Checks(describe_faults(&faults))),
         }
     }
 }
@@ -311,7 +314,7 @@ const HEADLINES: &[(&str, &str)] = &[
     ("client_cores", "client cores"),
 ];
 
-fn told(faults: &Faults) -> String {
+fn describe_faults(faults: &Faults) -> String {
     let value = serde_json::to_value(faults).expect("numbers have a JSON form");
     let fields = value.as_object().into_iter().flatten();
     let fields = fields.filter(|(_, count)| count.as_u64() != Some(0));
@@ -321,7 +324,7 @@ fn told(faults: &Faults) -> String {
     fields.join(", ")
 }
 
-/// If nobody reads any more there is nobody to tell.
+/// A closed output has no reader to report the error to.
 fn print(text: &str) {
     let mut out = io::stdout().lock();
     let _ = write!(out, "{text}");

@@ -1,9 +1,9 @@
-//! What a measured message carries, so that whoever receives it can tell which one it is and how
-//! long it took: channel, sender, number, and when it was due. All of one width, so that it is
-//! written and read without a parser, and in characters that JSON leaves as they are.
+//! What a measured message carries, so that its receiver knows which one it is and how long it took: channel, sender,
+//! number, and when it was due. All of one width, so that it is written and read without a parser, and in characters
+//! that JSON leaves as they are.
 //!
 //! ```text
-//! "~" | room, 4 digits | user, 4 | number, 8 | due in nanoseconds, 12      all hexadecimal
+//! "~" | channel, 4 digits | user, 4 | number, 8 | due in nanoseconds, 12      all hexadecimal
 //! ```
 
 use serde_json::Value;
@@ -15,7 +15,7 @@ pub const STAMP_BYTES: usize = 1 + 4 + 4 + 8 + 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    pub room: u16,
+    pub channel: u16,
     pub user: u16,
     /// Counts from 0 for each sender.
     pub number: u32,
@@ -35,11 +35,11 @@ pub enum Said {
 }
 
 impl Stamp {
-    /// Writes over the beginning of `body`, which must have room for it.
+    /// Writes over the beginning of `body`, which must be long enough.
     pub fn write(&self, body: &mut [u8]) {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let fields = [
-            self.room.into(),
+            self.channel.into(),
             self.user.into(),
             self.number.into(),
             self.due_ns,
@@ -67,7 +67,7 @@ impl Stamp {
             rest = after;
         }
         Some(Stamp {
-            room: fields[0] as u16,
+            channel: fields[0] as u16,
             user: fields[1] as u16,
             number: fields[2] as u32,
             due_ns: fields[3],
@@ -110,7 +110,7 @@ mod tests {
     use proptest::prelude::*;
 
     const STAMP: Stamp = Stamp {
-        room: 1,
+        channel: 1,
         user: 0xabc,
         number: 77,
         due_ns: 123_456_789,
@@ -162,8 +162,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(room: u16, user: u16, number: u32, due_ns in 0..1_u64 << 48) {
-            let stamp = Stamp { room, user, number, due_ns };
+        fn round_trip(channel: u16, user: u16, number: u32, due_ns in 0..1_u64 << 48) {
+            let stamp = Stamp { channel, user, number, due_ns };
             prop_assert_eq!(Stamp::read(body(&stamp).as_bytes()), Some(stamp));
         }
 

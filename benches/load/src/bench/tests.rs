@@ -12,7 +12,7 @@ use super::checks::Faults;
 use super::load;
 use super::load::Means;
 use super::load::Outcome;
-use super::plan::Room;
+use super::plan::Channel;
 use super::plan::Seating;
 use super::workload::Crew;
 use super::workload::Workload;
@@ -112,7 +112,7 @@ fn load(manner: Manner) -> Outcome {
             },
             ..Workload::new(Crew::talkers(1, 1).with_window(4))
         },
-        rooms: vec![Room {
+        channels: vec![Channel {
             path: "/room".to_owned(),
             crew: 0,
         }],

@@ -27,9 +27,9 @@ use super::tally::Tally;
 use super::wire::FRAME_BYTES_MAX;
 
 /// Bytes read at a time from one socket, behind the beginning of a frame. An odd number of cache lines, so that the
-/// beginnings of all buffers have room in the cache together.
+/// beginnings of all buffers fit into the cache together.
 const BUFFER_BYTES: usize = 2 * FRAME_BYTES_MAX + 64;
-/// Sockets that are heard at a time.
+/// Sockets that are read at a time.
 const EVENTS_MAX: usize = 1_024;
 /// How often a thread looks whether all has come, after the load has ended.
 const SETTLED_CHECK_NS: u64 = 5_000_000;
@@ -107,7 +107,7 @@ impl Worker {
             if !stopped && now >= self.plan.end_ns {
                 stopped = true;
                 let sent = self.connections.iter();
-                self.plan.stop_sending(sent.map(|c| (c.room, c.sent())));
+                self.plan.stop_sending(sent.map(|c| (c.channel, c.sent())));
             }
             let plan = &self.plan;
             if now >= plan.last_ns || stopped && self.connections.iter().all(|c| c.is_settled(plan))
@@ -132,7 +132,7 @@ impl Worker {
                 Err(error) => return Err(error.into()),
             }
             for some in events.chunks(AT_ONCE_MAX) {
-                self.hear(some, started)?;
+                self.read_ready(some, started)?;
             }
             events.clear();
         }
@@ -148,15 +148,15 @@ impl Worker {
     }
 
     /// Reads from those that have something to say, and lets them answer.
-    fn hear(&mut self, events: &[epoll::Event], started: bool) -> io::Result<()> {
+    fn read_ready(&mut self, events: &[epoll::Event], started: bool) -> io::Result<()> {
         let count = self.connections.len();
-        let heard = events.iter().filter_map(|event| {
+        let readable = events.iter().filter_map(|event| {
             let (data, flags) = (event.data, event.flags);
             let index = usize::try_from(data.u64()).ok()?;
             (index < count).then_some((index, flags))
         });
         // Also what went wrong is found by reading, behind the last bytes.
-        let reads = heard
+        let reads = readable
             .clone()
             .filter(|(_, flags)| *flags != epoll::EventFlags::OUT);
         let received = {
@@ -179,7 +179,7 @@ impl Worker {
                 now = self.plan.now_ns();
             }
         }
-        for (index, _) in heard {
+        for (index, _) in readable {
             let may_send = started && self.connections[index].sends();
             let now = may_send.then(|| self.plan.now_ns());
             self.send(index, now)?;

@@ -84,15 +84,15 @@ impl Crew {
 
     /// Between two messages of one sender, and from the start to its first, if it has a rate. The
     /// senders of a channel take turns, and the channels do not all begin at once.
-    pub fn period_and_phase_ns(&self, room: usize, user: usize) -> Option<(u64, u64)> {
+    pub fn period_and_phase_ns(&self, channel: usize, user: usize) -> Option<(u64, u64)> {
         /// Part of a turn by which each channel begins later than the one before: of the golden
         /// ratio, whose multiples keep away from each other.
-        const ROOM_SHIFT: f64 = 0.382;
+        const CHANNEL_SHIFT: f64 = 0.382;
         let Pace::Rate { per_second } = self.pace else {
             return None;
         };
         let period = self.senders as f64 / per_second;
-        let turn = (user as f64 + ROOM_SHIFT * room as f64) / self.senders as f64;
+        let turn = (user as f64 + CHANNEL_SHIFT * channel as f64) / self.senders as f64;
         let nanos = |seconds: f64| (seconds * 1e9) as u64;
         Some((nanos(period).max(1), nanos(turn.fract() * period)))
     }
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn senders_of_a_channel_take_turns() {
         let crew = Crew::talkers(2, 4).at_rate(2.0);
-        let at = |room, user| crew.period_and_phase_ns(room, user).unwrap();
+        let at = |channel, user| crew.period_and_phase_ns(channel, user).unwrap();
         let turns = [0, 1, 2, 3].map(|user| at(0, user));
         let expected = [0, 500_000_000, 1_000_000_000, 1_500_000_000];
         assert_eq!(turns, expected.map(|phase| (2_000_000_000, phase)));

@@ -16,7 +16,7 @@ use super::picks::Picks;
 use super::prepare::{body, persist, text};
 use super::schedule::Load;
 use super::wake::{Post, outcomes};
-use super::{BenchError, Settings, Step};
+use super::{BenchError, Settings, Stage};
 use crate::http::Client;
 use crate::percentiles::ms;
 
@@ -29,7 +29,7 @@ const CREATIONS_PER_S: f64 = 20.0;
 const BEFORE: Duration = Duration::from_secs(15);
 /// Between two looks at how far the node is.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// Channels that the node has yet to bring back, as its metrics count them.
 const RECOVERING: &str = "accord_groups_recovering";
 
@@ -37,7 +37,7 @@ const RECOVERING: &str = "accord_groups_recovering";
 pub async fn absence(
     bench: &Bench,
     catalogue: &Catalogue,
-    (step, settings): (Step, &Settings),
+    (step, settings): (Stage, &Settings),
     picks: &mut Picks,
     rng: &mut Rng,
     say: Say<'_>,
@@ -46,7 +46,7 @@ pub async fn absence(
     bench.cluster().kill(node)?;
     let stay: Vec<Arc<Client>> = bench.others(node);
     let made = match step {
-        Step::Rejoin => {
+        Stage::Rejoin => {
             let rejoined = rejoin(bench.cluster(), node);
             rejoined.map_err(|error| BenchError::request("accord rejoin", &error))?;
             0
@@ -81,15 +81,15 @@ pub async fn absence(
     say(&format!(
         "{step}: node {node} had the directory after {} and was ready after {}; clients of the others beside: \
          wakings p99 {:.1} ms, longest {:.0} ms",
-        told(watched.directory),
-        told(watched.ready),
+        describe_time(watched.directory),
+        describe_time(watched.ready),
         absence.beside.wakes.latency.p99_ms,
         absence.beside.wakes.latency.max_ms
     ));
     Ok(absence)
 }
 
-fn told(time: Option<Duration>) -> String {
+fn describe_time(time: Option<Duration>) -> String {
     time.map_or("more than was watched".to_owned(), |time| {
         format!("{:.1} s", time.as_secs_f64())
     })
@@ -132,7 +132,7 @@ async fn watch(
     let other = bench.api(bench.cluster().others(node)[0]).cluster().await;
     let other = other.map_err(|error| BenchError::request("GET /api/cluster", &error))?;
     let started = Instant::now();
-    let mut told = started;
+    let mut reported_at = started;
     let mut watched = Watched {
         directory: None,
         ready: None,
@@ -162,8 +162,8 @@ async fn watch(
             watched.ready = Some(started.elapsed());
             watched.left = 0;
         }
-        if told.elapsed() >= TELL_EVERY {
-            told = Instant::now();
+        if reported_at.elapsed() >= REPORT_EVERY {
+            reported_at = Instant::now();
             say(&format!(
                 "node {node} has {} channels left to recover",
                 watched.left

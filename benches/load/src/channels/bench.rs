@@ -21,7 +21,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(60);
 /// Between two looks at what is open: a look costs the node what it has open.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Between two lines about a wait.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 pub struct Bench {
     cluster: Cluster,
@@ -118,7 +118,7 @@ impl Bench {
     /// Waits until no node has more than `most` channels open, as long as the settings allow.
     pub async fn sleep(&self, most: u64, say: Say<'_>) -> Result<Sleep, BenchError> {
         let started = Instant::now();
-        let mut told = started;
+        let mut reported_at = started;
         loop {
             let open = self.open().await?;
             let reached = open.iter().all(|open| *open <= most);
@@ -128,11 +128,11 @@ impl Bench {
                     waited_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
                     open,
                 };
-                say(&told_of(&sleep, most));
+                say(&describe_sleep(&sleep, most));
                 return Ok(sleep);
             }
-            if told.elapsed() >= TELL_EVERY {
-                told = Instant::now();
+            if reported_at.elapsed() >= REPORT_EVERY {
+                reported_at = Instant::now();
                 say(&format!("open on the nodes: {}", listed(&open)));
             }
             tokio::time::sleep_until(Instant::now() + LOOK_EVERY).await;
@@ -186,7 +186,7 @@ fn data_dir(data: &Path, node: u64) -> PathBuf {
     data.join(format!("node-{node}"))
 }
 
-fn told_of(sleep: &Sleep, most: u64) -> String {
+fn describe_sleep(sleep: &Sleep, most: u64) -> String {
     let waited_s = sleep.waited_ms as f64 / 1_000.0;
     let open = listed(&sleep.open);
     match (sleep.reached, most) {
@@ -207,15 +207,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_that_failed_is_told_as_such() {
+    fn a_wait_that_failed_is_reported_as_such() {
         let sleep = |reached| Sleep {
             reached,
             waited_ms: 1_500,
             open: vec![7, 0, 2],
         };
-        assert_eq!(told_of(&sleep(true), 0), "asleep after 1.5 s");
-        assert!(told_of(&sleep(false), 0).starts_with("NOT asleep after 1.5 s; open: 7, 0, 2"));
-        assert!(told_of(&sleep(false), 3).starts_with("more than 3 open"));
+        assert_eq!(describe_sleep(&sleep(true), 0), "asleep after 1.5 s");
+        assert!(
+            describe_sleep(&sleep(false), 0).starts_with("NOT asleep after 1.5 s; open: 7, 0, 2")
+        );
+        assert!(describe_sleep(&sleep(false), 3).starts_with("more than 3 open"));
     }
 
     #[test]

@@ -285,7 +285,7 @@ mod tests {
             .append(&[ChannelId(1), ChannelId(2), ChannelId(3)])
             .unwrap();
         first.save().unwrap();
-        // These ids reach the disk, the word that they count does not.
+        // These ids reach the disk, the record that they count does not.
         first.append(&[ChannelId(4), ChannelId(5)]).unwrap();
 
         let mut second = Catalogue::load(directory.path()).unwrap().unwrap();

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use accord_jepsen::report::svg::escaped;
+use accord_jepsen::report::svg::{escaped, opening};
 
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 420.0;
@@ -168,17 +168,8 @@ impl Picture {
     }
 
     fn frame(&mut self, chart: &Chart) {
-        self.put(format_args!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{HEIGHT}\" \
-             viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" font-size=\"11\">"
-        ));
-        self.put(format_args!(
-            "<rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"#ffffff\"/>"
-        ));
-        self.put(format_args!(
-            "<text x=\"16\" y=\"24\" font-size=\"16\" font-weight=\"bold\">{}</text>",
-            escaped(&chart.title)
-        ));
+        let opening = opening(WIDTH, HEIGHT, &chart.title);
+        self.put(format_args!("{opening}"));
         self.put(format_args!(
             "<text x=\"16\" y=\"42\" fill=\"#555555\">{}</text>",
             escaped(&chart.y_label)

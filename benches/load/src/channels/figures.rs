@@ -157,8 +157,8 @@ pub struct Kill {
     pub noticed_ms: f64,
     /// First writes, after that, to sleeping channels that it led.
     pub sleeping: Outcomes,
-    /// Sleeping channels of which no node knew a leader when it was asked; if there are such, they
-    /// are written to as well, whoever led them.
+    /// Sleeping channels of which no node knew a leader when it was asked; if there are such, they are written to as
+    /// well, whichever node led them.
     pub leaders_unknown: u64,
     /// Writes to active channels that others led, from the kill on.
     pub others: Outcomes,

@@ -36,7 +36,7 @@ use picks::Picks;
 
 /// A part of the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum Stage {
     Idle,
     Restart,
     Wake,
@@ -48,12 +48,12 @@ pub enum Step {
     Rejoin,
 }
 
-impl Step {
+impl Stage {
     /// In the order in which they are done.
-    pub const ALL: [Step; 9] = [
+    pub const ALL: [Stage; 9] = [
         Self::Idle,
         Self::Lists,
-        // Before the steps that leave memory behind, since it tells what a socket takes.
+        // Before the steps that leave memory behind, since it measures what a socket takes.
         Self::Sockets,
         Self::Wake,
         Self::Saturate,
@@ -64,7 +64,7 @@ impl Step {
     ];
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for Stage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Idle => "idle",
@@ -113,7 +113,7 @@ pub struct Settings {
     pub environment: Vec<(String, String)>,
     pub data: Data,
     pub mode: Mode,
-    pub steps: Vec<Step>,
+    pub steps: Vec<Stage>,
     /// How long to wait for all channels to sleep.
     pub sleep_within: Duration,
     /// How long the idle cluster is watched.
@@ -130,7 +130,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// What the command line does unless it is told otherwise.
+    /// The defaults of the command line.
     pub fn new(channels: u64, seed: u64, binary: PathBuf) -> Self {
         Self {
             channels,
@@ -145,7 +145,7 @@ impl Settings {
             environment: Vec::new(),
             data: Data::New { keep: false },
             mode: Mode::Both,
-            steps: Step::ALL.to_vec(),
+            steps: Stage::ALL.to_vec(),
             sleep_within: Duration::from_secs(120),
             idle_time: Duration::from_secs(60),
             wake_per_s: 200.0,
@@ -157,7 +157,7 @@ impl Settings {
         }
     }
 
-    fn does(&self, step: Step) -> bool {
+    fn does(&self, step: Stage) -> bool {
         self.mode != Mode::PrepareOnly && self.steps.contains(&step)
     }
 }
@@ -201,7 +201,7 @@ impl BenchError {
 
 /// Prepares, measures, or both. What is measured comes back; nothing does from a mere preparation.
 pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Option<Figures>, BenchError> {
-    let place = Place::of(&settings.data)?;
+    let place = DataDirectory::of(&settings.data)?;
     let directory = &place.directory;
     let mut catalogue = match Catalogue::load(directory)? {
         Some(catalogue) => fitting(catalogue, settings, directory)?,
@@ -211,7 +211,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Option<Figures>, B
         }
         None => Catalogue::new(directory, settings.nodes, settings.seed),
     };
-    if settings.does(Step::Sockets) {
+    if settings.does(Stage::Sockets) {
         let channels = match settings.mode {
             Mode::MeasureOnly => catalogue.count(),
             Mode::PrepareOnly | Mode::Both => catalogue.count().max(settings.channels),
@@ -284,40 +284,40 @@ async fn measure(
         rejoin: None,
         moments: Vec::new(),
     };
-    for step in Step::ALL.into_iter().filter(|step| settings.does(*step)) {
+    for step in Stage::ALL.into_iter().filter(|step| settings.does(*step)) {
         say(&format!("{step}: waiting until all channels sleep"));
         let sleep = bench.sleep(0, say).await?;
         match step {
-            Step::Idle => {
+            Stage::Idle => {
                 let idle = idle::idle(bench, sleep, settings.idle_time, say).await?;
                 figures.idle = Some(idle);
             }
-            Step::Restart => figures.restart = Some(idle::restart(bench, &mut rng, say).await?),
-            Step::Wake | Step::Saturate => {
+            Stage::Restart => figures.restart = Some(idle::restart(bench, &mut rng, say).await?),
+            Stage::Wake | Stage::Saturate => {
                 let plan = wake::Plan::new(step, settings, sleep);
                 let woken = wake::wake(bench, catalogue, plan, &mut picks, &mut rng, say);
                 let woken = Some(Box::pin(woken).await?);
                 match step {
-                    Step::Wake => figures.wake = woken,
+                    Stage::Wake => figures.wake = woken,
                     _ => figures.saturation = woken,
                 }
             }
-            Step::Sockets => {
+            Stage::Sockets => {
                 let attached =
                     sockets::sockets(bench, catalogue, settings, sleep, &mut picks, &mut rng, say);
                 figures.sockets = Some(Box::pin(attached).await?);
             }
-            Step::Kill => {
+            Stage::Kill => {
                 let killed = kill::kill(bench, catalogue, settings, &mut picks, &mut rng, say);
                 figures.kill = Some(Box::pin(killed).await?);
             }
-            Step::Lists => figures.lists = Some(lists::lists(bench, catalogue, say).await?),
-            Step::Away | Step::Rejoin => {
+            Stage::Lists => figures.lists = Some(lists::lists(bench, catalogue, say).await?),
+            Stage::Away | Stage::Rejoin => {
                 let plan = (step, settings);
                 let absence = absence::absence(bench, catalogue, plan, &mut picks, &mut rng, say);
                 let absence = Some(Box::pin(absence).await?);
                 match step {
-                    Step::Away => figures.away = absence,
+                    Stage::Away => figures.away = absence,
                     _ => figures.rejoin = absence,
                 }
             }
@@ -328,7 +328,7 @@ async fn measure(
     Ok(figures)
 }
 
-async fn moment(bench: &Bench, step: Step) -> Result<Moment, BenchError> {
+async fn moment(bench: &Bench, step: Stage) -> Result<Moment, BenchError> {
     let open = bench.open().await?;
     Ok(Moment {
         after: step.to_string(),
@@ -347,12 +347,12 @@ fn now_s() -> u64 {
 }
 
 /// The data directory; it goes with this, unless it stays.
-struct Place {
+struct DataDirectory {
     directory: PathBuf,
     stays: bool,
 }
 
-impl Place {
+impl DataDirectory {
     fn of(data: &Data) -> Result<Self, BenchError> {
         match data {
             Data::New { keep } => {
@@ -377,7 +377,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for DataDirectory {
     fn drop(&mut self) {
         if !self.stays
             && let Err(error) = std::fs::remove_dir_all(&self.directory)
@@ -400,12 +400,12 @@ mod tests {
                 directory: directory.clone(),
                 remove,
             };
-            let place = Place::of(&data).unwrap();
+            let place = DataDirectory::of(&data).unwrap();
             assert!(place.directory.is_dir());
             drop(place);
             assert_eq!(directory.exists(), !remove);
         }
-        let place = Place::of(&Data::New { keep: false }).unwrap();
+        let place = DataDirectory::of(&Data::New { keep: false }).unwrap();
         let made = place.directory.clone();
         assert!(made.is_dir());
         drop(place);

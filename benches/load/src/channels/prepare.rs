@@ -27,7 +27,7 @@ const SUCCEED_WITHIN: Duration = Duration::from_secs(60);
 /// Before a request is sent again.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Between two lines about the progress.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Shares are drawn as so many parts of a whole.
 const SHARE_PARTS: u64 = 1_000_000;
 
@@ -54,14 +54,14 @@ pub async fn fill(
         repeated: 0,
     });
     let filling = Filling::new(bench, settings);
-    let mut told = Instant::now();
+    let mut reported_at = Instant::now();
     let mut next = from;
     while next < settings.channels {
         let chunk = next..settings.channels.min(next + CHUNK);
         next = chunk.end;
         filling.chunk(catalogue, chunk).await?;
-        if told.elapsed() >= TELL_EVERY || next == settings.channels {
-            told = Instant::now();
+        if reported_at.elapsed() >= REPORT_EVERY || next == settings.channels {
+            reported_at = Instant::now();
             let open = bench.open().await?;
             say(&progress(catalogue, settings.channels, &open));
         }

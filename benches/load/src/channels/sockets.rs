@@ -235,7 +235,7 @@ async fn open(
         .map_err(|error| error.to_string())
 }
 
-/// Tells of the probes that arrive, until the socket ends. tungstenite answers pings meanwhile.
+/// Reports the probes that arrive, until the socket ends. tungstenite answers pings meanwhile.
 async fn read(mut socket: WebSocketStream<TcpStream>, arrivals: mpsc::Sender<Arrival>) {
     while let Some(Ok(message)) = socket.next().await {
         let at = Instant::now();
@@ -291,7 +291,7 @@ async fn probe(
     let count = posts.len();
     let started = Instant::now();
     let shots = fire(posts, PROBES_PER_S).await?;
-    // The grid's own start is a moment later than ours, which is what the slots' times tell.
+    // The grid's own start is a moment later than ours, which is what the slots' times show.
     let grid = shots.iter().map(|shot| shot.due).min().unwrap_or(started);
     let mut receipts = Vec::new();
     let deadline = Instant::now() + RECEIPT_WITHIN;

@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_that_did_not_sleep_are_told() {
+    fn channels_that_did_not_sleep_are_reported() {
         let mut run = example(10);
         let idle = run.idle.as_mut().unwrap();
         idle.sleep.reached = false;

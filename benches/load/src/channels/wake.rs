@@ -14,7 +14,7 @@ use super::idle::percent;
 use super::picks::Picks;
 use super::prepare::{body, text};
 use super::schedule::{Ended, Schedule, Shot, Slots, open_loop};
-use super::{BenchError, Settings, Step, usage};
+use super::{BenchError, Settings, Stage, usage};
 use crate::http::{ANSWER_WITHIN, Client};
 use crate::percentiles::Percentiles;
 
@@ -27,7 +27,7 @@ const SUSTAINED_ERRORS: f64 = 0.001;
 /// Writes of one load.
 #[derive(Debug)]
 pub struct Plan {
-    step: Step,
+    step: Stage,
     per_s: f64,
     time: Duration,
     message_bytes: usize,
@@ -36,11 +36,11 @@ pub struct Plan {
 
 impl Plan {
     /// `step` is one of the two that wake.
-    pub fn new(step: Step, settings: &Settings, sleep_before: Sleep) -> Self {
+    pub fn new(step: Stage, settings: &Settings, sleep_before: Sleep) -> Self {
         Self {
             step,
             per_s: match step {
-                Step::Saturate => settings.saturate_per_s,
+                Stage::Saturate => settings.saturate_per_s,
                 _ => settings.wake_per_s,
             },
             time: settings.wake_time,

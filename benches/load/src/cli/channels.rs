@@ -7,7 +7,7 @@ use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, new_seed, rate};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::workload::names;
 use accord_load::channels::figures::Figures;
-use accord_load::channels::{self, Data, Mode, Settings, Step, charts, table};
+use accord_load::channels::{self, Data, Mode, Settings, Stage, charts, table};
 use clap::{Args, Subcommand};
 
 /// A message body's greatest length unless the cluster file says otherwise.
@@ -113,7 +113,7 @@ struct Options {
 
 /// clap would take a bare list for an argument that may be repeated.
 #[derive(Debug, Clone)]
-struct Steps(Vec<Step>);
+struct Steps(Vec<Stage>);
 
 pub async fn perform(channels: Channels) -> Result<Verdict, String> {
     match channels.command {
@@ -212,7 +212,7 @@ impl Options {
 }
 
 fn steps(text: &str) -> Result<Steps, names::UnknownName> {
-    names::some_of(text, "step", &Step::ALL).map(Steps)
+    names::some_of(text, "step", &Stage::ALL).map(Steps)
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -267,7 +267,7 @@ mod tests {
             remove: true,
         };
         assert_eq!((measure.mode, measure.data), (Mode::MeasureOnly, data));
-        assert_eq!(measure.steps, [Step::Kill]);
+        assert_eq!(measure.steps, [Stage::Kill]);
         for odd in [
             &["--prepare-only"][..],
             &["--measure-only"],

@@ -11,7 +11,7 @@ pub struct Gap {
     /// Channels that are open
     #[arg(long, default_value_t = 1)]
     channels: usize,
-    /// How a leader is lost: kill, pause or partition (without a word to anybody)
+    /// How a leader is lost: kill, pause or partition (no node is notified)
     #[arg(long, default_value_t = gap::Loss::Kill, value_parser = loss)]
     loss: gap::Loss,
     /// How often

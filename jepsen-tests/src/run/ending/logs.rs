@@ -87,8 +87,8 @@ pub async fn whole_log(
     timeout(LOG_WITHIN, Box::pin(reading)).await.ok().flatten()
 }
 
-/// The page behind `after`. A node that to the last does not know the channel shows nothing of it,
-/// which is an answer: it may have lost all that it was told.
+/// The page behind `after`. A node that to the last does not know the channel shows nothing of it, which is an
+/// answer: it may have lost all that it received.
 async fn page_after(
     context: &Context,
     api: &Api,

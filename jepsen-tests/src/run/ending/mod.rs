@@ -27,13 +27,13 @@ use patience::Patience;
 
 /// The promise: after healing, ready and writable within this.
 pub const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How much longer is waited, so that the history can tell late from never.
+/// How much longer is waited, so that the history can distinguish late from never.
 const GRACE: Duration = Duration::from_secs(30);
 /// Between two attempts at what is refused.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Looks at every node after `heal` was called at `healed`, and tells subscribers nothing: they
-/// are expected to get there by themselves.
+/// Looks at every node after `heal` was called at `healed`, and does not prompt subscribers: they are expected to get
+/// there by themselves.
 pub async fn look(
     world: &World,
     context: &Arc<Context>,
@@ -133,11 +133,11 @@ async fn wait_for_all_to_show(
     patience: Patience,
     say: Say<'_>,
 ) -> Patience {
-    let level = wait_level(context, heads, patience.level).await;
-    if !level {
+    let caught_up = wait_caught_up(context, heads, patience.caught_up).await;
+    if !caught_up {
         say("some node does not show all that another one acknowledged");
     }
-    let patience = patience.after(level);
+    let patience = patience.after(caught_up);
     let reached = wait_streams(context, heads, patience.streams).await;
     if !reached {
         say("some subscriber has not reached the head");
@@ -236,7 +236,7 @@ async fn first_write(
 
 /// Whether every node's own state reached every head. These reads are operations of sessions, as
 /// every stale read is.
-async fn wait_level(
+async fn wait_caught_up(
     context: &Arc<Context>,
     heads: &BTreeMap<ChannelIx, u64>,
     within: Duration,
@@ -263,7 +263,7 @@ async fn wait_level(
         }
         true
     });
-    join_all(waits).await.into_iter().all(|level| level)
+    join_all(waits).await.into_iter().all(|caught_up| caught_up)
 }
 
 /// Whether every subscriber that ever got something got the last message of its channel.
