@@ -34,8 +34,8 @@ const PARTS: [(&str, &str); 4] = [
     ("accord_runtime", "accord_raft::edge"),
     ("accord_transport", "accord_raft::transport"),
 ];
-/// How long a process that ends waits for whoever reads its log. What stopping may take leaves half a second.
-const LAST_WORDS_MAX: Duration = Duration::from_millis(400);
+/// How long a process that ends waits for the reader of its log. What stopping may take leaves half a second.
+const FINAL_FLUSH_MAX: Duration = Duration::from_millis(400);
 /// The same for a panic, which may go on to end the process at once. Mostly it does not, and others use the thread.
 const PANIC_MAX: Duration = Duration::from_millis(20);
 
@@ -112,15 +112,15 @@ pub fn say(text: &str) {
     if tracing::dispatcher::has_been_set() {
         LINES.push(line.as_bytes());
     } else {
-        // Whoever has closed it does not want to know.
+        // A reader that has closed stderr does not want the line.
         let _ = io::stderr().write_all(line.as_bytes());
     }
 }
 
 /// Waits a moment for what was logged to be written.
 pub fn flush() {
-    AUDIT_LINES.flush(LAST_WORDS_MAX / 4);
-    LINES.flush(LAST_WORDS_MAX);
+    AUDIT_LINES.flush(FINAL_FLUSH_MAX / 4);
+    LINES.flush(FINAL_FLUSH_MAX);
 }
 
 /// Lines that could not be written since the process began.
@@ -130,9 +130,10 @@ pub fn lines_lost() -> u64 {
 
 fn write() {
     let write = |bytes: &[u8]| lines::write(stderr(), bytes);
-    let tell = |lost| tracing::warn!(lost, "lines of this log have been lost since the start");
+    let report_gap =
+        |lost| tracing::warn!(lost, "lines of this log have been lost since the start");
     // What panics is not the writing, and has been logged.
-    while panic::catch_unwind(|| LINES.write_by(write, tell)).is_err() {}
+    while panic::catch_unwind(|| LINES.write_by(write, report_gap)).is_err() {}
 }
 
 fn on_panic(panic: &PanicHookInfo<'_>) {

@@ -97,7 +97,7 @@ fn described(inventory: &Inventory, node: u64, dir: &str) -> String {
     text
 }
 
-/// Whether somebody at a terminal says yes.
+/// Whether the operator at a terminal says yes.
 #[expect(clippy::print_stdout, reason = "a question on the terminal")]
 fn confirmed() -> io::Result<bool> {
     if !io::stdin().is_terminal() {

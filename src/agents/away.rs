@@ -2,8 +2,8 @@
 //!
 //! A job that found nobody holds no slot and has spent no attempt; it tries to connect again after a pause.
 //!
-//! Invariants: at most [`JOBS_MAX`] jobs are here; a channel is told once that an agent is away, and not at
-//! once: whoever restarts a server need not explain it to everybody.
+//! Invariants: at most [`JOBS_MAX`] jobs are here; a channel is notified once that an agent is away, and not at once:
+//! an operator who restarts a server need not explain it to everybody.
 
 use std::collections::HashMap;
 use std::collections::HashSet;
@@ -16,8 +16,8 @@ use super::slots::WAITING_MAX;
 
 /// As many as may wait for the slots of one agent. Others are refused, and offered again.
 const JOBS_MAX: usize = WAITING_MAX;
-/// Most channels that are remembered as told. Beyond them one may be told again.
-const TOLD_MAX: usize = 4 * JOBS_MAX;
+/// Most channels that are remembered as notified. Beyond them a channel may be notified again.
+const NOTIFIED_MAX: usize = 4 * JOBS_MAX;
 
 /// See the module; `J` is what is kept of a job.
 #[derive(Debug)]
@@ -30,12 +30,12 @@ pub struct Away<J> {
 #[derive(Debug)]
 struct Outage {
     since: Instant,
-    told: HashSet<Uuid>,
+    notified: HashSet<Uuid>,
 }
 
 /// What there is to say when nobody could be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tell {
+pub enum Audience {
     /// It is the first time: those who look after the agent.
     Operators,
     /// People in the channel.
@@ -51,30 +51,30 @@ impl<J> Away<J> {
         }
     }
 
-    /// An agent could not be reached for a job of this channel, which is told after so long.
+    /// An agent could not be reached for a job of this channel, which is notified after so long.
     pub fn missed(
         &mut self,
         agent: usize,
         channel: Uuid,
-        told_after: Duration,
+        notify_after: Duration,
         now: Instant,
-    ) -> Tell {
+    ) -> Audience {
         let Some(outage) = &mut self.outages[agent] else {
             self.outages[agent] = Some(Outage {
                 since: now,
-                told: HashSet::new(),
+                notified: HashSet::new(),
             });
-            return Tell::Operators;
+            return Audience::Operators;
         };
-        if now.duration_since(outage.since) < told_after {
-            return Tell::Nobody;
+        if now.duration_since(outage.since) < notify_after {
+            return Audience::Nobody;
         }
-        if outage.told.len() >= TOLD_MAX {
-            outage.told.clear();
+        if outage.notified.len() >= NOTIFIED_MAX {
+            outage.notified.clear();
         }
-        match outage.told.insert(channel) {
-            true => Tell::Channel,
-            false => Tell::Nobody,
+        match outage.notified.insert(channel) {
+            true => Audience::Channel,
+            false => Audience::Nobody,
         }
     }
 
@@ -116,21 +116,21 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_is_told_once_and_not_at_once() {
+    fn a_channel_is_notified_once_and_not_at_once() {
         let mut away: Away<()> = Away::new(2);
         let (begin, minute) = (Instant::now(), Duration::from_secs(60));
         let mut missed = |agent, channel, seconds| {
             let now = begin + Duration::from_secs(seconds);
             away.missed(agent, id(channel), minute, now)
         };
-        assert_eq!(missed(0, 1, 0), Tell::Operators);
-        assert_eq!(missed(0, 1, 59), Tell::Nobody);
-        assert_eq!(missed(0, 1, 60), Tell::Channel);
-        assert_eq!(missed(0, 1, 70), Tell::Nobody);
-        assert_eq!(missed(0, 2, 70), Tell::Channel);
-        assert_eq!(missed(1, 1, 70), Tell::Operators, "another agent");
+        assert_eq!(missed(0, 1, 0), Audience::Operators);
+        assert_eq!(missed(0, 1, 59), Audience::Nobody);
+        assert_eq!(missed(0, 1, 60), Audience::Channel);
+        assert_eq!(missed(0, 1, 70), Audience::Nobody);
+        assert_eq!(missed(0, 2, 70), Audience::Channel);
+        assert_eq!(missed(1, 1, 70), Audience::Operators, "another agent");
         assert!(away.met(0) && !away.met(0));
-        assert_eq!(away.missed(0, id(1), minute, begin), Tell::Operators);
+        assert_eq!(away.missed(0, id(1), minute, begin), Audience::Operators);
     }
 
     #[test]

@@ -46,8 +46,8 @@ pub fn called<'a>(agents: &'a [AgentConfig], body: &str) -> Option<&'a AgentConf
     })
 }
 
-/// What to tell the author of a message that looks like a command and is none: whom it may have been
-/// meant for, or where it says who is there.
+/// The hint for the author of a message that looks like a command and is none: whom it may have been meant for, or
+/// where it says who is there.
 pub fn hint(agents: &[AgentConfig], body: &str) -> Option<String> {
     let after = body.strip_prefix('/')?;
     let written = after.split(char::is_whitespace).next()?;

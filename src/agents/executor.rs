@@ -1,7 +1,7 @@
 //! Runs jobs on the channel's leader: a slot, a connection, a claim, an attempt, a settlement.
 //!
-//! An attempt begins only when there is somebody to ask. As long as an agent cannot be reached its jobs
-//! wait, without a slot, and try to connect again; that costs no attempt and writes nothing.
+//! An attempt begins only when the agent can be reached. As long as an agent cannot be reached its jobs wait, without
+//! a slot, and try to connect again; that costs no attempt and writes nothing.
 //!
 //! The store says which jobs are due and which are no longer ours; the slots say who may run; each
 //! attempt is a task of its own. Whatever ends a task, its slot is free again and the next one
@@ -48,7 +48,7 @@ use super::retry::Next;
 use super::retry::RetryPolicy;
 use super::runner::About;
 use super::runner::Surroundings;
-use super::slots::Place;
+use super::slots::JobOrigin;
 use super::slots::Slots;
 use reach::Missed;
 
@@ -80,16 +80,16 @@ struct Shared {
     /// Set once the node has started; nothing runs before.
     node: OnceLock<Node>,
     runtime: Handle,
-    state: Mutex<State>,
+    state: Mutex<Jobs>,
     /// For jitter only.
     random: AtomicU64,
 }
 
-struct State {
+struct Jobs {
     slots: Slots<Kept>,
     away: Away<Kept>,
     tasks: HashMap<Uuid, Task>,
-    /// Somebody begins what may run, and will look again before it is done.
+    /// A thread is starting the jobs that may run, and will look again before it is done.
     is_starting: bool,
 }
 
@@ -133,8 +133,8 @@ impl JobTask {
         }
     }
 
-    fn place(&self, channel: &Channel) -> Place {
-        Place {
+    fn place(&self, channel: &Channel) -> JobOrigin {
+        JobOrigin {
             channel: Uuid::from_bytes(channel.id),
             person: Arc::clone(&self.person),
             agent: self.agent,
@@ -199,7 +199,7 @@ impl Executor {
                 message_bytes_max,
                 node: OnceLock::new(),
                 runtime: Handle::current(),
-                state: Mutex::new(State {
+                state: Mutex::new(Jobs {
                     slots: Slots::new(bounds),
                     away,
                     tasks: HashMap::new(),
@@ -265,7 +265,7 @@ impl accord_raft::Executor for Executor {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Jobs> {
         // Nothing panics while holding it; if something did, the slots would still be whole.
         self.state.lock().unwrap_or_else(|error| error.into_inner())
     }
@@ -279,9 +279,9 @@ impl Shared {
         has_place
     }
 
-    /// Begins what may run. Tasks are spawned without the lock, since one that a runtime does not take
-    /// any more is dropped at once and frees its slot; whoever comes meanwhile leaves the rest to the one
-    /// who is here already.
+    /// Begins what may run. Tasks are spawned without the lock, since one that a runtime does not take any more is
+    /// dropped at once and frees its slot; a thread that comes meanwhile leaves the rest to the one that is starting
+    /// jobs already.
     fn start_waiting(self: &Arc<Self>) {
         let Some(node) = self.node.get() else {
             return;
@@ -805,7 +805,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_settlement_is_asked_for_until_there_is_a_leader_and_room() {
+    async fn a_settlement_is_asked_for_until_there_is_a_leader_and_disk_space() {
         let no = [
             WriteError::NoRoom(vec![2, 3]),
             WriteError::NoLeader,

@@ -100,7 +100,7 @@ impl Agents {
         })
     }
 
-    /// What to tell the author of a message that calls nobody although it seems to.
+    /// The hint for the author of a message that calls no agent although it seems to.
     pub fn hint(&self, body: &str) -> Option<String> {
         command::hint(&self.configs, body)
     }

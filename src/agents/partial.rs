@@ -57,10 +57,10 @@ impl Partial {
             return;
         }
         let mut said = self.said();
-        let room = self
+        let free_bytes = self
             .bytes_max
             .saturating_sub(TOO_LONG_MARK.len() + said.text.len());
-        let end = floor_char_boundary(text, room);
+        let end = floor_char_boundary(text, free_bytes);
         if said.mark.is_none() {
             said.text.push_str(&text[..end]);
             said.mark = (end < text.len()).then_some(TOO_LONG_MARK);

@@ -9,7 +9,7 @@ use super::config::ContextConfig;
 /// How the message begins that ends a command without an answer.
 pub const NO_ANSWER: &str = "No answer ";
 
-/// What an agent that cannot be reached has said in a channel where somebody waits for it.
+/// What an agent that cannot be reached has said in a channel where a user waits for it.
 pub fn away_notice(agent: &str) -> String {
     format!(
         "I cannot be reached at the moment. What you ask with /{agent} is kept, and answered when I can."

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_account_is_told_from_a_busy_server() {
+    fn an_empty_account_differs_from_a_busy_server() {
         let is_broke = |kind: &str| {
             let body = format!(r#"{{"error":{{"message":"no \"quota\"","type":"{kind}"}}}}"#);
             Refusal::read("application/json", body.as_bytes()).is_broke

@@ -7,7 +7,7 @@
 use std::time::Duration;
 use std::time::SystemTime;
 
-/// Most of a `Retry-After` that is honoured: somebody waits for the answer in a chat.
+/// Most of a `Retry-After` that is honoured: a user waits for the answer in a chat.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
 /// How often and how soon.

@@ -98,7 +98,7 @@ impl Agent {
         self.config.kind == AgentKind::Builtin
     }
 
-    /// How long somebody who cannot be reached is waited for.
+    /// How long an agent that cannot be reached is waited for.
     pub fn away_max(&self) -> Duration {
         match &self.config.kind {
             AgentKind::Builtin => Duration::ZERO,
@@ -217,7 +217,7 @@ impl Agent {
     }
 }
 
-/// What tells the other side that attempts are one job.
+/// What shows the other side that attempts are one job.
 pub fn idempotency(question: &Question) -> (HeaderName, HeaderValue) {
     let value = HeaderValue::try_from(question.job.to_string()).expect("an id is visible ASCII");
     (IDEMPOTENCY_KEY, value)

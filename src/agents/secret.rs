@@ -86,12 +86,12 @@ impl Secret {
         Ok(Secret(text.to_owned()))
     }
 
-    /// The secret itself; the name is for whoever reads the caller.
+    /// The secret itself; the name makes each use stand out.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// A text of somebody who knows the secret, without it; also if the text ends in the middle of it.
+    /// A text from a server that knows the secret, without it; also if the text ends in the middle of it.
     pub fn hidden_in(&self, text: &str) -> String {
         let mut hidden = text.replace(&self.0, "…");
         // Fewer letters say nothing about it, and many a word ends with them.

@@ -1,13 +1,13 @@
 //! Who may run and who waits. No I/O, no tasks.
 //!
-//! Each agent has a queue of its own, in which channels take turns, and in each of them the people who
-//! ask: one that never answers holds up neither other agents nor, since a channel has at most half of its
-//! slots, other channels; and whoever asks twenty things at once does not hold up the next one.
+//! Each agent has a queue of its own, in which channels take turns, and in each of them the people who ask: one that
+//! never answers holds up neither other agents nor, since a channel has at most half of its slots, other channels;
+//! and a person who asks twenty things at once does not hold up the next one.
 //!
-//! Invariants: at most as many attempts of an agent run as its `concurrency` says, of those at most
-//! half, rounded up, and [`ATTEMPTS_PER_CHANNEL_MAX`] in a channel, and of these all but one for one
-//! person; of all that call somebody outside at most [`ATTEMPTS_MAX`] on the node, which holds up no agent
-//! that does not; at most [`WAITING_MAX`] jobs of an agent wait; a job runs once at a time, and waits once.
+//! Invariants: at most as many attempts of an agent run as its `concurrency` says, of those at most half, rounded up,
+//! and [`ATTEMPTS_PER_CHANNEL_MAX`] in a channel, and of these all but one for one person; of all that call an
+//! external service at most [`ATTEMPTS_MAX`] on the node, which holds up no agent that does not; at most
+//! [`WAITING_MAX`] jobs of an agent wait; a job runs once at a time, and waits once.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-/// Most attempts of a node that call somebody outside: each has a connection and a text.
+/// Most attempts of a node that call an external service: each has a connection and a text.
 const ATTEMPTS_MAX: usize = 256;
 /// Most attempts of an agent in one channel.
 const ATTEMPTS_PER_CHANNEL_MAX: usize = 8;
@@ -32,12 +32,12 @@ pub struct Slots<J> {
     running: HashMap<Uuid, Running<J>>,
     running_outward: usize,
     /// All jobs that wait.
-    waiting: HashMap<Uuid, Place>,
+    waiting: HashMap<Uuid, JobOrigin>,
 }
 
 /// Where a job belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct JobOrigin {
     pub channel: Uuid,
     /// Who wrote the command.
     pub person: Arc<str>,
@@ -50,19 +50,19 @@ pub struct Place {
 struct Queue<J> {
     /// Attempts that may run.
     concurrency: usize,
-    /// Whether the agent asks somebody outside.
+    /// Whether the agent calls an external service.
     is_outward: bool,
     running: usize,
     /// By channel, and there by person.
     running_in: HashMap<Uuid, HashMap<Arc<str>, usize>>,
     /// By channel the people who wait, in the order of their turns.
     waiting: HashMap<Uuid, VecDeque<Person<J>>>,
-    /// The channels in which somebody waits, in the order of their turns.
+    /// The channels in which a job waits, in the order of their turns.
     turns: VecDeque<Uuid>,
     waiting_count: usize,
 }
 
-/// Somebody with commands in a channel that wait, one at least.
+/// A person with commands in a channel that wait, one at least.
 #[derive(Debug)]
 struct Person<J> {
     name: Arc<str>,
@@ -78,7 +78,7 @@ struct Waiting<J> {
 
 #[derive(Debug)]
 struct Running<J> {
-    place: Place,
+    place: JobOrigin,
     /// The attempt that it is about. Zero once it is given up: whatever comes is newer then.
     attempt: u32,
     /// What is to be done when this has ended.
@@ -86,7 +86,7 @@ struct Running<J> {
 }
 
 impl<J> Slots<J> {
-    /// For agents with these bounds, and whether each asks somebody outside.
+    /// For agents with these bounds, and whether each calls an external service.
     pub fn new(agents: impl IntoIterator<Item = (usize, bool)>) -> Slots<J> {
         let queues = agents.into_iter().map(|(concurrency, is_outward)| Queue {
             concurrency,
@@ -108,7 +108,7 @@ impl<J> Slots<J> {
 
     /// A job is due, for this attempt. It waits from now on, unless the attempt runs already; one that
     /// runs for an earlier attempt waits for its end. False if there is no place for it.
-    pub fn due(&mut self, job: Uuid, place: Place, attempt: u32, kept: J) -> bool {
+    pub fn due(&mut self, job: Uuid, place: JobOrigin, attempt: u32, kept: J) -> bool {
         if let Some(running) = self.running.get_mut(&job) {
             if attempt > running.attempt {
                 running.then = Some((attempt, kept));
@@ -147,7 +147,7 @@ impl<J> Slots<J> {
                 let Waiting { job, attempt, kept } = waiting;
                 self.waiting.remove(&job);
                 let running = Running {
-                    place: Place {
+                    place: JobOrigin {
                         channel,
                         person,
                         agent,
@@ -198,7 +198,7 @@ impl<J> Slots<J> {
 }
 
 impl<J> Queue<J> {
-    fn push(&mut self, place: &Place, waiting: Waiting<J>) {
+    fn push(&mut self, place: &JobOrigin, waiting: Waiting<J>) {
         let people = self.waiting.entry(place.channel).or_default();
         if people.is_empty() {
             self.turns.push_back(place.channel);
@@ -213,7 +213,7 @@ impl<J> Queue<J> {
         }
     }
 
-    fn replace(&mut self, place: &Place, waiting: Waiting<J>) {
+    fn replace(&mut self, place: &JobOrigin, waiting: Waiting<J>) {
         let people = self.waiting.get_mut(&place.channel).into_iter().flatten();
         let mut jobs = people.flat_map(|person| &mut person.jobs);
         if let Some(known) = jobs.find(|known| known.job == waiting.job) {
@@ -256,7 +256,7 @@ impl<J> Queue<J> {
     fn may_run(&self, channel: &Uuid, person: &str) -> bool {
         // Half of the slots: the other half is for the other channels, if there is more than one slot.
         let of_channel = self.concurrency.div_ceil(2).min(ATTEMPTS_PER_CHANNEL_MAX);
-        // One of these is for whoever else asks.
+        // One of these slots is kept for other people.
         let of_person = of_channel.saturating_sub(1).max(1);
         self.running_in.get(channel).is_none_or(|running| {
             running.values().sum::<usize>() < of_channel
@@ -264,7 +264,7 @@ impl<J> Queue<J> {
         })
     }
 
-    fn ended(&mut self, place: &Place) {
+    fn ended(&mut self, place: &JobOrigin) {
         self.running -= 1;
         let Some(running) = self.running_in.get_mut(&place.channel) else {
             return;
@@ -278,7 +278,7 @@ impl<J> Queue<J> {
         }
     }
 
-    fn remove(&mut self, place: &Place, job: Uuid) {
+    fn remove(&mut self, place: &JobOrigin, job: Uuid) {
         let Some(people) = self.waiting.get_mut(&place.channel) else {
             return;
         };
@@ -305,12 +305,12 @@ mod tests {
         Uuid::from_u128(id as u128)
     }
 
-    fn place(channel: usize, agent: usize) -> Place {
+    fn place(channel: usize, agent: usize) -> JobOrigin {
         asked_by("ann", channel, agent)
     }
 
-    fn asked_by(person: &str, channel: usize, agent: usize) -> Place {
-        Place {
+    fn asked_by(person: &str, channel: usize, agent: usize) -> JobOrigin {
+        JobOrigin {
             channel: id(channel),
             person: person.into(),
             agent,
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone, Copy)]
-    enum Step {
+    enum SlotEvent {
         Due {
             job: usize,
             channel: usize,
@@ -455,9 +455,9 @@ mod tests {
         },
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = SlotEvent> {
         let due = (0..60_usize, 0..4_usize, 0..3_usize, 1..4_u32);
-        let due = due.prop_map(|(job, channel, agent, attempt)| Step::Due {
+        let due = due.prop_map(|(job, channel, agent, attempt)| SlotEvent::Due {
             job,
             channel,
             agent,
@@ -465,9 +465,9 @@ mod tests {
         });
         prop_oneof![
             3 => due,
-            3 => Just(Step::Next),
-            2 => (0..60_usize).prop_map(|job| Step::Ended { job }),
-            1 => (0..60_usize).prop_map(|job| Step::Forget { job }),
+            3 => Just(SlotEvent::Next),
+            2 => (0..60_usize).prop_map(|job| SlotEvent::Ended { job }),
+            1 => (0..60_usize).prop_map(|job| SlotEvent::Forget { job }),
         ]
     }
 
@@ -476,26 +476,26 @@ mod tests {
         fn the_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
             let concurrency = [10, 30, 3];
             let mut slots = Slots::new([(10, true), (30, true), (3, false)]);
-            let mut running: HashMap<Uuid, Place> = HashMap::new();
-            let mut places: HashMap<Uuid, Place> = HashMap::new();
+            let mut running: HashMap<Uuid, JobOrigin> = HashMap::new();
+            let mut places: HashMap<Uuid, JobOrigin> = HashMap::new();
             for step in steps {
                 match step {
-                    Step::Due { job, channel, agent, attempt } => {
+                    SlotEvent::Due { job, channel, agent, attempt } => {
                         let place = asked_by(["ann", "bea", "cid"][job % 3], channel, agent);
                         let place = places.entry(id(job)).or_insert(place).clone();
                         prop_assert!(slots.due(id(job), place, attempt, id(job)));
                     }
-                    Step::Next => {
+                    SlotEvent::Next => {
                         if let Some((job, kept)) = slots.next() {
                             prop_assert_eq!(job, kept);
                             prop_assert!(running.insert(job, places[&job].clone()).is_none());
                         }
                     }
-                    Step::Ended { job } => {
+                    SlotEvent::Ended { job } => {
                         slots.ended(id(job));
                         running.remove(&id(job));
                     }
-                    Step::Forget { job } => slots.forget(id(job)),
+                    SlotEvent::Forget { job } => slots.forget(id(job)),
                 }
                 for (agent, most) in concurrency.iter().enumerate() {
                     let of_agent = running.values().filter(|place| place.agent == agent);
@@ -541,15 +541,15 @@ mod tests {
                 for (slots, running, is_alone) in [(&mut all, both, false), (&mut alone, one, true)] {
                     match step {
                         // Jobs of three agents, told apart by their numbers; the last never answers.
-                        Step::Due { job, attempt, .. } if !is_alone || job % 3 != 2 => {
+                        SlotEvent::Due { job, attempt, .. } if !is_alone || job % 3 != 2 => {
                             slots.due(id(job), place(job / 3 % 4, job % 3), attempt, job);
                         }
-                        Step::Ended { job } if job % 3 != 2 => {
+                        SlotEvent::Ended { job } if job % 3 != 2 => {
                             slots.ended(id(job));
                             running.remove(&job);
                         }
-                        Step::Forget { job } => slots.forget(id(job)),
-                        Step::Due { .. } | Step::Ended { .. } | Step::Next => {}
+                        SlotEvent::Forget { job } => slots.forget(id(job)),
+                        SlotEvent::Due { .. } | SlotEvent::Ended { .. } | SlotEvent::Next => {}
                     }
                     while let Some((_, job)) = slots.next() {
                         running.insert(job);

@@ -3,8 +3,8 @@
 //! Only what a stream of chat completions uses: the data of each event. Names, ids and retry times
 //! are skipped. Lines end with CR, LF or both, wherever the pieces were cut.
 //!
-//! Invariants: what is given out depends on the bytes alone, not on how they were cut; a line and an
-//! event are bounded, and whoever sends more is an error, not a growing buffer.
+//! Invariants: what is given out depends on the bytes alone, not on how they were cut; a line and an event are
+//! bounded, and a longer one is an error, not a growing buffer.
 
 /// Most bytes of a line, and of the data of an event.
 pub const EVENT_BYTES_MAX: usize = 256 << 10;

@@ -1,7 +1,7 @@
 //! Lines on their way out of the process, written by a thread that does nothing else.
 //!
-//! Whoever reads them may be slow, stuck or gone, and the disk that they go to may be full. Lines are lost then, and
-//! counted, and nothing else happens: whoever logs never waits, and never hears of an error.
+//! Their reader may be slow, stuck or gone, and the disk that they go to may be full. Lines are lost then, and
+//! counted, and nothing else happens: a thread that logs never waits, and never gets an error.
 //!
 //! `tracing-appender` comes close. It bounds lines and not bytes, counts none whose writing failed, takes a pipe that
 //! is full and does not block for a broken one, and can be flushed once only, by dropping its guard, which panics
@@ -25,27 +25,27 @@ const WAITING_BYTES_MAX: usize = 2 << 20;
 
 /// See the module.
 pub struct Lines {
-    state: Mutex<State>,
+    state: Mutex<Backlog>,
     /// There are lines to write, or all are written.
     changed: Condvar,
 }
 
-struct State {
+struct Backlog {
     waiting: Vec<u8>,
     is_writing: bool,
     lost: u64,
-    /// As many of them have been told of.
-    told: u64,
+    /// As many of them have been reported.
+    reported: u64,
 }
 
 impl Lines {
     pub const fn new() -> Lines {
         Lines {
-            state: Mutex::new(State {
+            state: Mutex::new(Backlog {
                 waiting: Vec::new(),
                 is_writing: false,
                 lost: 0,
-                told: 0,
+                reported: 0,
             }),
             changed: Condvar::new(),
         }
@@ -70,15 +70,15 @@ impl Lines {
 
     /// Waits until all that was pushed is written or lost, but no longer than `within`.
     pub fn flush(&self, within: Duration) {
-        let is_under_way = |state: &mut State| state.is_writing || !state.waiting.is_empty();
+        let is_under_way = |state: &mut Backlog| state.is_writing || !state.waiting.is_empty();
         let waited = self
             .changed
             .wait_timeout_while(self.state(), within, is_under_way);
         drop(waited);
     }
 
-    /// Has `write` write whatever is pushed, for ever; it answers with how many bytes it did. When all lines get through
-    /// again after some were lost, `on_gap` hears how many that have been since the process began.
+    /// Has `write` write whatever is pushed, for ever; it answers with how many bytes it did. When all lines get
+    /// through again after some were lost, `on_gap` is called with how many that have been since the process began.
     pub fn write_by(&self, mut write: impl FnMut(&[u8]) -> usize, on_gap: impl Fn(u64)) {
         let mut is_torn = false;
         loop {
@@ -93,9 +93,9 @@ impl Lines {
             state.lost += count(&batch[written..]);
             let gets_through = written == batch.len() && state.waiting.is_empty();
             let lost = state.lost;
-            let is_news = gets_through && lost > state.told;
+            let is_news = gets_through && lost > state.reported;
             if is_news {
-                state.told = lost;
+                state.reported = lost;
             }
             drop(state);
             if is_news {
@@ -109,14 +109,14 @@ impl Lines {
         let mut state = self.state();
         state.is_writing = false;
         self.changed.notify_all();
-        let is_idle = |state: &mut State| state.waiting.is_empty();
+        let is_idle = |state: &mut Backlog| state.waiting.is_empty();
         let waited = self.changed.wait_while(state, is_idle);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
         state.is_writing = true;
         std::mem::take(&mut state.waiting)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Backlog> {
         // Nothing panics while holding it.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -162,8 +162,8 @@ mod tests {
         let lines = Arc::new(Lines::new());
         let writing = Arc::clone(&lines);
         thread::spawn(move || {
-            let tell = |lost| writing.push(format!("{lost} lost\n").as_bytes());
-            writing.write_by(|bytes| write(&out, bytes), tell);
+            let report_gap = |lost| writing.push(format!("{lost} lost\n").as_bytes());
+            writing.write_by(|bytes| write(&out, bytes), report_gap);
         });
         lines
     }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stuck_reader_holds_up_nobody_and_is_told_what_it_missed() {
+    fn a_stuck_reader_blocks_no_writer_and_learns_what_it_missed() {
         let (mut reader, writer) = pipe().unwrap();
         // Both kinds of pipes: the second writes what it can and says that the rest has to wait.
         for is_blocking in [true, false] {
@@ -227,11 +227,11 @@ mod tests {
         let (sender, written) = mpsc::sync_channel(0);
         let lines = Arc::new(Lines::new());
         let writing = Arc::clone(&lines);
-        // How much there is room for at each write.
-        let mut room = [6, 0, 1, 0, 1, 100, 100].into_iter();
+        // How many bytes each write accepts.
+        let mut accepted = [6, 0, 1, 0, 1, 100, 100].into_iter();
         thread::spawn(move || {
             let write = |bytes: &[u8]| {
-                let written = bytes.len().min(room.next().unwrap());
+                let written = bytes.len().min(accepted.next().unwrap());
                 sender.send(bytes[..written].to_vec()).unwrap();
                 written
             };

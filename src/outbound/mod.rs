@@ -93,7 +93,7 @@ impl Connector {
         let tcp = TcpStream::connect(address)
             .await
             .map_err(ConnectError::Tcp)?;
-        // Small writes in both directions, and somebody waits for each.
+        // Small writes in both directions, and a user waits for each.
         let _ = tcp.set_nodelay(true);
         if !endpoint.tls {
             return handshake(tcp).await;

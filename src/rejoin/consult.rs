@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 10;
 
 /// What the others said.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Coverage {
     /// They have all that was asked for.
     Held,
     /// All were asked, and none of them has this.
@@ -47,7 +47,7 @@ struct ChannelView {
 }
 
 /// Asks `others` one after the other for all that this node holds, as far as that can be read.
-pub async fn ask(probe: &Probe, others: &[&NodeConfig], holdings: Vec<Holding>) -> Answer {
+pub async fn ask(probe: &Probe, others: &[&NodeConfig], holdings: Vec<Holding>) -> Coverage {
     let mut missing = holdings;
     let (mut silent, mut empty) = (Vec::new(), 0);
     for node in others {
@@ -60,15 +60,15 @@ pub async fn ask(probe: &Probe, others: &[&NodeConfig], holdings: Vec<Holding>) 
             },
         }
     }
-    let somebody_has_data = silent.len() + empty < others.len();
-    if missing.is_empty() && somebody_has_data {
-        Answer::Held
+    let any_node_has_data = silent.len() + empty < others.len();
+    if missing.is_empty() && any_node_has_data {
+        Coverage::Held
     } else if !silent.is_empty() {
-        Answer::Unknown(silent)
+        Coverage::Unknown(silent)
     } else if missing.is_empty() {
-        Answer::Lacking("anything at all".to_owned())
+        Coverage::Lacking("anything at all".to_owned())
     } else {
-        Answer::Lacking(named(&missing))
+        Coverage::Lacking(named(&missing))
     }
 }
 
@@ -90,7 +90,7 @@ async fn has_data(probe: &Probe, node: &NodeConfig) -> Option<bool> {
     Some(false)
 }
 
-/// What a node does not have of this; `None` if it cannot tell.
+/// What a node does not have of this; `None` if it gives no answer.
 async fn lacking(probe: &Probe, node: &NodeConfig, wanted: &[Holding]) -> Option<Vec<Holding>> {
     let mut lacking = Vec::new();
     for holding in wanted {

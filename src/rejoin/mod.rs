@@ -14,7 +14,7 @@ use crate::config::NodeConfig;
 use crate::probe::Probe;
 use crate::probe::TOKEN_VARIABLE;
 use crate::target::Target;
-use consult::Answer;
+use consult::Coverage;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -76,9 +76,9 @@ fn consult(
         .enable_all()
         .build()?;
     match runtime.block_on(consult::ask(&Probe::new(config), others, holdings)) {
-        Answer::Held => Ok(()),
-        Answer::Lacking(what) => Err(RejoinError::OnlyCopy { what, dir }.into()),
-        Answer::Unknown(silent) => {
+        Coverage::Held => Ok(()),
+        Coverage::Lacking(what) => Err(RejoinError::OnlyCopy { what, dir }.into()),
+        Coverage::Unknown(silent) => {
             let silent: Vec<_> = silent.iter().map(u64::to_string).collect();
             let silent = silent.join(" and node ");
             if options.delete {

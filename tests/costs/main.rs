@@ -1,7 +1,7 @@
-//! How often memory is asked for when a node writes the frames of committed messages for all its
-//! sockets. Counted, not timed: the same on every machine, so a change in either direction is
-//! somebody's doing and is written down here. What it takes to commit them is counted in
-//! `raft/machine/tests/costs.rs`, fsyncs and frames between nodes in `tests/it/costs.rs`.
+//! How often memory is asked for when a node writes the frames of committed messages for all its sockets. Counted,
+//! not timed: the same on every machine, so a change in either direction comes from a change of the code and is
+//! written down here. What it takes to commit them is counted in `raft/machine/tests/costs.rs`, fsyncs and frames
+//! between nodes in `tests/it/costs.rs`.
 
 // Tests may unwrap: a panic is how they fail.
 #![allow(clippy::unwrap_used)]

@@ -1,5 +1,5 @@
-//! A leader's clock is wrong. Channels go on in the right time and remember their keys, operators are told,
-//! and where it stays wrong, others lead.
+//! A leader's clock is wrong. Channels go on in the right time and remember their keys, operators are warned, and
+//! where it stays wrong, others lead.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -71,20 +71,20 @@ async fn wrong_clock() {
     .unwrap();
     for api in &apis {
         is_ahead(api, wrong, |ahead_s| ahead_s > 24.0 * 3_600.0).await;
-        is_told(cluster, api.node(), wrong, "ahead of the median").await;
+        is_logged(cluster, api.node(), wrong, "ahead of the median").await;
     }
 
     world.set_clock(wrong, 0).unwrap();
     for api in &apis {
         is_ahead(api, wrong, |ahead_s| ahead_s.abs() < 0.5).await;
-        is_told(cluster, api.node(), wrong, "right again").await;
+        is_logged(cluster, api.node(), wrong, "right again").await;
     }
 }
 
-/// Waits until that is the last word about the clock of `of` in the log of `by`.
-async fn is_told(cluster: &Cluster, by: u64, of: u64, what: &str) {
+/// Waits until that is the last line about the clock of `of` in the log of `by`.
+async fn is_logged(cluster: &Cluster, by: u64, of: u64, what: &str) {
     let subject = format!("the clock of node {of} is ");
-    wait_until("a word about a clock", SOON, || async {
+    wait_until("a log line about a clock", SOON, || async {
         let log = cluster.log(by);
         let last = log.lines().rfind(|line| line.contains(&subject));
         match last {

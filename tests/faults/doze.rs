@@ -14,7 +14,7 @@ use super::{EPISODE_WITHIN, TURN, binary};
 
 /// How long nobody has used a channel when it falls asleep.
 const IDLE_MS: u64 = 300;
-/// Messages that the node that is cut off does not hear of.
+/// Messages that the node that is cut off does not receive.
 const MISSED: usize = 6;
 /// Longer than a node takes to find that another one is silent, and after that to see it again.
 const LINKS_WITHIN: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ async fn catch_up() {
         sockets.push(api.connect(&channel, "listener").await.unwrap());
     }
     say(&apis, &channel, "all").await;
-    heard(&mut sockets, "all").await;
+    received(&mut sockets, "all").await;
     for away in cluster.ids() {
         asleep(&apis).await;
         world.cut_off(away);
@@ -59,7 +59,7 @@ async fn catch_up() {
         say(&others, &channel, &format!("without {away}")).await;
         asleep(&others).await;
         world.heal().await.unwrap();
-        heard(&mut sockets, &format!("without {away}")).await;
+        received(&mut sockets, &format!("without {away}")).await;
     }
     asleep(&apis).await;
     let before = woken(&apis).await;
@@ -69,7 +69,7 @@ async fn catch_up() {
         world.heal().await.unwrap();
         sees(&apis, away, true).await;
     }
-    // Whoever would wake it does so within this.
+    // Any request that would wake it does so within this.
     tokio::time::sleep_until(tokio::time::Instant::now() + LINKS_WITHIN).await;
     assert_eq!(woken(&apis).await, before, "nothing had happened in it");
 }
@@ -83,7 +83,7 @@ async fn say(apis: &[Api], channel: &ChannelRef, what: &str) {
     }
 }
 
-async fn heard(sockets: &mut [Socket], what: &str) {
+async fn received(sockets: &mut [Socket], what: &str) {
     for socket in sockets {
         let messages = socket.messages(MISSED).await.unwrap();
         for (number, message) in messages.iter().enumerate() {

@@ -54,7 +54,7 @@ async fn refuses_in_time() {
     )
     .await;
     assert_eq!(elsewhere.unwrap().seq, 2, "the others have a new leader");
-    tell(&refusals, bound);
+    report(&refusals, bound);
     for refusal in &refusals {
         assert!(refusal.took < bound, "{refusal:?}");
     }
@@ -73,7 +73,7 @@ async fn refuses_in_time() {
     }
 }
 
-/// What the product uses unless it is told otherwise.
+/// The product's default.
 fn election_timeout() -> Duration {
     let mut lines = include_str!("../../cluster.toml").lines();
     let value = lines.find_map(|line| line.strip_prefix("election_timeout_ms = "));
@@ -138,7 +138,7 @@ fn refused(
 }
 
 /// The figures for docs/fault-tests.md.
-fn tell(refusals: &[Refusal], bound: Duration) {
+fn report(refusals: &[Refusal], bound: Duration) {
     for (name, is_write) in [("write", true), ("linearizable read", false)] {
         let of = || {
             refusals

@@ -90,7 +90,7 @@ fn nodes_on_three_machines_find_each_other_by_name() {
             ready.await.unwrap();
         }
         assert!(machines.answers(2, "198.18.7.1:8081"));
-        // A proxy on the machine may be all that is to get in, so that one is told and not opened.
+        // A proxy on the machine may be all that is to get in, so that one is reported and not opened.
         assert!(!machines.answers(2, "198.18.7.3:8081"));
         let log = machines.log(3);
         assert!(log.contains("api_listen = \"0.0.0.0:8081\""), "{log}");
@@ -176,7 +176,7 @@ impl Machines {
         std::fs::read_to_string(self.directory.path().join(format!("log-{id}"))).unwrap()
     }
 
-    /// Whether somebody listens at the address, as seen from a machine.
+    /// Whether a process listens at the address, as seen from a machine.
     fn answers(&self, id: u64, address: &str) -> bool {
         let mut command = self.command(id);
         let open = format!("exec 3<>/dev/tcp/{}", address.replace(':', "/"));

@@ -11,15 +11,15 @@ use crate::support::{SOON, options, run, started};
 
 /// Longer than a test: a channel that went to sleep would have to be woken.
 const NEVER_MS: u64 = 600_000;
-/// Until all replicas are open, connected and level.
+/// Until all replicas are open, connected and caught up.
 const WARM_UP: u64 = 20;
 /// In each run of messages, and how many runs there may be.
 const MESSAGES: u32 = 100;
 const RUNS: usize = 10;
 
-/// On the leader: its own fsync, one write for the log and one for what was applied, a request to each
-/// follower with the entry. Nobody listens there, so that the word that it is committed goes with the next
-/// one. One frame is for the pings, and for that word after a lull.
+/// On the leader: its own fsync, one write for the log and one for what was applied, a request to each follower with
+/// the entry. No socket listens there, so that the commit notification goes with the next one. One frame is for the
+/// pings, and for the commit notification after a lull.
 const LEADER_MAX: Counts = Counts {
     entries: 1.0,
     fsyncs: 1.0,
@@ -72,9 +72,9 @@ impl Counts {
 }
 
 /// Every node has applied what the leader has.
-async fn level(apis: &[Api], channel: &ChannelRef, head: u64) {
+async fn caught_up(apis: &[Api], channel: &ChannelRef, head: u64) {
     for api in apis {
-        wait_until("a replica to be level", SOON, || async {
+        wait_until("a replica to catch up", SOON, || async {
             match api.channel_view(&channel.channel).await {
                 Ok(view) if view.head == head => Ok(()),
                 Ok(view) => Err(format!("{view:?}")),
@@ -103,7 +103,7 @@ fn one_message_at_a_time_costs_one_entry_and_one_fsync_on_each_node() {
             apis[0].post(&channel, "ann", "warm").await.unwrap();
         }
         let mut head = WARM_UP;
-        level(&apis, &channel, head).await;
+        caught_up(&apis, &channel, head).await;
         let mut found = Vec::new();
         for _ in 0..RUNS {
             let leader = apis[0].leader_of(&channel, SOON).await.unwrap();
@@ -113,7 +113,7 @@ fn one_message_at_a_time_costs_one_entry_and_one_fsync_on_each_node() {
                 through.post(&channel, "ann", "counted").await.unwrap();
             }
             head += u64::from(MESSAGES);
-            level(&apis, &channel, head).await;
+            caught_up(&apis, &channel, head).await;
             let costs: Vec<Counts> = counts(&apis)
                 .await
                 .iter()

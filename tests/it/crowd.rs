@@ -58,7 +58,7 @@ fn fifty_clients_over_three_nodes_see_the_same_thousand_messages_in_one_order() 
     });
 }
 
-/// What a sender was told is what everybody saw, in the order of its sends.
+/// What was acknowledged to a sender is what everybody saw, in the order of its sends.
 fn assert_one_senders(acks: &[Message], seen: &[Message], username: &str) {
     let mine: Vec<&Message> = seen
         .iter()

@@ -38,7 +38,7 @@ async fn wait_open(apis: &[Api], what: &str, wanted: impl Fn(f64, f64) -> bool) 
     for api in apis {
         wait_until(what, SOON, || async {
             match open_and_fast(api).await {
-                (open, steady) if wanted(open, steady) => Ok(()),
+                (open, on_fast_path) if wanted(open, on_fast_path) => Ok(()),
                 found => Err(format!("{found:?} on node {}", api.node())),
             }
         })
@@ -57,14 +57,14 @@ async fn without_full_raft(apis: &[Api]) {
     wait_open(
         apis,
         "openraft to run the directory only",
-        |open, steady| open - steady < 1.5,
+        |open, on_fast_path| open - on_fast_path < 1.5,
     )
     .await;
 }
 
 async fn wait_on_fast_path(apis: &[Api], count: f64) {
-    wait_open(apis, "steady channels", |_, steady| {
-        (steady - count).abs() < 0.5
+    wait_open(apis, "channels on the fast path", |_, on_fast_path| {
+        (on_fast_path - count).abs() < 0.5
     })
     .await;
 }
@@ -166,8 +166,8 @@ fn a_channel_that_wakes_after_a_restart_needs_no_openraft_either() {
         let other = apis[0].new_channel().await.unwrap();
         let mut whole = read_whole(&apis[0], &channel).await;
         for round in 0..2 {
-            // Followers hear with the next entry what is committed; it must not be in doubt now. Nor may a
-            // node have that in its memory only, until it writes something else.
+            // Followers learn with the next entry what is committed; it must not be in doubt now. Nor may a node have
+            // that in its memory only, until it writes something else.
             wait_all_caught_up(&apis, &channel, &whole).await;
             fill(&apis, &other, &format!("before round {round}"), 1).await;
             let written = read_whole(&apis[0], &other).await;
@@ -186,7 +186,7 @@ fn a_channel_that_wakes_after_a_restart_needs_no_openraft_either() {
             let writer = Writer::start(apis.clone(), &channel, &format!("round {round}"));
             writer.wait_more(10, SOON).await;
             let acked = writer.finish().await;
-            // With openraft it would sleep a moment later, and be steady only when it is asked for again.
+            // With openraft it would sleep a moment later, and be on the fast path only when it is asked for again.
             wait_on_fast_path(&apis, 1.0).await;
             whole = read_whole(&apis[1], &channel).await;
             assert_kept(&whole, &acked);
@@ -198,7 +198,7 @@ fn a_channel_that_wakes_after_a_restart_needs_no_openraft_either() {
 }
 
 #[test]
-fn a_follower_that_dies_under_a_steady_leader_misses_nothing() {
+fn a_follower_that_dies_on_the_fast_path_misses_nothing() {
     run(180, async {
         let cluster = cluster(NEVER_MS).await;
         let apis = cluster.apis(&cluster.ids());
@@ -219,7 +219,7 @@ fn a_follower_that_dies_under_a_steady_leader_misses_nothing() {
 
 /// They were opened while a node was away, which comes back while they are.
 #[test]
-fn a_node_that_was_left_out_is_brought_level_without_a_write() {
+fn a_detached_follower_catches_up_without_a_write() {
     run(180, async {
         let cluster = cluster(NEVER_MS).await;
         let away = 3;
@@ -247,7 +247,7 @@ fn a_node_that_was_left_out_is_brought_level_without_a_write() {
 }
 
 #[test]
-fn a_steady_leader_that_dies_or_stops_is_replaced() {
+fn a_fast_path_leader_that_dies_or_stops_is_replaced() {
     run(180, async {
         let cluster = cluster(NEVER_MS).await;
         let apis = cluster.apis(&cluster.ids());
@@ -314,7 +314,7 @@ fn a_dead_leaders_place_is_taken_without_openraft() {
     });
 }
 
-/// After a restart a follower has heard nobody, and nobody has a reason to speak.
+/// After a restart a follower has had no request from a leader, and no leader has a reason to send one.
 #[test]
 fn every_node_names_the_leader_of_a_channel_that_is_looked_at() {
     run(120, async {

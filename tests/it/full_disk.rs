@@ -139,7 +139,7 @@ fn one_full_disk_of_three_costs_nobody_a_write() {
         for channel in &channels {
             sockets.push(victim.connect(channel, "listener").await.unwrap());
         }
-        // A refusal for want of room ends a writer, and the test.
+        // A refusal for want of disk space ends a writer, and the test.
         let write = |channel| Writer::start(vec![victim.clone()], channel, "ann");
         let writers: Vec<_> = channels.iter().map(write).collect();
         for leave in [
@@ -181,7 +181,7 @@ fn one_full_disk_of_three_costs_nobody_a_write() {
 }
 
 #[test]
-fn writes_are_refused_while_most_disks_are_full_and_go_on_when_there_is_room() {
+fn writes_are_refused_while_most_disks_are_full_and_go_on_when_space_is_freed() {
     run(300, async {
         let Some(full) = Full::start().await else {
             return;

@@ -208,7 +208,7 @@ fn what_has_been_read_is_the_condition_of_what_is_written() {
 
 /// RFC 9110, 7.8 and RFC 6455, 4.2.2.
 #[test]
-fn who_needs_an_upgrade_is_told_which() {
+fn a_required_upgrade_is_named() {
     run(60, async {
         let (api, channel) = shared_channel().await;
         let target = ConnectOptions::plain("ann").target(&channel);

@@ -64,7 +64,7 @@ fn senders_are_held_back_and_everybody_is_served() {
         let mut sending = tokio::spawn(join_all(
             senders.map(|(channel, api)| send_all(api.clone(), channel.clone())),
         ));
-        // Somebody who has little to say is heard meanwhile.
+        // A client that sends little is served meanwhile.
         let mut socket = apis[0].connect(own, "ann").await.unwrap();
         let (mut said, mut in_flight_most) = (0, 0.0_f64);
         while !sending.is_finished() {
@@ -89,8 +89,8 @@ fn senders_are_held_back_and_everybody_is_served() {
     });
 }
 
-/// Nothing is answered while there is no majority, and what clients send stays in memory until their time is
-/// up. When that is full, whoever comes is told so, and all else goes on.
+/// Nothing is answered while there is no majority, and what clients send stays in memory until their time is up. When
+/// that is full, a new client is refused with that reason, and all else goes on.
 #[test]
 fn a_request_that_there_is_no_memory_for_is_refused() {
     run(180, async {

@@ -32,7 +32,7 @@ fn random_bytes_at_the_peer_port_end_the_connection_and_raise_a_counter() {
             rng.bytes(100_000),
             vec![0; 4096],
             vec![0xff; 4096],
-            // The longest length that a prefix can tell, then nothing of it.
+            // The longest length that a prefix can express, then nothing of it.
             [&[0xff, 0xff, 0xff, 0x7f][..], &rng.bytes(60)].concat(),
             b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".repeat(10),
             b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".repeat(20),

@@ -271,7 +271,7 @@ fn what_a_recovering_node_forgot_is_not_the_end_of_a_channel() {
         })
         .await
         .unwrap();
-        // Somebody who has seen them all: it would be told that there are none.
+        // A client that has seen them all: it would be answered that there are none.
         let seen = ConnectOptions::plain("listener").after(posted.len() as u64);
         match cluster.api(3).connect_with(&channel, &seen).await {
             Err(ConnectError::Refused { status: 503, .. }) => {}

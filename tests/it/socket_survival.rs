@@ -18,7 +18,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const TYPING: Duration = Duration::from_millis(20);
 
 /// What a client of the test saw.
-struct Told {
+struct ClientLog {
     socket: Socket,
     acked: Vec<Message>,
     refused: Vec<(String, Problem)>,
@@ -68,11 +68,11 @@ fn sockets_on_living_nodes_stay_open_and_every_send_is_answered() {
         wait_for_acks(&acks, 300).await;
         stop.store(true, Ordering::Relaxed);
 
-        let told = clients.join_all().await;
+        let logs = clients.join_all().await;
         let reader = cluster.api(cluster.others(leader)[0]);
         let whole = read_whole(&reader, &channel).await;
         let mut slowest = Duration::ZERO;
-        for mut client in told {
+        for mut client in logs {
             slowest = slowest.max(client.slowest);
             for message in &client.acked {
                 assert_eq!(whole.get(message.seq as usize - 1), Some(message));
@@ -99,14 +99,14 @@ fn sockets_on_living_nodes_stay_open_and_every_send_is_answered() {
     });
 }
 
-/// Sends until told to stop, one message at a time; each is answered in time or
-/// the test fails. A refused text is not sent again, but the next one is.
+/// Sends until asked to stop, one message at a time; each is answered in time or the test fails. A refused text is
+/// not sent again, but the next one is.
 async fn chat(
     mut socket: Socket,
     options: ConnectOptions,
     stop: Arc<AtomicBool>,
     acks: Arc<AtomicUsize>,
-) -> Told {
+) -> ClientLog {
     let (mut acked, mut refused) = (Vec::new(), Vec::new());
     let mut slowest = Duration::ZERO;
     for number in 0.. {
@@ -136,7 +136,7 @@ async fn chat(
         slowest = slowest.max(sent.elapsed());
         wait::moment(TYPING).await;
     }
-    Told {
+    ClientLog {
         socket,
         acked,
         refused,

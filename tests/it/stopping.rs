@@ -1,5 +1,4 @@
-//! SIGTERM: leadership moves away first, sockets are told, the process ends
-//! with 0.
+//! SIGTERM: leadership moves away first, sockets are notified, the process ends with 0.
 
 use std::time::{Duration, Instant};
 

@@ -42,7 +42,7 @@ async fn wait_problems(api: &Api, what: &str, are_right: impl Fn(&[String]) -> b
 }
 
 #[test]
-fn a_dead_node_shows_in_metrics_and_words() {
+fn a_dead_node_shows_in_metrics_and_text() {
     run(180, async {
         let cluster = own_cluster(3).await;
         let api = cluster.api(1);
@@ -66,7 +66,7 @@ fn a_dead_node_shows_in_metrics_and_words() {
 
         cluster.kill(3).unwrap();
         for api in cluster.apis(&[1, 2]) {
-            wait_problems(&api, "word of the dead node", |problems| {
+            wait_problems(&api, "a report of the dead node", |problems| {
                 let said = problems
                     .iter()
                     .find(|it| it.starts_with("node 3 has been down since 2"));
@@ -92,7 +92,7 @@ fn a_dead_node_shows_in_metrics_and_words() {
             .unwrap();
         }
         wait_until(
-            "the leaders' word that node 3 lacks something",
+            "the leaders' report that node 3 lacks something",
             SOON,
             || async {
                 let lags = [
@@ -249,7 +249,7 @@ async fn pass(mut here: TcpStream, mut to: watch::Receiver<Option<SocketAddr>>) 
 
 /// What a node leads that cannot dial another one would never come there.
 #[test]
-fn a_node_that_one_other_cannot_dial_hears_everything() {
+fn a_node_that_one_other_cannot_dial_receives_everything() {
     run(240, async {
         let (door, cluster) = behind_a_door(1).await;
         let [sender, reader] = [cluster.api(1), cluster.api(3)];
@@ -283,7 +283,7 @@ fn a_node_that_one_other_cannot_dial_hears_everything() {
     });
 }
 
-/// A node that dials all others and that none of them can dial would never hear what leaders have to say.
+/// A node that dials all others and that none of them can dial would never receive a leader's requests.
 #[test]
 fn a_node_that_the_others_cannot_dial_says_so_and_harms_nobody() {
     run(240, async {

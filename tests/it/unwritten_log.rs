@@ -33,7 +33,7 @@ async fn logging_to(log: &Path) -> Cluster {
 /// A named pipe and its reader.
 fn pipe(path: &Path) -> File {
     mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
-    // Whoever opens only one end waits for the other. A node that inherits this one would be a reader, too.
+    // A process that opens only one end waits for the other. A node that inherits this one would be a reader, too.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let reader = open(path, flags, Mode::empty()).unwrap();
     rustix::fs::fcntl_setfl(&reader, OFlags::empty()).unwrap();

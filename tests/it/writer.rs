@@ -192,7 +192,7 @@ pub async fn wait_all_caught_up(apis: &[Api], channel: &ChannelRef, whole: &[Mes
 
 /// Waits until this node's own applied state is the whole channel.
 pub async fn wait_caught_up(api: &Api, channel: &ChannelRef, whole: &[Message]) {
-    let level = wait_until("a node to be level", POST_MAX, || async {
+    let caught_up = wait_until("a node to catch up", POST_MAX, || async {
         match api.read_all(channel, Consistency::Stale).await {
             Ok(read) if read == whole => Ok(()),
             Ok(read) if read.len() < whole.len() => {
@@ -210,7 +210,7 @@ pub async fn wait_caught_up(api: &Api, channel: &ChannelRef, whole: &[Message]) 
         }
     })
     .await;
-    if let Err(error) = level {
+    if let Err(error) = caught_up {
         panic!("node {}: {error}", api.node());
     }
 }

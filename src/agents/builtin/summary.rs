@@ -44,18 +44,18 @@ struct Sentence<'a> {
 /// The extract of these messages, oldest first.
 pub fn of(lines: &[&Line]) -> String {
     // Commands and their answers are about the chat, not part of what was talked about.
-    let told: Vec<&Line> = lines
+    let summarised: Vec<&Line> = lines
         .iter()
         .copied()
         .filter(|line| line.agent.is_none() && command::spoken(&line.body).is_none())
         .collect();
-    let weights = weigh(&told);
-    let sentences: Vec<Sentence<'_>> = told.iter().flat_map(|line| sentences(line)).collect();
+    let weights = weigh(&summarised);
+    let sentences: Vec<Sentence<'_>> = summarised.iter().flat_map(|line| sentences(line)).collect();
     let taken = take(&sentences, weights);
     if taken.is_empty() {
         return "There is nothing to summarize here yet.".to_owned();
     }
-    let mut text = heading(&told);
+    let mut text = heading(&summarised);
     for index in taken {
         let sentence = &sentences[index];
         text.push_str("\n• ");
@@ -66,9 +66,9 @@ pub fn of(lines: &[&Line]) -> String {
     text
 }
 
-fn heading(told: &[&Line]) -> String {
+fn heading(summarised: &[&Line]) -> String {
     let mut names: Vec<&str> = Vec::new();
-    for line in told {
+    for line in summarised {
         if !names.contains(&line.username.as_str()) {
             names.push(&line.username);
         }
@@ -81,13 +81,13 @@ fn heading(told: &[&Line]) -> String {
     if more > 0 {
         by.push_str(&format!(" and {more} more"));
     }
-    let plural = if told.len() == 1 { "" } else { "s" };
-    format!("Summary of {} message{plural} by {by}:", told.len())
+    let plural = if summarised.len() == 1 { "" } else { "s" };
+    format!("Summary of {} message{plural} by {by}:", summarised.len())
 }
 
-fn weigh(told: &[&Line]) -> BTreeMap<String, u64> {
+fn weigh(summarised: &[&Line]) -> BTreeMap<String, u64> {
     let mut weights = BTreeMap::new();
-    for line in told {
+    for line in summarised {
         for word in words(&line.body).collect::<BTreeSet<_>>() {
             *weights.entry(word).or_insert(0) += WEIGHT;
         }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn one_who_repeats_himself_is_heard_once_or_twice() {
+    fn a_repeated_message_is_quoted_once_or_twice() {
         let mut lines: Vec<Line> = (1..20)
             .map(|seq| line(seq, "bot", "Buy cheap gold coins now."))
             .collect();

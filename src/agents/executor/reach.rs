@@ -1,5 +1,5 @@
-//! What comes before an attempt: somebody to ask. An agent that cannot be reached is waited for, which costs
-//! no attempt, holds no slot and writes nothing but a word to people who wait with it.
+//! What comes before an attempt: a connection to the agent. An agent that cannot be reached is waited for, which
+//! costs no attempt, holds no slot and writes nothing but a notice to people who wait with it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use super::Shared;
 use super::UNKNOWN_AGENT;
 use super::name_of;
 use crate::agents::Agent;
-use crate::agents::away::Tell;
+use crate::agents::away::Audience;
 use crate::agents::http::Link;
 use crate::agents::question::away_notice;
 use crate::agents::retry::Failure;
 
-/// The longest pause between two tries: whoever starts a server waits for its first answer.
+/// The longest pause between two tries: an operator who starts a server waits for its first answer.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// People are told when this part of the time is over for which an agent is waited for: a minute of an hour.
-const TOLD_AFTER_PART: u32 = 60;
+/// People are notified when this part of the time is over for which an agent is waited for: a minute of an hour.
+const NOTIFY_AFTER_PART: u32 = 60;
 
 /// Nobody could be reached.
 pub(super) enum Missed {
@@ -37,7 +37,7 @@ pub(super) enum Missed {
 }
 
 impl Shared {
-    /// A connection to whoever is to be asked, if that is somebody outside.
+    /// A connection to the agent's external service, if it has one.
     pub(super) async fn reach(
         &self,
         agent: Option<&Agent>,
@@ -68,18 +68,20 @@ impl Shared {
                 }
                 agent.counters.failed(failure.kind);
                 let id = Uuid::from_bytes(channel.id);
-                let (now, told_after) = (Instant::now(), patience / TOLD_AFTER_PART);
-                let tell = self
+                let (now, notify_after) = (Instant::now(), patience / NOTIFY_AFTER_PART);
+                let audience = self
                     .state()
                     .away
-                    .missed(job_task.agent, id, told_after, now);
+                    .missed(job_task.agent, id, notify_after, now);
                 let name = agent.config.name.as_str();
-                match tell {
-                    Tell::Operators => {
+                match audience {
+                    Audience::Operators => {
                         tracing::warn!(agent = name, reason = %failure, "an agent cannot be reached");
                     }
-                    Tell::Channel => self.tell(node, channel, job_task.job, name).await,
-                    Tell::Nobody => {}
+                    Audience::Channel => {
+                        self.notify_channel(node, channel, job_task.job, name).await
+                    }
+                    Audience::Nobody => {}
                 }
                 Err(Missed::Waits { since_ms })
             }
@@ -88,7 +90,7 @@ impl Shared {
 
     /// Says in a channel that an agent is away. It is an ordinary message: what replies to a command
     /// ends it.
-    async fn tell(&self, node: &Node, channel: &Arc<Channel>, job: Uuid, agent: &str) {
+    async fn notify_channel(&self, node: &Node, channel: &Arc<Channel>, job: Uuid, agent: &str) {
         // The next leader says it in the same words, under the same key: once.
         let (Ok(username), Ok(body), Ok(key)) = (
             Username::parse(agent),
@@ -107,7 +109,7 @@ impl Shared {
             call: None,
         };
         if let Err(error) = node.submit(channel, draft).await {
-            tracing::debug!(%job, agent, %error, "nobody was told that an agent is away");
+            tracing::debug!(%job, agent, %error, "the channel was not notified that an agent is away");
         }
     }
 

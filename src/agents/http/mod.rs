@@ -51,7 +51,7 @@ pub struct Client(Connector);
 
 /// An answer that is a success and has a body, which is still to come.
 #[derive(Debug)]
-pub struct Answer {
+pub struct StreamingResponse {
     pub headers: HeaderMap,
     body: Incoming,
     waits: Waits,
@@ -92,7 +92,7 @@ impl Client {
         timeouts: &Timeouts,
         headers: Vec<(HeaderName, HeaderValue)>,
         body: Bytes,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<StreamingResponse, Failure> {
         let Link {
             mut sender,
             connection,
@@ -116,7 +116,7 @@ impl Client {
             .map_err(|error| broken(&error))?;
         let status = response.status();
         let (parts, body) = response.into_parts();
-        let mut answer = Answer {
+        let mut answer = StreamingResponse {
             headers: parts.headers,
             body,
             waits: Waits::FirstWord { until, whole },
@@ -146,7 +146,7 @@ impl Client {
     }
 }
 
-impl Answer {
+impl StreamingResponse {
     /// The first word of the answer has come.
     pub fn has_begun(&mut self) {
         self.waits = Waits::Pause;

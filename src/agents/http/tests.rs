@@ -76,7 +76,7 @@ async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, text: &str) {
     let _ = stream.shutdown().await;
 }
 
-async fn post(client: &Client, url: &str) -> Result<Answer, Failure> {
+async fn post(client: &Client, url: &str) -> Result<StreamingResponse, Failure> {
     let endpoint = Endpoint::parse(url).unwrap();
     client
         .post(
@@ -137,7 +137,7 @@ async fn an_answer_that_is_none_is_final() {
 }
 
 #[tokio::test]
-async fn what_a_busy_server_asks_for_is_told() {
+async fn what_a_busy_server_asks_for_is_reported() {
     let busy = failure("HTTP/1.1 503 Later\r\nretry-after: 7\r\n\r\n").await;
     assert_eq!(busy.kind, FailureKind::Status(503));
     assert_eq!(busy.retry_after, Some(Duration::from_secs(7)));

@@ -31,7 +31,7 @@ pub enum End {
 }
 
 #[derive(Debug, Deserialize)]
-struct Answer {
+struct Completion {
     choices: Option<Vec<Choice>>,
     error: Option<Value>,
 }
@@ -48,14 +48,14 @@ struct Choice {
 #[derive(Debug, Deserialize)]
 struct Content {
     content: Option<Text>,
-    /// What the model says instead if it will not answer, in words for whoever asked.
+    /// What the model says instead if it will not answer, in words for the user who asked.
     refusal: Option<Text>,
 }
 
 /// Reads an answer or a piece of one. One that holds nothing of it is no error: some send pieces with
 /// figures alone.
 pub fn piece(json: &[u8]) -> Result<Piece, Failure> {
-    let answer: Answer = serde_json::from_slice(json)
+    let answer: Completion = serde_json::from_slice(json)
         .map_err(|_| garbage("the model's answer is not what the protocol says"))?;
     if answer.error.is_some() {
         // In the middle of a stream there is no other way to say so.

@@ -17,7 +17,7 @@ use crate::agents::question::tokens_of;
 #[derive(Debug, Serialize)]
 struct Request<'a> {
     model: &'a str,
-    messages: Vec<Turn>,
+    messages: Vec<ChatMessage>,
     stream: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_tokens: Option<u32>,
@@ -27,7 +27,7 @@ struct Request<'a> {
 
 /// What a role says until it is another one's turn.
 #[derive(Debug, Serialize)]
-struct Turn {
+struct ChatMessage {
     role: &'static str,
     content: String,
 }
@@ -81,10 +81,10 @@ pub fn request(config: &OpenAiConfig, dialect: Dialect, question: &Question) -> 
 }
 
 /// Goes on with the last turn if it is the same role's.
-fn say(turns: &mut Vec<Turn>, role: &'static str, text: &str) {
+fn say(turns: &mut Vec<ChatMessage>, role: &'static str, text: &str) {
     match turns.last_mut().filter(|last| last.role == role) {
         Some(last) => last.content.extend(["\n", text]),
-        None => turns.push(Turn {
+        None => turns.push(ChatMessage {
             role,
             content: text.to_owned(),
         }),
@@ -226,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn roles_alternate_whoever_spoke(
+        fn roles_alternate_for_any_order_of_authors(
             speakers in prop::collection::vec(0..3_usize, 0..12),
             prompt in prop::option::of("[a-z]{1,5}"),
             system_role in any::<bool>(),

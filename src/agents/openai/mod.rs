@@ -18,9 +18,9 @@ use hyper::http::header;
 use tokio::time::Instant;
 
 use super::config::OpenAiConfig;
-use super::http::Answer;
 use super::http::Client;
 use super::http::Link;
+use super::http::StreamingResponse;
 use super::partial::Partial;
 use super::question::Question;
 use super::retry::Failure;
@@ -91,7 +91,7 @@ impl OpenAi {
         client: &Client,
         mut link: Option<Link>,
         question: &Question,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<StreamingResponse, Failure> {
         let mut dialect = *self.dialect();
         let mut body = format::request(&self.config, dialect, question);
         let mut forms_left = OTHER_FORMS_MAX;
@@ -132,7 +132,7 @@ impl OpenAi {
         link: Option<Link>,
         question: &Question,
         body: Bytes,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<StreamingResponse, Failure> {
         let accept = match self.config.stream {
             true => HeaderValue::from_static("text/event-stream, application/json"),
             false => HeaderValue::from_static("application/json"),
@@ -173,7 +173,7 @@ fn is_early(refusal: FailureKind, after: Duration) -> bool {
     }
 }
 
-async fn read(mut answer: Answer, partial: &Partial) -> Result<(), Failure> {
+async fn read(mut answer: StreamingResponse, partial: &Partial) -> Result<(), Failure> {
     let mut reading = Reading::default();
     // A server that cannot stream answers in one piece, whatever it was asked for.
     if answer.media_type() != "text/event-stream" {
@@ -187,7 +187,7 @@ async fn read(mut answer: Answer, partial: &Partial) -> Result<(), Failure> {
         let chunk = match answer.chunk().await {
             Ok(Some(chunk)) => chunk,
             Ok(None) => return reading.finish(true, partial),
-            // Some say their last word and then forget to hang up.
+            // Some servers send their last token and then leave the connection open.
             Err(failure) => {
                 let ended = reading.finish(false, partial);
                 return ended.map_err(|ended| if ended.is_passing { failure } else { ended });
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_is_not_ready_is_told_from_one_that_fails() {
+    fn a_server_that_is_not_ready_differs_from_one_that_fails() {
         let early = |kind, seconds| is_early(kind, Duration::from_secs(seconds));
         assert!(early(FailureKind::Status(502), 0) && early(FailureKind::Status(503), 60));
         assert!(!early(FailureKind::Status(500), 0) && !early(FailureKind::Status(429), 0));

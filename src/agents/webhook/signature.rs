@@ -3,12 +3,11 @@
 //! There are two signatures, one of which is enough: ours, and that of the Standard Webhooks specification
 //! (1.0.0), for which there are libraries. Both have the same secret.
 //!
-//! Our header is `Accord-Signature: t=SECONDS,v1=HEX`, where HEX is the HMAC-SHA-256, in lower-case
-//! hexadecimal, of the text `SECONDS.BODY` under the shared secret; SECONDS is Unix time in whole
-//! seconds when the attempt began, BODY the request's body to the byte. A receiver recomputes it,
-//! compares in constant time, and refuses a time that is more than a few minutes away: so what
-//! somebody recorded cannot be sent again later. Within these minutes the `Idempotency-Key` tells
-//! repetitions apart (docs/agents.md).
+//! Our header is `Accord-Signature: t=SECONDS,v1=HEX`, where HEX is the HMAC-SHA-256, in lower-case hexadecimal, of
+//! the text `SECONDS.BODY` under the shared secret; SECONDS is Unix time in whole seconds when the attempt began,
+//! BODY the request's body to the byte. A receiver recomputes it, compares in constant time, and refuses a time that
+//! is more than a few minutes away: so a recorded request cannot be sent again later. Within these minutes the
+//! `Idempotency-Key` tells repetitions apart (docs/agents.md).
 
 use std::fmt::Write as _;
 

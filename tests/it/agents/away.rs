@@ -23,9 +23,9 @@ async fn until_away(apis: &[Api]) {
 }
 
 #[test]
-fn an_answer_comes_when_the_server_is_back_whoever_leads_then() {
+fn an_answer_comes_when_the_server_is_back_under_any_leader() {
     run(180, async {
-        // A channel is told after a sixtieth of the time.
+        // A channel is notified after a sixtieth of the time.
         let (socket, ask) = closed("ask", "attempts_max = 1\naway_timeout_ms = 300000");
         let cluster = cluster(&ask.replace("attempts_max = 4\n", "")).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
@@ -44,14 +44,17 @@ fn an_answer_comes_when_the_server_is_back_whoever_leads_then() {
         let job: Value = other.get(&path).await.unwrap().json().unwrap();
         assert_eq!(job["state"], "pending");
         assert_eq!(job["attempt"], 0);
-        let told = wait_until("what the channel is told", SOON, || async {
+        let notice = wait_until("what the channel is told", SOON, || async {
             let all = other.read_all(&channel, Consistency::Linearizable).await;
             let all = all.map_err(|error| error.to_string())?;
             all.get(1).cloned().ok_or_else(|| "nothing".to_owned())
         });
-        let told = told.await.unwrap();
-        assert!(told.message.starts_with("I cannot be reached"), "{told:?}");
-        assert_eq!((told.username.as_str(), told.reply_to), ("ask", None));
+        let notice = notice.await.unwrap();
+        assert!(
+            notice.message.starts_with("I cannot be reached"),
+            "{notice:?}"
+        );
+        assert_eq!((notice.username.as_str(), notice.reply_to), ("ask", None));
 
         cluster.kill(leader).unwrap();
         until_away(&others).await;

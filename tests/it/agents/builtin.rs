@@ -52,7 +52,7 @@ fn commands_are_understood_on_every_way_in_and_answered_once() {
 }
 
 #[test]
-fn who_mistypes_a_command_is_told_alone() {
+fn only_the_author_of_a_mistyped_command_gets_a_hint() {
     run(120, async {
         let cluster = cluster(BUILTIN).await;
         let api = cluster.api(1);

@@ -8,9 +8,9 @@ use accord_jepsen::{ClusterOptions, LimitOptions, wait_until};
 use super::{BUILTIN, closed, cluster, endpoint, openai, reply_to, with_replies};
 use crate::support::{SOON, options, run, started};
 
-/// What the endpoint is told, how often it must be asked then, and whether that ends with an answer.
-/// On a busy machine it may be asked more often: whatever takes too long is a failure like others.
-const TOLD: [(&str, u64, bool); 18] = [
+/// What the endpoint is instructed to do, how often it must be asked then, and whether that ends with an answer. On a
+/// busy machine it may be asked more often: whatever takes too long is a failure like others.
+const SCRIPTS: [(&str, u64, bool); 18] = [
     ("ok", 1, true),
     ("whole", 1, true),
     ("drip", 1, true),
@@ -49,8 +49,8 @@ fn every_failure_ends_in_one_reply() {
         let channel = api.new_channel().await.unwrap();
         let mut commands = Vec::new();
         for agent in ["ask", "slow"] {
-            for (told, calls, is_answered) in TOLD {
-                let text = format!("/{agent} {told}: why?");
+            for (script, calls, is_answered) in SCRIPTS {
+                let text = format!("/{agent} {script}: why?");
                 let command = api.post(&channel, "ann", &text).await.unwrap();
                 commands.push((command, calls, is_answered));
             }
@@ -88,8 +88,8 @@ fn a_model_may_think_and_what_it_leaves_unsaid_is_marked() {
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         let mut commands = Vec::new();
-        for told in ["think", "short", "refusal"] {
-            let text = format!("/ask {told}: why?");
+        for script in ["think", "short", "refusal"] {
+            let text = format!("/ask {script}: why?");
             commands.push(api.post(&channel, "ann", &text).await.unwrap());
         }
         let all = with_replies(&api, &channel, 3).await;
@@ -159,7 +159,7 @@ fn a_model_is_shown_the_conversation_and_a_webhook_signs() {
 
         let ledger = endpoint.ledger();
         let shown = &ledger[&asked.id];
-        let told: Vec<&str> = shown
+        let contents: Vec<&str> = shown
             .messages
             .iter()
             .map(|message| message["content"].as_str().unwrap())
@@ -167,7 +167,7 @@ fn a_model_is_shown_the_conversation_and_a_webhook_signs() {
         let about =
             "Your name is \"ask\". Messages begin with the name of who wrote them; yours do not.";
         assert_eq!(
-            told,
+            contents,
             [
                 &format!("Be brief.\n\n{about}"),
                 "bea: two\nbea: three\nann: /ask why?"

@@ -1,4 +1,4 @@
-//! Commands that are for later, and channels that have no room for more.
+//! Commands that are for later, and channels that accept no more.
 
 use accord_jepsen::agents::Endpoint;
 use accord_jepsen::{Api, ChannelRef, Consistency, wait_until};
@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::{BUILTIN, cluster, endpoint, openai, reply_to, with_replies};
 use crate::support::{SOON, assert_problem, run};
 
-/// Commands to those outside that a channel has room for.
-const ROOM: usize = 240;
+/// How many commands for external services a channel accepts.
+const OUTWARD_MAX: usize = 240;
 
 /// Puts a message of ann's down for later, and returns its id.
 async fn schedule(api: &Api, channel: &ChannelRef, text: &str, deliver_at: u64) -> String {
@@ -51,7 +51,7 @@ fn a_full_channel_takes_messages_and_the_commands_that_empty_it() {
         let cluster = cluster(&format!("{BUILTIN}{ask}")).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
-        for number in 0..ROOM {
+        for number in 0..OUTWARD_MAX {
             let text = format!("/ask hang: {number}");
             api.post(&channel, "ann", &text).await.unwrap();
         }
@@ -61,7 +61,7 @@ fn a_full_channel_takes_messages_and_the_commands_that_empty_it() {
         assert_problem(&refused, 429);
         assert!(refused.header("retry-after").is_some());
 
-        // A command whose time has come waits for room, and what comes after it does not wait for it.
+        // A command whose time has come waits for capacity, and what comes after it does not wait for it.
         let command = schedule(&api, &channel, "/ask ok: later?", 946_684_800_001).await;
         let message = schedule(&api, &channel, "behind it", 946_684_800_002).await;
         let delivered = wait_until("the message", SOON, || async {
@@ -86,6 +86,6 @@ fn a_full_channel_takes_messages_and_the_commands_that_empty_it() {
         let answer = Endpoint::answer_to(&command.id);
         assert_eq!(reply_to(&all, command).message, answer);
         // The message, and three commands with their replies.
-        assert_eq!(all.len(), ROOM + 1 + 2 * 3);
+        assert_eq!(all.len(), OUTWARD_MAX + 1 + 2 * 3);
     });
 }

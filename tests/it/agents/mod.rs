@@ -1,5 +1,4 @@
-//! Agents: commands and their replies, over the sockets of real nodes, with a model server that fails
-//! as it is told.
+//! Agents: commands and their replies, over the sockets of real nodes, with a model server that fails on demand.
 
 mod away;
 mod builtin;

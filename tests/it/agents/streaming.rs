@@ -98,7 +98,7 @@ fn an_answer_is_seen_while_it_is_made_also_by_those_who_come_late() {
                 other => panic!("{other:?} on a plain socket"),
             }
         }
-        // Whoever comes now sees no stream: it has become the message.
+        // A client that connects now sees no stream: it has become the message.
         let (mut later, head) = rich(&second, &channel, "later").await;
         assert_eq!(head, 2);
         first.post(&channel, "ann", "the end").await.unwrap();

@@ -56,7 +56,7 @@ fn who_is_silent_is_refused_nothing_and_who_stops_in_the_middle_is() {
         .await;
         let api = cluster.api(1);
         let slow = async || {
-            // In a connection of its own: one that rests may end just when it is used again.
+            // In a connection of its own: one that is idle may end just when it is used again.
             let request = b"GET /metrics HTTP/1.1\r\nHost: accord\r\nConnection: close\r\n\r\n";
             let metrics = raw::exchange(api.address(), request).await.unwrap().text();
             let name = "accord_http_rejected_total{reason=\"slow\"} ";

@@ -1,4 +1,4 @@
-//! What stands between a client's program and a node: connections that rest, a proxy, a browser.
+//! What stands between a client's program and a node: idle connections, a proxy, a browser.
 
 mod connections;
 mod proxy;

@@ -114,7 +114,7 @@ fn events_and_sockets_come_through_nginx_at_once() {
 
 /// The page answers each message that its `EventSource` gets.
 #[test]
-fn a_page_that_was_opened_in_an_outage_hears_when_it_is_over() {
+fn a_page_that_was_opened_in_an_outage_receives_messages_after_it() {
     let (Some(nginx), Some(browser)) = (
         tool(&["nginx"]),
         tool(&["chromium", "google-chrome", "chrome"]),
