@@ -1,0 +1,213 @@
+// Keeps one socket to some node, with a valid token, until a close code says that trying is useless.
+
+import { AccordError } from "./error.js";
+import { backoffMs, isTransient, Timer } from "./retry.js";
+import { ABNORMAL, Socket } from "./socket.js";
+
+/** @import { ClientFrame, ServerFrame } from "./frames.js" */
+/** @import { ConnectionState, Options } from "./types.js" */
+
+/**
+ * @typedef {Options & {
+ *   nodes: import("./nodes.js").Nodes,
+ *   tokens: import("./tokens.js").Tokens,
+ *   pingMs: number,
+ *   timeoutMs: number,
+ * }} Settings
+ */
+/** @typedef {{onState(): void, onFrame(frame: ServerFrame): void}} Route */
+
+/** Accord's own close codes are this plus an HTTP status. */
+export const STATUS_CODES = 4000;
+const BAD_REQUEST = 4400;
+const UNAUTHENTICATED = 4401;
+const TOO_FAST = 4429;
+const FINAL_CODES = [BAD_REQUEST, 4403, 4404];
+/** Only a connection that lasted this long resets the back-off. */
+const STABLE_MS = 5_000;
+/** The old token and two fresh ones: a single node may lag behind a rotation of keys. */
+const REFUSALS_MAX = 3;
+/** The least wait after a rate limit, and between renewals of a token. */
+const PAUSE_MS = 1_000;
+
+export class Connection {
+  /** @type {ConnectionState} */
+  state;
+  /** @type {Map<string | undefined, Route>} By the channel's id. */
+  routes = new Map();
+  #settings;
+  #onState;
+  /** @type {Socket | undefined} */
+  #socket;
+  /** @type {string | undefined} */
+  #token;
+  #retry = new Timer();
+  #renewal = new Timer();
+  #isWaiting = false;
+  #failures = 0;
+  #refusals = 0;
+
+  /**
+   * @param {Settings} settings
+   * @param {(state: ConnectionState) => void} onState
+   */
+  constructor(settings, onState) {
+    this.#settings = settings;
+    this.#onState = onState;
+    this.state = { status: "connecting", username: settings.username };
+    globalThis.addEventListener?.("online", this.wake);
+    globalThis.addEventListener?.("offline", this.wake);
+    this.#open();
+  }
+
+  /** @param {ClientFrame} frame Dropped without a connection; channels repeat what matters. */
+  send(frame) {
+    if (this.state.node) this.#socket?.send(frame);
+  }
+
+  /** The network changed. Even `offline` is only a hint: a node on this machine stays reachable. */
+  wake = () => {
+    this.#failures = 0;
+    if (this.#isWaiting) this.#open();
+    else this.#socket?.probe();
+  };
+
+  /** Leaves a node that answers but cannot serve: it may be cut off from the others. */
+  failOver() {
+    if (this.#settings.nodes.urls.length > 1) this.#socket?.end(ABNORMAL, "the node cannot serve requests");
+  }
+
+  /**
+   * @param {number} code
+   * @param {string} reason
+   */
+  close(code, reason) {
+    if (this.#isClosed) return;
+    globalThis.removeEventListener?.("online", this.wake);
+    globalThis.removeEventListener?.("offline", this.wake);
+    this.#isWaiting = false;
+    this.#retry.clear();
+    this.#disconnect("closed", code, reason);
+    this.#socket?.end(code, reason);
+  }
+
+  get #isClosed() {
+    return this.state.status === "closed";
+  }
+
+  async #open() {
+    this.#isWaiting = false;
+    this.#retry.clear();
+    try {
+      this.#token = await this.#settings.tokens.get();
+      if (!this.#isClosed) this.#dial(this.#settings.nodes.urls[0]);
+    } catch (error) {
+      // Any other error is the runtime's: it has no WebSocket, or forbids this address.
+      if (!(error instanceof AccordError)) this.close(BAD_REQUEST, String(error));
+      else if (isTransient(error)) this.#ended(ABNORMAL, error.message);
+      else this.close(STATUS_CODES + error.status, error.message);
+    }
+  }
+
+  /** @param {string} url */
+  #dial(url) {
+    // Once known, the name is always sent: one user's pending messages must not leave under another's token.
+    const { username } = this.state;
+    const query = username ? `?username=${encodeURIComponent(username)}` : "";
+    this.#socket = new Socket(
+      `${url.replace("http", "ws")}/api/connect${query}`,
+      this.#token,
+      this.#settings,
+      (frame) => this.#receive(frame, url),
+      (code, reason) => {
+        this.#settings.nodes.demote(url);
+        this.#ended(code, reason);
+      },
+    );
+  }
+
+  /**
+   * @param {ServerFrame} frame
+   * @param {string} url
+   */
+  #receive(frame, url) {
+    if (frame.type === "hello") {
+      this.#refusals = 0;
+      this.#retry.set(STABLE_MS, () => {
+        this.#failures = 0;
+      });
+      this.#update({
+        status: "connected",
+        node: { id: frame.node, url },
+        username: this.state.username ?? frame.username,
+      });
+    } else if (frame.type === "expiring") {
+      this.#renewWithin(frame.in_ms);
+    } else {
+      this.routes.get(frame.channel)?.onFrame(frame);
+    }
+  }
+
+  /**
+   * Waits half of the time: a token that lives less than a minute is announced as expiring at once.
+   * @param {number} leftMs
+   */
+  #renewWithin(leftMs) {
+    const { tokens } = this.#settings;
+    const socket = this.#socket;
+    if (!tokens.isRenewable) return;
+    this.#renewal.set(Math.max(leftMs / 2, PAUSE_MS), async () => {
+      tokens.discard(this.#token);
+      try {
+        const token = await tokens.get();
+        if (socket === this.#socket && token && token !== this.#token) {
+          this.#token = token;
+          return this.send({ type: "auth", token });
+        }
+      } catch (thrown) {
+        const error = /** @type {AccordError} */ (thrown);
+        if (!isTransient(error)) this.close(STATUS_CODES + error.status, error.message);
+      }
+      // Ends at the latest when the node closes the socket of the expired token.
+      if (socket === this.#socket) this.#renewWithin(leftMs / 2);
+    });
+  }
+
+  /**
+   * @param {number} code
+   * @param {string} reason
+   */
+  #ended(code, reason) {
+    const { nodes, tokens } = this.#settings;
+    this.#socket = undefined;
+    this.#renewal.clear();
+    if (FINAL_CODES.includes(code)) this.close(code, reason);
+    if (code === UNAUTHENTICATED) {
+      tokens.discard(this.#token);
+      const mayChange = tokens.isRenewable || this.#settings.cookie;
+      if (!mayChange || ++this.#refusals >= REFUSALS_MAX) this.close(code, reason);
+    }
+    if (this.#isClosed) return;
+    // Failed attempts do not hide why the last connection ended.
+    if (this.state.node || !this.state.previous) this.#disconnect("connecting", code, reason);
+    const rounds = Math.floor(this.#failures++ / nodes.urls.length);
+    this.#isWaiting = true;
+    this.#retry.set(backoffMs(rounds) + (code === TOO_FAST ? PAUSE_MS : 0), () => this.#open());
+  }
+
+  /**
+   * @param {"connecting" | "closed"} status
+   * @param {number} code
+   * @param {string} reason
+   */
+  #disconnect(status, code, reason) {
+    this.#update({ status, code, reason, node: undefined, previous: this.state.node ?? this.state.previous });
+  }
+
+  /** @param {Partial<ConnectionState>} change */
+  #update(change) {
+    this.state = { ...this.state, ...change };
+    this.#onState(this.state);
+    for (const route of this.routes.values()) route.onState();
+  }
+}

@@ -1,0 +1,25 @@
+// The frames of `/api/connect`, as docs/protocol.md describes them.
+
+/** @import { Answer, Message, Presence } from "./types.js" */
+
+/** @typedef {{status: number, problem?: string, message: string}} Problem */
+/** @typedef {Answer & {offset: number}} Delta */
+/** @typedef {{username: string, event: "join" | "leave"}} PresenceChange */
+/** @typedef {{type: string, channel?: string, nonce?: string, [field: string]: unknown}} ClientFrame */
+
+/**
+ * @typedef {{channel?: string, nonce?: string} & (
+ *   | {type: "hello", node: number, username: string}
+ *   | {type: "expiring", in_ms: number}
+ *   | {type: "joined", seq: number} & Presence
+ *   | {type: "left"} & (Problem | {status?: undefined})
+ *   | {type: "error"} & Problem
+ *   | {type: "message" | "ack"} & Message
+ *   | {type: "typing", username: string}
+ *   | {type: "presence"} & PresenceChange
+ *   | {type: "occupancy"} & Presence
+ *   | {type: "agent_delta"} & Delta
+ * )} ServerFrame
+ */
+
+export {};

@@ -1,0 +1,88 @@
+// Requests that fail over. Each can be repeated: a POST carries the same key in every attempt.
+
+import { AccordError, checkArgument } from "./error.js";
+import { abortable, backoffMs, isTransient, randomKey } from "./retry.js";
+
+/** How often each node is tried. */
+const ROUNDS = 3;
+/** A node waits about this long for a leader before it answers 503. */
+const LEADER_WAIT_MS = 5_000;
+/** A longer `Retry-After` is the application's to wait for. */
+const RETRY_AFTER_MS_MAX = 10_000;
+
+/**
+ * @param {import("./connection.js").Settings} settings
+ * @param {string} path
+ * @param {import("./types.js").RequestOptions} options
+ */
+export async function request(settings, path, options) {
+  // Anything else could extend the host's name, and send the token there.
+  checkArgument(path[0] === "/", 'A path must begin with "/".');
+  const { nodes, tokens } = settings;
+  const { signal = new AbortController().signal } = options;
+  const init = prepare(options, settings.cookie);
+  let mayRenew = tokens.isRenewable;
+  for (let attempts = 1; ; attempts++) {
+    const token = await abortable(tokens.get(), signal);
+    if (token) init.headers.set("Authorization", `Bearer ${token}`);
+    const [url] = nodes.urls;
+    const deadline = AbortSignal.any([signal, AbortSignal.timeout(settings.timeoutMs + LEADER_WAIT_MS)]);
+    const { body, error, retryAfterMs = 0 } = await attempt(url + path, { ...init, signal: deadline });
+    if (!error) return body;
+    signal.throwIfAborted();
+    if (error.status === 401 && mayRenew) {
+      mayRenew = false;
+      tokens.discard(token);
+      continue;
+    }
+    const rounds = attempts / nodes.urls.length;
+    if (!isTransient(error) || rounds >= ROUNDS || retryAfterMs > RETRY_AFTER_MS_MAX) throw error;
+    const isLimited = error.status === 429;
+    if (!isLimited) nodes.demote(url);
+    if (isLimited || Number.isInteger(rounds)) {
+      await abortable(
+        new Promise((resolve) => setTimeout(resolve, retryAfterMs + backoffMs(rounds))),
+        signal,
+      );
+    }
+  }
+}
+
+/**
+ * @param {import("./types.js").RequestOptions} options
+ * @param {boolean} [cookie]
+ * @returns {RequestInit & {headers: Headers}}
+ */
+function prepare(options, cookie) {
+  const body = JSON.stringify(options.body);
+  const method = options.method?.toUpperCase() ?? (body ? "POST" : "GET");
+  checkArgument(!body || method !== "GET", "A GET has no body.");
+  const headers = new Headers(options.headers);
+  if (body) headers.set("Content-Type", "application/json");
+  if (method === "POST" && !headers.has("Idempotency-Key"))
+    headers.set("Idempotency-Key", options.key ?? randomKey());
+  return { method, headers, body, credentials: cookie ? "include" : "same-origin" };
+}
+
+/**
+ * @param {string} url
+ * @param {RequestInit} init
+ */
+async function attempt(url, init) {
+  try {
+    const response = await fetch(url, init);
+    const { ok, status, headers } = response;
+    const text = await response.text();
+    const body = text && headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text || undefined;
+    if (ok) return { body };
+    return {
+      error: new AccordError(body?.message ?? `The node answered ${status}.`, status, body?.type),
+      retryAfterMs: Number(headers.get("Retry-After")) * 1000 || 0,
+    };
+  } catch {
+    // A browser does not tell a refused origin from a dead host.
+    return {
+      error: new AccordError("No node answers, or this origin is not allowed.", 0, "/problems/unreachable"),
+    };
+  }
+}

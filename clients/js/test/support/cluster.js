@@ -1,0 +1,171 @@
+// A real cluster of the program that $ACCORD names, on free ports and in a temporary folder.
+
+import { spawn } from "node:child_process";
+import { createHmac, randomBytes, randomInt, randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { until } from "./until.js";
+
+/**
+ * `auth` holds lines of `[auth]`, `config` further sections. `tokens` adds the secret that `token()` signs with.
+ */
+export async function startCluster({ size = 3, tokens = false, auth = "", config = "" } = {}) {
+  if (!process.env.ACCORD) throw new Error("Set ACCORD to the path of the accord program.");
+  const folder = mkdtempSync(join(tmpdir(), "accord-js-"));
+  const file = join(folder, "cluster.toml");
+  const secret = tokens ? randomBytes(32).toString("hex") : undefined;
+  const lines = ["[cluster]", `name = "test-${randomInt(1e9)}"`, `replication = ${Math.min(size, 3)}`];
+  const nodes = [];
+  for (let id = 1; id <= size; id++) {
+    const api = `127.0.0.1:${await freePort()}`;
+    lines.push("[[node]]", `id = ${id}`, `api = "${api}"`, `peer = "127.0.0.1:${await freePort()}"`);
+    lines.push(`data_dir = "${folder}/${id}"`);
+    nodes.push(new Node(id, `http://${api}`, file));
+  }
+  if (secret) writeFileSync(join(folder, "secret"), secret, { mode: 0o600 });
+  lines.push(
+    "[auth]",
+    secret ? `hmac_secret_file = "${folder}/secret"` : 'anonymous = "write"',
+    auth,
+    config,
+  );
+  writeFileSync(file, lines.join("\n"));
+  const cluster = new Cluster(nodes, folder, secret);
+  try {
+    await cluster.heal();
+  } catch (error) {
+    await cluster.stop();
+    throw error;
+  }
+  return cluster;
+}
+
+class Cluster {
+  constructor(nodes, folder, secret) {
+    Object.assign(this, { nodes, folder, secret, urls: nodes.map((node) => node.url) });
+  }
+
+  node(id) {
+    return this.nodes[id - 1];
+  }
+
+  token(user, { allow = ["read", "write"], seconds = 3600 } = {}) {
+    const claims = {
+      sub: user,
+      jti: randomUUID(),
+      exp: Math.ceil(Date.now() / 1000) + seconds,
+      accord: [{ server: "*", channel: "*", allow }],
+    };
+    const signed = [{ alg: "HS256", typ: "JWT" }, claims]
+      .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))
+      .join(".");
+    return `${signed}.${createHmac("sha256", this.secret).update(signed).digest("base64url")}`;
+  }
+
+  /** Asks a running node with all rights, without the client under test. */
+  async request(path, body, method = body ? "POST" : "GET") {
+    const headers = { "Content-Type": "application/json", "Idempotency-Key": randomUUID() };
+    if (this.secret)
+      headers.Authorization = `Bearer ${this.token("sample-admin", { allow: ["manage", "impersonate"] })}`;
+    const response = await until(`an answer to ${path}`, async () => {
+      const { url } = this.nodes.find((node) => node.isUp);
+      // A pooled connection may be one to a process that was killed since.
+      const answer = await fetch(url + path, { method, headers, body: JSON.stringify(body) }).catch(() => {});
+      return ![429, 503].includes(answer?.status) && answer;
+    });
+    const text = await response.text();
+    if (!response.ok) throw new Error(`${method} ${path}: ${text}`);
+    return text && JSON.parse(text);
+  }
+
+  /** A new channel in a new server. */
+  async channel(name = "general") {
+    const { id: server } = await this.request("/api/servers", { name: "Sample server" });
+    const { id } = await this.request(`/api/servers/${server}/channels`, { name });
+    return { server, id, path: `/api/servers/${server}/channels/${id}` };
+  }
+
+  post(channel, message, username = "sample-poster") {
+    return this.request(`${channel.path}/messages`, { username, message });
+  }
+
+  /** Oldest first. */
+  messages(channel) {
+    return this.request(`${channel.path}/messages?after=0&limit=1000`);
+  }
+
+  async heal() {
+    await Promise.all(this.nodes.map((node) => node.start()));
+  }
+
+  async stop() {
+    await Promise.all(this.nodes.map((node) => node.kill()));
+    rmSync(this.folder, { recursive: true, force: true });
+  }
+}
+
+class Node {
+  isUp = false;
+  #child;
+  #log = "";
+
+  constructor(id, url, file) {
+    Object.assign(this, { id, url, file });
+  }
+
+  /** Starts or thaws the node, and waits until it is ready. */
+  async start() {
+    if (this.#child) this.#child.kill("SIGCONT");
+    else this.#spawn();
+    await until(`node ${this.id} to be ready`, () => {
+      if (!this.#child) throw new Error(`Node ${this.id} ended:\n${this.#log}`);
+      return fetch(`${this.url}/readyz`).then(
+        (response) => response.ok,
+        () => false,
+      );
+    });
+    this.isUp = true;
+  }
+
+  async kill(signal = "SIGKILL") {
+    this.isUp = false;
+    if (!this.#child) return;
+    this.#child.kill(signal);
+    await once(this.#child, "close");
+  }
+
+  freeze() {
+    this.isUp = false;
+    this.#child.kill("SIGSTOP");
+  }
+
+  #spawn() {
+    const args = ["serve", "--config", this.file, "--node", this.id, "--exit-with-parent"];
+    this.#child = spawn(process.env.ACCORD, args, { stdio: ["pipe", "ignore", "pipe"] });
+    const log = (text) => {
+      this.#log = (this.#log + text).slice(-4000);
+    };
+    this.#child.stderr.on("data", log);
+    this.#child.on("error", log).on("close", () => {
+      this.#child = undefined;
+    });
+  }
+}
+
+const taken = new Set();
+
+/** Below the ephemeral range, so that no outgoing connection takes the port of a node that is down. */
+export function freePort() {
+  return until("a free port", () => {
+    const port = randomInt(12_000, 32_000);
+    if (taken.has(port)) return false;
+    taken.add(port);
+    return new Promise((resolve) => {
+      const server = createServer().on("error", () => resolve(false));
+      server.listen(port, "127.0.0.1", () => server.close(() => resolve(port)));
+    });
+  });
+}
