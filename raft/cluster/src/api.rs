@@ -283,10 +283,10 @@ pub enum ReadError {
 /// so it must be quick and must not block. Channels are named by their groups here, which a replica
 /// knows without asking the directory.
 pub trait Delivery: Send + Sync + 'static {
-    /// `batch` follows without a gap on what was delivered before for this channel, from
-    /// [`Attachment::head`] on. Batches of channels without an attachment may come too.
-    /// While this node's disk is full they come from others, and some may come again when it is not.
-    /// Whoever looks finds it from now on; nobody is woken for it before [`Delivery::announce`].
+    /// `batch` follows without a gap on what was delivered before for this channel, from [`Attachment::head`] on.
+    /// Batches of channels without an attachment may come too. While this node's disk is full they come from others,
+    /// and some may come again when it is not. Readers find it from now on; no socket is woken for it before
+    /// [`Delivery::announce`].
     fn committed(&self, channel: GroupId, batch: &Arc<Committed>);
 
     /// Wakes those who wait for what was committed. Senders' answers are on their way by then: in
@@ -300,20 +300,36 @@ pub trait Delivery: Send + Sync + 'static {
     /// Something that a node broadcast to all: unreplicated, best effort, unordered.
     fn ephemeral(&self, channel: GroupId, event: &Bytes);
 
-    /// The channels whose messages somebody on this node waits for.
+    /// What another node passed to [`Node::send_presence`](crate::Node::send_presence). False refuses it.
+    fn presence(&self, _from: NodeId, _update: &Bytes) -> bool {
+        false
+    }
+
+    /// The channels whose messages a subscriber on this node waits for.
     fn followed(&self) -> Vec<GroupId>;
 
     /// Whether this is one of them.
     fn follows(&self, channel: GroupId) -> bool;
 }
 
-/// This node's standing wish to be told of a channel's messages; ends when dropped.
+/// This node's subscription to a channel's messages; ends when dropped.
 #[derive(Debug)]
 pub struct Attachment {
     /// Messages above this seq are delivered; those up to it are read with `messages`.
     pub head: u64,
     /// Ends a feed when dropped.
     pub(crate) _hold: Option<tokio::sync::oneshot::Sender<()>>,
+}
+
+/// A group got another leader.
+#[derive(Clone, Debug)]
+pub struct LeaderChange {
+    /// When this node saw it, in Unix milliseconds.
+    pub at_ms: u64,
+    pub group: u64,
+    /// `None` for the directory, and for a channel that this node has not looked up.
+    pub channel: Option<Arc<Channel>>,
+    pub leader: NodeId,
 }
 
 /// The cluster as this node sees it.

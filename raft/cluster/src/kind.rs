@@ -26,11 +26,11 @@ pub(crate) const TERM: u8 = URGENT | 14;
 pub(crate) const DISK_SPACE: u8 = 15;
 /// Asks a follower in which of a leader's idle groups it has caught up, and when they were used there.
 pub(crate) const CAUGHT_UP: u8 = 16;
-/// Tells it which of them the leader has closed.
+/// Notifies it which of them the leader has closed.
 pub(crate) const HIBERNATE: u8 = 17;
 /// Asks how far the replicas of some groups are, without opening those that hibernate.
 pub(crate) const POSITIONS: u8 = 18;
-/// Tells a leader that the sender lacks entries that should be on their way.
+/// Notifies a leader that the sender lacks entries that should be on their way.
 pub(crate) const FALL_BACK: u8 = 20;
 /// A read of jobs or scheduled messages.
 pub(crate) const AGENDA: u8 = 22;
@@ -44,6 +44,8 @@ pub(crate) const DISKS_SEEN: u8 = 25;
 pub(crate) const CLOCK: u8 = URGENT | 26;
 /// Whether the receiver holds other entries at some positions of groups.
 pub(crate) const DIFFERS: u8 = 27;
+/// Which users have come to the sender's sockets, and which have gone.
+pub(crate) const PRESENCE: u8 = 28;
 
 /// An answer that is one number, such as a log index or a term.
 pub(crate) fn number(answer: &[u8]) -> Option<u64> {

@@ -6,10 +6,11 @@ use accord_storage::vital;
 
 use super::Elections;
 use super::Line;
+use crate::api::LeaderChange;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 
-/// Has somebody look for a new leader when there is none any more, and tells the agenda which groups this node
+/// Starts the search for a new leader when there is none any more, and reports to the agenda which groups this node
 /// leads. Ends the process if the replica fails.
 pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &Arc<Replica>) {
     let mut changes = replica.consensus.leader_changes();
@@ -18,11 +19,12 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
     let following = async move {
         let mut led_term = None;
         let mut had_leader = false;
+        let mut last_leader = changes.leader().likely();
         loop {
             let view = changes.leader();
             // This node may also wait for a quorum to confirm that it goes on.
             let has_leader = view.leader.is_some() || view.remembered == Some(node);
-            // Candidates can depose each other's winner; somebody must begin again then.
+            // Candidates can depose each other's winner; one replica must begin again then.
             if had_leader
                 && !has_leader
                 && let Some(group) = group.upgrade()
@@ -32,6 +34,19 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 elections.ensure_leader(&group, Line::Lost);
             }
             had_leader = has_leader;
+            if let Some(leader) = view.leader
+                && last_leader
+                    .replace(leader)
+                    .is_some_and(|last| last != leader)
+                && let Some(elections) = elections.upgrade()
+            {
+                elections.log.push(LeaderChange {
+                    at_ms: elections.ctx.clocks.now_ms(),
+                    group: id.0,
+                    channel: group.upgrade().and_then(|group| group.record().cloned()),
+                    leader,
+                });
+            }
             let leads = (view.leader == Some(node)).then_some(view.term);
             if leads.is_some() && leads != led_term {
                 tracing::debug!(group = id.0, term = view.term, "leads a group");

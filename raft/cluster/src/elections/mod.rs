@@ -14,6 +14,7 @@
 
 mod campaign;
 mod follow;
+mod log;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,7 @@ use campaign::has_quorum;
 use campaign::is_led;
 use campaign::led_within;
 use campaign::others;
+use log::LeaderLog;
 
 /// Between two tries of one candidate: the others may not have seen the death yet.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
@@ -57,6 +59,7 @@ pub(crate) struct Elections {
     /// Permits for the elections that this node stands for.
     asked: Semaphore,
     lost: Semaphore,
+    pub(crate) log: LeaderLog,
 }
 
 impl Elections {
@@ -66,6 +69,7 @@ impl Elections {
             timers: Arc::clone(timers),
             asked: Semaphore::new(CAMPAIGNS_MAX),
             lost: Semaphore::new(CAMPAIGNS_MAX),
+            log: LeaderLog::default(),
         })
     }
 

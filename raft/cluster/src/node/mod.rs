@@ -235,6 +235,16 @@ impl Node {
         }
     }
 
+    /// Hands an update to the [`Delivery::presence`](crate::Delivery::presence) of another node. False if that node
+    /// is down, refuses the update, or runs a program without presence.
+    pub async fn send_presence(&self, to: NodeId, update: Bytes) -> bool {
+        let Some(peer) = self.ctx().peer(to).filter(|peer| peer.is_up()) else {
+            return false;
+        };
+        let call = peer.call(kind::PRESENCE, update, kind::APPEND_DEADLINE);
+        call.await.is_ok()
+    }
+
     /// About a second from now, together with the node's own periodic work, so that an idle node wakes up
     /// once for all.
     pub fn next_beat(&self) -> Instant {

@@ -10,6 +10,7 @@ use super::metrics;
 use super::state_hash;
 use crate::api::Channel;
 use crate::api::ChannelStatus;
+use crate::api::LeaderChange;
 use crate::api::MemberStatus;
 use crate::api::Metrics;
 use crate::api::ReadError;
@@ -100,6 +101,11 @@ impl Node {
     /// Unix time in milliseconds, by the clocks of all nodes: what jobs and messages are stamped with.
     pub fn unix_ms(&self) -> u64 {
         self.ctx().clocks.now_ms()
+    }
+
+    /// The last changes that this node has seen since its start, oldest first.
+    pub fn leader_changes(&self) -> Vec<LeaderChange> {
+        self.groups().elections.log.recent()
     }
 
     pub fn metrics(&self) -> Metrics {

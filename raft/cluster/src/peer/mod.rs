@@ -24,6 +24,7 @@ mod introduce;
 pub(crate) mod links;
 mod positions;
 mod pre_vote;
+mod presence;
 mod read;
 mod read_index;
 mod recovers;
@@ -102,7 +103,8 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<introduce::Introduce>()
     .with::<disks_seen::DisksSeen>()
     .with::<clock::Clock>()
-    .with::<differs::Differs>();
+    .with::<differs::Differs>()
+    .with::<presence::Presence>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -227,6 +229,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=27).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=28).collect::<Vec<_>>());
     }
 }

@@ -1,0 +1,28 @@
+//! The last changes of leader, for an operator to look at.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use accord_runtime::lock::lock;
+
+use crate::api::LeaderChange;
+
+/// Enough to show what the last failover did; metrics count the rest.
+const CHANGES_MAX: usize = 100;
+
+#[derive(Default)]
+pub(crate) struct LeaderLog(Mutex<VecDeque<LeaderChange>>);
+
+impl LeaderLog {
+    pub(super) fn push(&self, change: LeaderChange) {
+        let mut changes = lock(&self.0);
+        if changes.len() == CHANGES_MAX {
+            changes.pop_front();
+        }
+        changes.push_back(change);
+    }
+
+    pub(crate) fn recent(&self) -> Vec<LeaderChange> {
+        lock(&self.0).iter().cloned().collect()
+    }
+}

@@ -1,0 +1,31 @@
+//! Which users have come to another node's sockets, and which have gone. The body is the edge's.
+
+use std::sync::Arc;
+
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+use accord_transport::Reply;
+use bytes::Bytes;
+
+use super::Request;
+use crate::kind;
+use crate::services::Services;
+
+pub(super) struct Presence;
+
+impl Request for Presence {
+    const KIND: u8 = kind::PRESENCE;
+
+    fn handle(
+        services: &Arc<Services>,
+        from: NodeId,
+        body: Bytes,
+        reply: Reply,
+    ) -> Result<(), Rejection> {
+        match services.ctx.delivery.presence(from, &body) {
+            true => reply.ok(Bytes::new()),
+            false => reply.refuse("the update does not follow what this node has"),
+        }
+        Ok(())
+    }
+}
