@@ -68,7 +68,7 @@ if [[ "$ROCKSDB_LIB_DIR" != "$ACCORD_ROCKSDB_SOURCE" ]]; then
 fi
 
 mkdir -p "$ACCORD_CACHE/rocksdb"
-# One builder at a time; whoever waited finds the archive and is done.
+# One builder at a time; one that waited finds the archive and is done.
 exec 9>"$ACCORD_CACHE/rocksdb/lock"
 if ! flock -n 9; then
     echo "rocksdb: waiting for another build that is making the archive"

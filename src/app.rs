@@ -13,8 +13,9 @@ use crate::access::Access;
 use crate::agents::Agents;
 use crate::agents::Executor;
 use crate::config::Limits;
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 use crate::counters::Counters;
+use crate::delivery::History;
 use crate::delivery::Hub;
 use crate::tls::Tls;
 
@@ -24,6 +25,7 @@ pub struct App {
     pub access: Access,
     pub tls: Tls,
     pub hub: Arc<Hub>,
+    pub history: History,
     pub agents: Arc<Agents>,
     pub executor: Executor,
     pub counters: Arc<Counters>,
@@ -33,6 +35,8 @@ pub struct App {
     /// Memory for what clients have asked for and not read yet.
     pub answers: Arc<Budget>,
     pub sockets: Slots,
+    /// For the channels that sockets of many channels have joined.
+    pub joins: Arc<Semaphore>,
     pub event_streams: Arc<Semaphore>,
     pub open: Open,
     pub phase: watch::Receiver<Phase>,

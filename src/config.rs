@@ -8,14 +8,15 @@
 //! Paths are relative to the directory in which the process was started, and may hold what
 //! [`path::expand`] replaces.
 
+pub mod error;
 pub mod file;
+pub mod key_file;
 mod mistakes;
+pub mod node;
 mod overrides;
 pub mod path;
 
-use std::io::Read as _;
 use std::path::Path;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use accord_raft::Hibernation;
@@ -31,7 +32,10 @@ use crate::agents::config::AgentConfig;
 use crate::memory::Shares;
 use crate::tls::Tls;
 use crate::tls::config::TlsConfig;
+use error::ConfigError;
+use error::Location;
 use file::File;
+use node::NodeConfig;
 
 /// Most nodes of a cluster: each pair keeps a connection, and the directory group has them all.
 pub const NODES_MAX: usize = 64;
@@ -70,36 +74,6 @@ pub struct Config {
     pub worker_threads: Option<usize>,
 }
 
-/// One `[[node]]`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeConfig {
-    pub id: u64,
-    /// `host:port` where clients find it.
-    pub api: String,
-    /// `host:port` where it listens for them, if that is not where they find it.
-    pub api_listen: Option<String>,
-    /// `host:port` where the other nodes find it.
-    pub peer: String,
-    /// `host:port` where it listens for them, if that is not where they find it.
-    pub peer_listen: Option<String>,
-    /// As it is written, but for the node that the configuration was read for: only its machine knows
-    /// what a variable in it stands for.
-    pub data_dir: PathBuf,
-    pub zone: Option<String>,
-}
-
-impl NodeConfig {
-    /// `host:port` where it listens for clients.
-    pub fn api_listens_at(&self) -> &str {
-        self.api_listen.as_deref().unwrap_or(&self.api)
-    }
-
-    /// `host:port` where it listens for the other nodes.
-    pub fn peer_listens_at(&self) -> &str {
-        self.peer_listen.as_deref().unwrap_or(&self.peer)
-    }
-}
-
 /// What clients may ask of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -124,41 +98,6 @@ impl Default for Limits {
             sockets_max: 50_000,
             // Balancers keep theirs for 60 s, and would use one at the moment in which it is closed here.
             keep_alive: Duration::from_secs(75),
-        }
-    }
-}
-
-/// Why a configuration cannot be used; each is a sentence that says what to change.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    #[error("cannot read {path}: {source}")]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
-    /// Not TOML, a key that does not exist, or a value of another type. The line itself is not shown:
-    /// somebody may have put a secret there.
-    #[error("{origin} is not a valid configuration: {place}{message}")]
-    Syntax {
-        origin: String,
-        place: Place,
-        message: String,
-    },
-    #[error("{key} {reason}")]
-    Invalid { key: String, reason: String },
-    #[error("there is no [[node]] with id {node}; the configuration has {known}")]
-    NoSuchNode { node: u64, known: String },
-}
-
-/// Where in the file, as far as that is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place(pub Option<(usize, usize)>);
-
-impl std::fmt::Display for Place {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0 {
-            Some((line, column)) => write!(f, "line {line}, column {column}: "),
-            None => Ok(()),
         }
     }
 }
@@ -278,31 +217,8 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     })?;
     mistakes::decode(bytes).map_err(|(line, reason)| ConfigError::Syntax {
         origin: path.display().to_string(),
-        place: Place(Some((line, 1))),
+        place: Location(Some((line, 1))),
         message: reason.to_owned(),
-    })
-}
-
-/// The bytes of a file with keys or certificates, without the mark with which some editors begin a text.
-pub fn read_key_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    /// More than all authorities of a system; what is longer is the wrong file, or a device.
-    const BYTES_MAX: u64 = 1 << 20;
-    let mut bytes = Vec::new();
-    let read =
-        std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
-    let source = match read {
-        Ok(read) if read as u64 == BYTES_MAX => std::io::ErrorKind::FileTooLarge.into(),
-        Ok(_) => {
-            return Ok(bytes
-                .strip_prefix("\u{feff}".as_bytes())
-                .unwrap_or(&bytes)
-                .to_vec());
-        }
-        Err(source) => source,
-    };
-    Err(ConfigError::Read {
-        path: path.to_owned(),
-        source,
     })
 }
 
@@ -327,6 +243,7 @@ mod tests {
     use super::*;
     use clap::Args as _;
     use clap::Parser as _;
+    use std::path::PathBuf;
 
     const THREE: &str = r#"
 [cluster]

@@ -8,20 +8,29 @@ use crate::access::token::Algorithm;
 use crate::access::token::key::Key;
 use crate::agents::delta::Delta;
 use crate::agents::openai;
-use crate::api::extract;
 use crate::api::query::Query;
 use crate::config::Config;
 use crate::config::Overrides;
+use crate::parse::parse_id;
 use crate::socket::frames;
-use crate::socket::frames::FrameError;
-use crate::socket::frames::Request;
+use crate::socket::request;
+use crate::socket::request::FrameError;
+use crate::socket::request::Request;
 
 /// A text frame of a rich socket.
 pub fn socket_frame(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
-    let parsed = frames::parse(text);
+    let parsed = request::parse(text);
+    let multiplexed = request::parse_multiplexed(text);
+    assert_eq!(multiplexed.nonce, parsed.nonce);
+    if parsed.request != Err(FrameError::UnknownType) {
+        assert_eq!(
+            multiplexed.request, parsed.request,
+            "both kinds of socket read what they share alike"
+        );
+    }
     if let Some(nonce) = &parsed.nonce {
         // Whatever it is, the answer that carries it is JSON and carries it unchanged.
         let problem = FrameError::UnknownType.into();
@@ -39,7 +48,7 @@ pub fn socket_frame(bytes: &[u8]) {
         "message": message,
         "reply_to": reply_to,
     });
-    assert_eq!(frames::parse(&again.to_string()), parsed);
+    assert_eq!(request::parse(&again.to_string()), parsed);
 }
 
 /// A query string, its cursors and options.
@@ -60,7 +69,7 @@ pub fn api_query(bytes: &[u8]) {
             assert!((1..=500).contains(&limit));
         }
         if let Ok(Some(text)) = query.text(name)
-            && let Some(id) = extract::parse_id(text)
+            && let Some(id) = parse_id(text)
         {
             assert!(id.to_string().eq_ignore_ascii_case(text));
         }

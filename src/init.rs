@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::path::PathBuf;
 
-use crate::config::ConfigError;
+use crate::config::error::ConfigError;
 use crate::config::path;
 
 /// The one that the repository explains each key in.

@@ -15,7 +15,9 @@ mod listen;
 mod logging;
 mod memory;
 mod outbound;
+mod parse;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod presence;
 mod socket;
 mod tls;

@@ -7,6 +7,7 @@
 //! places are taken, those who use theirs keep it.
 
 pub mod address;
+mod slash;
 mod stall;
 
 use std::io;
@@ -33,7 +34,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
-use crate::api;
 use crate::app::App;
 use crate::app::Phase;
 use crate::tls::Stream;
@@ -52,14 +52,14 @@ pub struct Remote(pub IpAddr);
 /// bound of their own (`sockets_max`) and free their place here when they are upgraded.
 const CONNECTIONS_MAX: usize = 4_096;
 /// How many may wait there, or fewer if the system's `somaxconn` says so. When a node dies all its clients come to
-/// the others at once, and whoever finds the queue full is heard a second later: TCP's first repetition.
+/// the others at once, and one that finds the queue full gets in a second later: TCP's first repetition.
 const ACCEPT_QUEUE: u32 = 4_096;
 /// Where there is no place left, connections on which nothing came for this long, or up to twice as long, are closed.
 const REST_IN_A_CROWD: Duration = Duration::from_secs(1);
 /// Most bytes of a request line and headers, which bounds paths and queries too.
 const REQUEST_HEAD_BYTES_MAX: usize = 16 << 10;
 /// Pause after a failed accept: out of file descriptors, most likely, and trying at once would only
-/// burn time until somebody closes.
+/// burn time until a connection closes.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How long an answer may make no progress because its client does not read.
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -84,7 +84,7 @@ pub async fn serve(listeners: Vec<TcpListener>, app: Arc<App>, router: Router) {
 /// Those of connections that are no WebSockets.
 struct Places {
     free: Arc<Semaphore>,
-    /// Changes while somebody waits for one.
+    /// Changes while a new client waits for one.
     wanted: watch::Sender<()>,
 }
 
@@ -194,7 +194,7 @@ async fn serve_connection(
     let guarded: Accepted = StallGuard::new(stream, client.clone(), STALL_MAX);
     let router = TowerToHyperService::new(router);
     let answer = service_fn(|mut request: Request<Incoming>| {
-        api::tidy(request.uri_mut());
+        slash::tidy(request.uri_mut());
         request.extensions_mut().insert(client.clone());
         request.extensions_mut().insert(remote);
         router.call(request)

@@ -24,8 +24,10 @@ mod listen;
 mod logging;
 mod memory;
 mod outbound;
+mod parse;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod presence;
 mod probe;
 mod recover;
 mod rejoin;
@@ -46,7 +48,7 @@ use clap::Subcommand;
 use logging::LogFormat;
 use target::Target;
 
-/// Also for RocksDB. Chosen by measurement (docs/performance.md): after 12,000 channels were written to and
+/// Also for RocksDB. Chosen by measurement: after 12,000 channels were written to and
 /// woken a node kept 294 MiB with glibc's allocator, and 123 with this one, which gives memory back to
 /// the system within seconds of a burst.
 #[global_allocator]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::access::rights::Right;
 use crate::config::Config;
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 use crate::credentials::token;
 use crate::outbound::Connector;
 use crate::outbound::Endpoint;

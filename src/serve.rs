@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::access::Access;
+use crate::access::AccessFiles;
 use crate::agents::AgentError;
 use crate::agents::Agents;
 use crate::agents::Executor;
@@ -34,15 +35,17 @@ use crate::app::Open;
 use crate::app::Phase;
 use crate::app::Slots;
 use crate::config::Config;
-use crate::config::ConfigError;
 use crate::config::Limits;
-use crate::config::NodeConfig;
+use crate::config::error::ConfigError;
+use crate::config::node::NodeConfig;
 use crate::counters::Counters;
+use crate::delivery::History;
 use crate::delivery::Hub;
 use crate::listen;
 use crate::listen::address;
 use crate::listen::address::ListenError;
 use crate::memory::Shares;
+use crate::presence::Presence;
 use crate::tls::Tls;
 use crate::tls::TlsError;
 
@@ -103,7 +106,7 @@ pub async fn serve(
             tracing::warn!(%error, "core dumps, which would hold secrets, cannot be switched off");
         }
     }
-    let access = Access::start(config.access.clone())?;
+    let access_files = AccessFiles::open(&config.access)?;
     let tls = Tls::load(&config.tls, &own)?;
     let agents = Agents::start(config.agents.clone(), config.access.is_open())?;
     let mut memory = config.memory(&own);
@@ -119,7 +122,8 @@ pub async fn serve(
     let is_exposed = listeners
         .iter()
         .any(|listener| !listener.local_addr().is_ok_and(|at| at.ip().is_loopback()));
-    if let Some(exposure) = access
+    if let Some(exposure) = config
+        .access
         .exposure(tls.clients.is_some())
         .filter(|_| is_exposed)
     {
@@ -130,11 +134,22 @@ pub async fn serve(
         && !peer_listen.ip().is_loopback()
     {
         tracing::warn!(
-            "there is no [tls.peer] section: whoever reaches the peer port needs no token (docs/security.md)"
+            "there is no [tls.peer] section: a client that reaches the peer port needs no token (docs/security.md)"
         );
     }
     let counters = Arc::<Counters>::default();
-    let hub = Hub::new(Arc::clone(&counters), writers, Pool::new(memory.tails));
+    let peers = config
+        .nodes
+        .iter()
+        .map(|node| node.id)
+        .filter(|id| *id != own.id);
+    let presence = Presence::new(peers, (memory.joins + sockets_max) * config.nodes.len());
+    let hub = Hub::new(
+        Arc::clone(&counters),
+        writers,
+        Pool::new(memory.tails),
+        presence,
+    );
     let options = config.node_options(&own, peer_listen, &memory, &tls);
     let executor = Executor::new(agents.clone(), own.id, config.limits.message_bytes_max);
     let (phase, phase_seen) = watch::channel(Phase::Running);
@@ -144,18 +159,26 @@ pub async fn serve(
         () = told_to_stop(&mut signals, exit_with_parent) => return Ok(()),
     };
     executor.started(node.clone());
+    let answers = Budget::new(memory.answers);
     let app = Arc::new(App {
         node: node.clone(),
-        access,
+        access: Access::new(config.access.clone(), access_files, node.clone()),
         tls,
         hub,
+        history: History {
+            node: node.clone(),
+            memory: Arc::clone(&answers),
+            counters: Arc::clone(&counters),
+            message_bytes_max: config.limits.message_bytes_max,
+        },
         agents,
         executor,
         counters,
         limits: config.limits,
         nodes: config.nodes,
-        answers: Budget::new(memory.answers),
+        answers,
         sockets: Slots::new(sockets_max),
+        joins: Arc::new(Semaphore::new(memory.joins)),
         event_streams: Arc::new(Semaphore::new(api::EVENT_STREAMS_MAX)),
         open: Open::new(),
         phase: phase_seen,
@@ -172,6 +195,7 @@ pub async fn serve(
     let readiness = tokio::spawn(vital::task("readiness", readiness));
     let tidying = tokio::spawn(vital::task("tidy-tails", tidy_tails(app.clone())));
     let guarding = tokio::spawn(vital::task("credentials", refresh_credentials(app.clone())));
+    let presence = tokio::spawn(vital::task("presence", share_presence(app.clone())));
     told_to_stop(&mut signals, exit_with_parent).await;
     tokio::spawn(async move {
         signals.next().await;
@@ -183,6 +207,7 @@ pub async fn serve(
     stop(&app, &phase).await;
     accepting.abort();
     guarding.abort();
+    presence.abort();
     Ok(())
 }
 
@@ -215,7 +240,15 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
 
 /// Keeps keys, rights and certificates up to date.
 async fn refresh_credentials(app: Arc<App>) {
-    tokio::join!(app.access.run(&app.node), app.tls.reload(&app.node));
+    tokio::join!(app.access.run(), app.tls.reload(&app.node));
+}
+
+/// Keeps the other nodes and this node's sockets up to date on who is here.
+async fn share_presence(app: Arc<App>) {
+    let hub = &app.hub;
+    hub.presence
+        .run(&app.node, |channel, notice| hub.notify(channel, notice))
+        .await;
 }
 
 /// Has idle channels give their messages away while busy ones lack the memory.

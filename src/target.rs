@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use crate::config::Config;
-use crate::config::ConfigError;
-use crate::config::NodeConfig;
 use crate::config::Overrides;
+use crate::config::error::ConfigError;
+use crate::config::node::NodeConfig;
 use crate::config::path;
 
 #[derive(Debug, clap::Args)]

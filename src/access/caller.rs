@@ -12,6 +12,7 @@ use sha2::Sha256;
 use tokio::time::Instant;
 
 use super::API_KEY_PREFIX;
+use super::Access;
 use super::Refusal;
 use super::audit::Event;
 use super::config::Level;
@@ -25,7 +26,6 @@ use super::rights::Id;
 use super::rights::Right;
 use super::rights::Rule;
 use super::rights::Scope;
-use crate::app::App;
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -49,8 +49,8 @@ pub enum Identity {
 }
 
 impl Caller {
-    pub fn anonymous(app: &App, address: IpAddr) -> Caller {
-        let level = match &app.access.config.auth {
+    pub fn anonymous(access: &Access, address: IpAddr) -> Caller {
+        let level = match &access.config.auth {
             None => Level::Write,
             Some(auth) if auth.anonymous_from == Source::Loopback && !address.is_loopback() => {
                 Level::None
@@ -69,46 +69,47 @@ impl Caller {
     /// An anonymous caller becomes the one whom a token or key names. It counts as a request.
     pub async fn authenticate(
         &mut self,
-        app: &App,
+        access: &Access,
         credential: Option<&str>,
     ) -> Result<(), Refusal> {
-        let config = &app.access.config;
+        let config = &access.config;
         let (Some(auth), Some(credential)) = (&config.auth, credential) else {
-            return self.count(app, Act::Request);
+            return self.count(access, Act::Request);
         };
         if credential.starts_with(API_KEY_PREFIX) {
             // How long a comparison of hashes takes says nothing of a key.
             let sha256: [u8; 32] = Sha256::digest(credential).into();
             let Some(key) = config.api_keys.iter().find(|key| key.sha256 == sha256) else {
-                return self.count(app, Act::Request).and(Err(Refusal::UnknownKey));
+                return self
+                    .count(access, Act::Request)
+                    .and(Err(Refusal::UnknownKey));
             };
             self.identity = Identity::Key(key.name.clone());
             self.grants.push(Grant::new(Scope::All, key.rights));
             return Ok(());
         }
         // For the address first: a signature is work.
-        self.count(app, Act::Request)?;
-        let claims = app
-            .access
+        self.count(access, Act::Request)?;
+        let claims = access
             .keyring
-            .verify(credential, auth, app.node.now_ms())
+            .verify(credential, auth, access.node.now_ms())
             .await?;
         self.identity = Identity::User(claims.user.clone());
         self.until_ms = Some(claims.until_ms);
         self.grants
             .push(Grant::new(Scope::All, auth.authenticated.rights()));
         self.grants.extend(claims.grants);
-        count(app, Act::Request, Party::User(claims.user)).inspect_err(|_| {
+        count(access, Act::Request, Party::User(claims.user)).inspect_err(|_| {
             // One user who is too fast must not use up what the others at that address have.
-            if let Some(rates) = &app.access.rates {
+            if let Some(rates) = &access.rates {
                 rates.refund(Act::Request, &Party::at(self.address));
             }
         })
     }
 
     /// Counts a user's request while it is under way: one whose body does not come holds memory.
-    pub fn begin_request(&self, app: &App) -> Result<Option<Counted>, Refusal> {
-        let (Some(rates), Identity::User(user)) = (&app.access.rates, &self.identity) else {
+    pub fn begin_request(&self, access: &Access) -> Result<Option<Counted>, Refusal> {
+        let (Some(rates), Identity::User(user)) = (&access.rates, &self.identity) else {
             return Ok(None);
         };
         let counted = rates.open_connection(Party::User(user.clone()));
@@ -119,12 +120,12 @@ impl Caller {
 
     /// Has this node's directory catch up before a user is judged: once after its start, since it may have missed
     /// any number of bans, and for each request that `manages`, or a banned manager could lift the ban in time.
-    pub async fn catch_up(&self, app: &App, manages: bool) -> Result<(), Refusal> {
-        let has_caught_up = &app.access.has_caught_up;
+    pub async fn catch_up(&self, access: &Access, manages: bool) -> Result<(), Refusal> {
+        let has_caught_up = &access.has_caught_up;
         if let Identity::User(user) = &self.identity
             && (manages || !has_caught_up.load(Ordering::Acquire))
         {
-            app.node.fresh_rules(user).await?;
+            access.node.fresh_rules(user).await?;
             has_caught_up.store(true, Ordering::Release);
         }
         Ok(())
@@ -139,15 +140,40 @@ impl Caller {
     }
 
     /// Refuses a caller without this right, by what this node knows.
-    pub fn check(&self, app: &App, right: Right, scope: Scope) -> Result<(), Refusal> {
-        self.judge(&self.rules(app)?, right, scope)
+    pub fn check(&self, access: &Access, right: Right, scope: Scope) -> Result<(), Refusal> {
+        self.judge(&self.rules(access)?, right, scope)
     }
 
     /// The same, but a refusal is confirmed first: another node may have granted the right a moment ago.
-    pub async fn require(&self, app: &App, right: Right, scope: Scope) -> Result<(), Refusal> {
-        match (self.check(app, right, scope), &self.identity) {
+    pub async fn require(
+        &self,
+        access: &Access,
+        right: Right,
+        scope: Scope,
+    ) -> Result<(), Refusal> {
+        match (self.check(access, right, scope), &self.identity) {
             (Err(_), Identity::User(user)) => {
-                self.judge(&app.node.fresh_rules(user).await?, right, scope)
+                self.judge(&access.node.fresh_rules(user).await?, right, scope)
+            }
+            (checked, _) => checked,
+        }
+    }
+
+    /// Refuses a caller who could read nowhere whatever is granted later: one without a token that is needed, or one
+    /// who is banned from the whole cluster.
+    pub fn check_entry(&self, access: &Access) -> Result<(), Refusal> {
+        match self.check(access, Right::Read, Scope::All) {
+            Err(Refusal::Lacks(..)) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// The same, but a ban is confirmed first.
+    pub async fn require_entry(&self, access: &Access) -> Result<(), Refusal> {
+        match (self.check_entry(access), &self.identity) {
+            (Err(_), Identity::User(user)) => {
+                access.node.fresh_rules(user).await?;
+                self.check_entry(access)
             }
             (checked, _) => checked,
         }
@@ -156,18 +182,18 @@ impl Caller {
     /// Which servers, or which channels of a `server`, are on the caller's list; `None` for all of them.
     pub async fn listed(
         &self,
-        app: &App,
+        access: &Access,
         server: Option<Id>,
         consistency: Consistency,
     ) -> Result<Option<BTreeSet<Id>>, Refusal> {
         let scope = server.map_or(Scope::All, Scope::Server);
-        let mut rules = self.rules(app)?;
+        let mut rules = self.rules(access)?;
         if let (Err(_), Identity::User(user), Consistency::Linearizable) = (
             self.judge(&rules, Right::Read, scope),
             &self.identity,
             consistency,
         ) {
-            rules = app.node.fresh_rules(user).await?;
+            rules = access.node.fresh_rules(user).await?;
         }
         let Err(refusal) = self.judge(&rules, Right::Read, scope) else {
             return Ok(None);
@@ -181,37 +207,42 @@ impl Caller {
     }
 
     /// Refuses a name that is not the caller's to use, or whose owner is banned.
-    pub fn check_name(&self, app: &App, name: &Username, scope: Scope) -> Result<(), Refusal> {
+    pub fn check_name(
+        &self,
+        access: &Access,
+        name: &Username,
+        scope: Scope,
+    ) -> Result<(), Refusal> {
         match self.name() {
             Some(own) if own == name => return Ok(()),
-            Some(_) => self.check(app, Right::Impersonate, scope)?,
+            Some(_) => self.check(access, Right::Impersonate, scope)?,
             // Nobody can ban here, so there is nothing to read.
-            None if !app.access.config.has_credentials() => return Ok(()),
+            None if !access.config.has_credentials() => return Ok(()),
             None => {}
         }
-        let held = rights::held(&[], &app.node.rules(name)?, scope);
+        let held = rights::held(&[], &access.node.rules(name)?, scope);
         held.map(drop).ok_or(Refusal::Banned)
     }
 
     /// The same, but a ban is confirmed first.
     pub async fn require_name(
         &self,
-        app: &App,
+        access: &Access,
         name: &Username,
         scope: Scope,
     ) -> Result<(), Refusal> {
-        match self.check_name(app, name, scope) {
+        match self.check_name(access, name, scope) {
             Err(Refusal::Banned) => {
-                app.node.fresh_rules(name).await?;
-                self.check_name(app, name, scope)
+                access.node.fresh_rules(name).await?;
+                self.check_name(access, name, scope)
             }
             checked => checked,
         }
     }
 
     /// Whether the caller may see and cancel what others have scheduled or asked of agents.
-    pub fn acts_for_all(&self, app: &App, scope: Scope) -> bool {
-        let has = |right| self.check(app, right, scope).is_ok();
+    pub fn acts_for_all(&self, access: &Access, scope: Scope) -> bool {
+        let has = |right| self.check(access, right, scope).is_ok();
         self.is_open || has(Right::Manage) || has(Right::Impersonate)
     }
 
@@ -220,8 +251,9 @@ impl Caller {
     }
 
     /// Counts an act, unless it is one too many.
-    pub fn count(&self, app: &App, act: Act) -> Result<(), Refusal> {
-        self.parties().try_for_each(|party| count(app, act, party))
+    pub fn count(&self, access: &Access, act: Act) -> Result<(), Refusal> {
+        self.parties()
+            .try_for_each(|party| count(access, act, party))
     }
 
     /// For whom the caller's acts count. The user comes first, so that one who is refused uses up nothing of the
@@ -237,12 +269,12 @@ impl Caller {
     }
 
     /// For the audit log.
-    pub fn event<'a>(&'a self, app: &App, action: &'a str, status: u16) -> Event<'a> {
+    pub fn event<'a>(&'a self, access: &Access, action: &'a str, status: u16) -> Event<'a> {
         let name = self.name().map(Username::as_str);
         let is_key = matches!(self.identity, Identity::Key(_));
         Event {
-            timestamp: app.node.now_ms(),
-            node: app.node.id(),
+            timestamp: access.node.now_ms(),
+            node: access.node.id(),
             user: name.filter(|_| !is_key),
             api_key: name.filter(|_| is_key),
             address: self.address,
@@ -253,9 +285,9 @@ impl Caller {
         }
     }
 
-    fn rules(&self, app: &App) -> Result<Vec<Rule>, ReadError> {
+    fn rules(&self, access: &Access) -> Result<Vec<Rule>, ReadError> {
         match &self.identity {
-            Identity::User(user) => app.node.rules(user),
+            Identity::User(user) => access.node.rules(user),
             Identity::Anonymous | Identity::Key(_) => Ok(Vec::new()),
         }
     }
@@ -270,8 +302,8 @@ impl Caller {
     }
 }
 
-fn count(app: &App, act: Act, party: Party) -> Result<(), Refusal> {
-    let Some(rates) = &app.access.rates else {
+fn count(access: &Access, act: Act, party: Party) -> Result<(), Refusal> {
+    let Some(rates) = &access.rates else {
         return Ok(());
     };
     let party_kind = party.kind();

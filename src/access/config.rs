@@ -14,9 +14,9 @@ use super::origin::Origins;
 use super::rights::Right;
 use super::rights::Rights;
 use super::token::Algorithm;
-use crate::config::ConfigError;
-use crate::config::file::invalid;
-use crate::config::file::within;
+use crate::config::error::ConfigError;
+use crate::config::error::invalid;
+use crate::config::error::within;
 use crate::outbound::Endpoint;
 
 /// All four, checked.
@@ -219,6 +219,29 @@ impl AccessConfig {
                 .auth
                 .as_ref()
                 .is_some_and(|auth| !auth.algorithms.is_empty())
+    }
+
+    /// What the operator of a node that listens beyond loopback should know.
+    pub fn exposure(&self, has_tls: bool) -> Option<&'static str> {
+        let auth = self.auth.as_ref();
+        match (
+            auth.map(|auth| (auth.anonymous, auth.anonymous_from)),
+            self.has_credentials(),
+        ) {
+            (None, _) => Some(
+                "there is no [auth] section: anybody who can connect may read and write, under any name",
+            ),
+            (Some((Level::Write, Source::Anywhere)), _) => {
+                Some("auth.anonymous lets anybody who can connect read and write, under any name")
+            }
+            (Some((_, Source::Loopback)), false) => Some(
+                "clients of other machines are refused: auth.anonymous_from is \"loopback\", and there are no tokens",
+            ),
+            (_, true) if !has_tls => {
+                Some("there is no [tls] section: tokens come in the clear, unless a proxy encrypts")
+            }
+            _ => None,
+        }
     }
 }
 

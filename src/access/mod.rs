@@ -27,15 +27,13 @@ use accord_raft::Node;
 use accord_raft::ReadError;
 use tokio::time::Instant;
 
-use crate::config::ConfigError;
-use crate::config::file::invalid;
+use crate::config::error::ConfigError;
+use crate::config::error::invalid;
 use audit::Audit;
 pub use caller::Caller;
 pub use caller::Identity;
 use changes::Changes;
 use config::AccessConfig;
-use config::Level;
-use config::Source;
 pub use permit::Permit;
 use rates::Act;
 use rates::Counted;
@@ -58,6 +56,14 @@ pub struct Access {
     changes: Changes,
     /// Since the node's start, its directory has been as far as the leader's.
     has_caught_up: AtomicBool,
+    /// For the directory and the time.
+    node: Node,
+}
+
+/// What [`Access`] needs of files. They are read before the store is opened, so that a mistake fails early.
+pub struct AccessFiles {
+    keyring: Keyring,
+    audit: Audit,
 }
 
 /// Why a caller does not get through.
@@ -89,37 +95,47 @@ impl From<ReadError> for Refusal {
     }
 }
 
-impl Access {
+impl AccessFiles {
     /// Reads the keys and opens the audit log.
-    pub fn start(config: AccessConfig) -> Result<Access, ConfigError> {
+    pub fn open(config: &AccessConfig) -> Result<AccessFiles, ConfigError> {
         if config
             .jwks
             .as_ref()
             .is_some_and(|url| !url.tls && !url.is_loopback())
         {
             tracing::warn!(
-                "auth.jwks_url is not https: whoever can change its answers can be any user"
+                "auth.jwks_url is not https: an attacker who can change its answers can be any user"
             );
         }
         let audit = Audit::start(config.audit_file.as_deref(), config.has_credentials());
-        Ok(Access {
-            keyring: Keyring::load(&config)?,
+        Ok(AccessFiles {
+            keyring: Keyring::load(config)?,
             audit: audit
                 .map_err(|error| invalid("audit.file", format!("cannot be written: {error}")))?,
+        })
+    }
+}
+
+impl Access {
+    pub fn new(config: AccessConfig, files: AccessFiles, node: Node) -> Access {
+        Access {
+            keyring: files.keyring,
+            audit: files.audit,
             rates: config.rates.clone().map(Rates::new),
             changes: Changes::new(),
             has_caught_up: AtomicBool::new(false),
             config,
-        })
+            node,
+        }
     }
 
     /// Keeps keys and permits up to date, until it is dropped.
-    pub async fn run(&self, node: &Node) {
+    pub async fn run(&self) {
         if self.config.has_credentials() {
             tokio::join!(
                 self.keyring.refresh(),
-                self.changes.follow(node),
-                prepare_for_rules(node, &self.has_caught_up)
+                self.changes.follow(&self.node),
+                prepare_for_rules(&self.node, &self.has_caught_up)
             );
         }
     }
@@ -138,29 +154,6 @@ impl Access {
             rates.take(Act::Handshake, Party::at(peer), Instant::now())?;
         }
         rates.open_connection(Party::at(peer)).map(Some)
-    }
-
-    /// What the operator of a node that listens beyond loopback should know.
-    pub fn exposure(&self, has_tls: bool) -> Option<&'static str> {
-        let auth = self.config.auth.as_ref();
-        match (
-            auth.map(|auth| (auth.anonymous, auth.anonymous_from)),
-            self.config.has_credentials(),
-        ) {
-            (None, _) => Some(
-                "there is no [auth] section: anybody who can connect may read and write, under any name",
-            ),
-            (Some((Level::Write, Source::Anywhere)), _) => {
-                Some("auth.anonymous lets anybody who can connect read and write, under any name")
-            }
-            (Some((_, Source::Loopback)), false) => Some(
-                "clients of other machines are refused: auth.anonymous_from is \"loopback\", and there are no tokens",
-            ),
-            (_, true) if !has_tls => {
-                Some("there is no [tls] section: tokens come in the clear, unless a proxy encrypts")
-            }
-            _ => None,
-        }
     }
 }
 

@@ -3,8 +3,8 @@
 use axum::http::HeaderMap;
 use axum::http::header;
 
-use crate::config::ConfigError;
-use crate::config::file::invalid;
+use crate::config::error::ConfigError;
+use crate::config::error::invalid;
 
 /// `allowed_origins`, as browsers write them.
 #[derive(Clone, Debug, PartialEq)]

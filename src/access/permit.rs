@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::Access;
 use super::Refusal;
 use super::audit::Event;
 use super::caller::Caller;
@@ -16,8 +17,6 @@ use super::rates::Counted;
 use super::rights::Right;
 use super::rights::Scope;
 use super::token::TokenError;
-use crate::api::problem::Problem;
-use crate::app::App;
 
 /// So long before its token ends a client is told, and so long after it is cut off.
 const WARNING_MS: u64 = 60_000;
@@ -31,8 +30,8 @@ pub struct Permit {
     /// Under which name it writes, if it can.
     name: Option<Username>,
     scope: Scope,
-    /// What it cannot be open without.
-    needs: Right,
+    /// What it cannot be open without. `None` for a socket of many channels, each of which is checked by itself.
+    needs: Option<Right>,
     may_write: bool,
     is_warned: bool,
     /// None where nothing can change.
@@ -42,28 +41,28 @@ pub struct Permit {
 
 impl Permit {
     pub async fn new(
-        app: &App,
+        access: &Access,
         caller: Caller,
         name: Option<Username>,
         scope: Scope,
-        needs: Right,
+        needs: Option<Right>,
     ) -> Result<Permit, Refusal> {
-        caller.count(app, Act::Connection)?;
-        let mut permit = Permit::uncounted(app, caller, name, scope, needs).await?;
-        permit.count(app)?;
+        caller.count(access, Act::Connection)?;
+        let mut permit = Permit::uncounted(access, caller, name, scope, needs).await?;
+        permit.count(access)?;
         Ok(permit)
     }
 
     /// Goes on with another token; one that is refused changes nothing. Answers with its end.
-    pub async fn renew(&mut self, app: &App, token: &str) -> Result<Option<u64>, Refusal> {
-        let mut caller = Caller::anonymous(app, self.caller.address);
-        caller.authenticate(app, Some(token)).await?;
-        caller.catch_up(app, false).await?;
+    pub async fn renew(&mut self, access: &Access, token: &str) -> Result<Option<u64>, Refusal> {
+        let mut caller = Caller::anonymous(access, self.caller.address);
+        caller.authenticate(access, Some(token)).await?;
+        caller.catch_up(access, false).await?;
         let mut next =
-            Permit::uncounted(app, caller, self.name.clone(), self.scope, self.needs).await?;
+            Permit::uncounted(access, caller, self.name.clone(), self.scope, self.needs).await?;
         match next.caller.identity == self.caller.identity {
             true => next.counted = std::mem::take(&mut self.counted),
-            false => next.count(app)?,
+            false => next.count(access)?,
         }
         // A client that answers each warning with the same token would be warned without end.
         next.is_warned = self.is_warned && next.caller.until_ms <= self.caller.until_ms;
@@ -81,34 +80,38 @@ impl Permit {
     }
 
     /// Whether it still holds. `Some` once, when the token has no more than a minute left: the milliseconds.
-    pub fn review(&mut self, app: &App) -> Result<Option<u64>, Refusal> {
-        let now_ms = app.node.now_ms();
+    pub fn review(&mut self, access: &Access) -> Result<Option<u64>, Refusal> {
+        let now_ms = access.node.now_ms();
         let left_ms = self
             .caller
             .until_ms
             .map(|until_ms| until_ms.saturating_sub(now_ms));
         let warning = left_ms.filter(|left_ms| *left_ms <= WARNING_MS && !self.is_warned);
         self.is_warned |= warning.is_some();
-        self.check(app, now_ms)?;
+        self.check(access, now_ms)?;
         Ok(warning)
     }
 
-    pub fn check_writing(&self, app: &App) -> Result<(), Refusal> {
-        match self.may_write {
-            true => Ok(()),
-            false => self.caller.check(app, Right::Write, self.scope),
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    /// In all of its scope, as of the last review.
+    pub fn may_write(&self) -> bool {
+        self.may_write
+    }
+
+    /// Refuses a channel inside its scope that may not be read. Answers whether it may be written to.
+    pub fn check_channel(&self, access: &Access, channel: Scope) -> Result<bool, Refusal> {
+        self.caller.check(access, Right::Read, channel)?;
+        if let Some(name) = &self.name {
+            self.caller.check_name(access, name, channel)?;
         }
-    }
-
-    /// Counts a message, unless it is not allowed.
-    pub fn take_message(&self, app: &App) -> Result<(), Refusal> {
-        self.check_writing(app)?;
-        self.caller.count(app, Act::Message)
-    }
-
-    /// Counts a sign of typing; false if it is one too many.
-    pub fn takes_typing(&self, app: &App) -> bool {
-        self.caller.count(app, Act::Typing).is_ok()
+        Ok(self.caller.check(access, Right::Write, channel).is_ok())
     }
 
     /// Whether others may be shown the name: a reader without a token can have chosen any.
@@ -116,31 +119,34 @@ impl Permit {
         self.caller.name().is_some() || self.caller.is_open
     }
 
-    /// What the client is told of a refusal, which goes into the audit log.
-    pub fn refuse(&self, app: &App, what: &str, refusal: Refusal) -> Problem {
-        let problem = Problem::from(refusal);
-        if let (Scope::Channel(server, channel), true) = (self.scope, problem.is_refusal()) {
-            let [server, channel] = [server, channel].map(Uuid::from_bytes);
-            let action = format!("{what} /api/servers/{server}/channels/{channel}");
-            let event = self.caller.event(app, &action, problem.status().as_u16());
-            app.access.audit.write(&Event {
-                reason: Some(&problem.reason()),
-                ..event
-            });
-        }
-        problem
+    /// Writes a refusal into the audit log.
+    pub fn audit(&self, access: &Access, what: &str, scope: Scope, status: u16, reason: &str) {
+        let action = match scope {
+            Scope::Channel(server, channel) => {
+                let [server, channel] = [server, channel].map(Uuid::from_bytes);
+                format!("{what} /api/servers/{server}/channels/{channel}")
+            }
+            Scope::All | Scope::Server(_) => format!("{what} /api/connect"),
+        };
+        access.audit.write(&Event {
+            reason: Some(reason),
+            ..self.caller.event(access, &action, status)
+        });
     }
 
     async fn uncounted(
-        app: &App,
+        access: &Access,
         caller: Caller,
         name: Option<Username>,
         scope: Scope,
-        needs: Right,
+        needs: Option<Right>,
     ) -> Result<Permit, Refusal> {
-        caller.require(app, needs, scope).await?;
+        match needs {
+            Some(right) => caller.require(access, right, scope).await?,
+            None => caller.require_entry(access).await?,
+        }
         if let Some(name) = &name {
-            caller.require_name(app, name, scope).await?;
+            caller.require_name(access, name, scope).await?;
         }
         let mut permit = Permit {
             caller,
@@ -152,12 +158,12 @@ impl Permit {
             alarm: None,
             counted: Vec::new(),
         };
-        permit.check(app, app.node.now_ms())?;
+        permit.check(access, access.node.now_ms())?;
         Ok(permit)
     }
 
-    fn count(&mut self, app: &App) -> Result<(), Refusal> {
-        let Some(rates) = &app.access.rates else {
+    fn count(&mut self, access: &Access) -> Result<(), Refusal> {
+        let Some(rates) = &access.rates else {
             return Ok(());
         };
         for party in self.caller.parties() {
@@ -171,14 +177,14 @@ impl Permit {
         Ok(())
     }
 
-    fn check(&mut self, app: &App, now_ms: u64) -> Result<(), Refusal> {
+    fn check(&mut self, access: &Access, now_ms: u64) -> Result<(), Refusal> {
         let until_ms = self.caller.until_ms.unwrap_or(u64::MAX);
         let end_ms = until_ms.saturating_add(GRACE_MS);
         if now_ms >= end_ms {
             return Err(TokenError::Expired.into());
         }
         // Before the rules are read, so that no change falls between.
-        if app.access.config.has_credentials() {
+        if access.config.has_credentials() {
             let next_ms = if self.is_warned {
                 end_ms
             } else {
@@ -187,7 +193,7 @@ impl Permit {
             let next = Instant::now()
                 + Duration::from_millis(next_ms.saturating_sub(now_ms).min(REVIEW_MS_MAX));
             let names = [self.caller.name(), self.name.as_ref()];
-            let [own, used] = names.map(|name| name.map(|name| app.access.changes.of(name)));
+            let [own, used] = names.map(|name| name.map(|name| access.changes.of(name)));
             self.alarm = Some(Box::pin(async move {
                 tokio::select! {
                     () = changed(own) => {}
@@ -196,11 +202,14 @@ impl Permit {
                 }
             }));
         }
-        self.caller.check(app, self.needs, self.scope)?;
-        self.may_write = self.caller.check(app, Right::Write, self.scope).is_ok();
+        match self.needs {
+            Some(right) => self.caller.check(access, right, self.scope)?,
+            None => self.caller.check_entry(access)?,
+        }
+        self.may_write = self.caller.check(access, Right::Write, self.scope).is_ok();
         self.name
             .iter()
-            .try_for_each(|name| self.caller.check_name(app, name, self.scope))
+            .try_for_each(|name| self.caller.check_name(access, name, self.scope))
     }
 }
 

@@ -1,7 +1,7 @@
 //! `[[agent]]` of `cluster.toml`, checked: what a node needs to know to call an agent.
 //!
-//! Errors name the agent and the key. A key that has no meaning for the agent's kind is an error
-//! too, since whoever wrote it meant something by it.
+//! Errors name the agent and the key. A key that has no meaning for the agent's kind is an error too, since the
+//! operator who wrote it meant something by it.
 //!
 //! The nodes of a cluster should be given the same agents, but they do not compare them: a new
 //! model or another key must not need all nodes to stop at once. What a difference does is
@@ -19,9 +19,9 @@ use serde::Deserialize;
 use super::command::WORDS;
 use super::retry::RetryPolicy;
 use super::secret::SecretSource;
-use crate::config::ConfigError;
-use crate::config::file::invalid;
-use crate::config::file::within;
+use crate::config::error::ConfigError;
+use crate::config::error::invalid;
+use crate::config::error::within;
 use crate::outbound::Endpoint;
 
 /// Most agents of a node: each has its own metrics.
@@ -145,7 +145,7 @@ impl AgentKind {
         }
     }
 
-    /// Whether somebody outside this node is asked.
+    /// Whether the agent calls an external service.
     pub fn is_outward(&self) -> bool {
         match self {
             AgentKind::Builtin => false,
@@ -324,7 +324,7 @@ fn retry(keys: &Keys<'_>, section: &AgentSection) -> Result<RetryPolicy, ConfigE
         "backoff_max_ms",
         most,
         backoff.max(30_000),
-        // Whoever waits longer than that waits by a wrong clock, the store thinks.
+        // The store takes a longer wait for the result of a wrong clock.
         backoff..=accord_raft::RETRY_MS_MAX,
     )?;
     Ok(RetryPolicy {
@@ -375,7 +375,7 @@ const WEBHOOK_KEYS: &[KeyGiven] = &[
     ("secret_file", |s| s.secret_file.is_some()),
 ];
 
-/// Of both kinds that call somebody.
+/// Of both kinds that call an external service.
 const OUTWARD_KEYS: &[KeyGiven] = &[
     ("context_messages", |s| s.context_messages.is_some()),
     ("context_tokens_max", |s| s.context_tokens_max.is_some()),
@@ -476,7 +476,7 @@ impl Keys<'_> {
             }
             (Some(name), None) => {
                 if !is_variable(name) {
-                    // Somebody may have put the key itself here: it must not be repeated.
+                    // An operator may have put the key itself here: it must not be repeated.
                     let reason = "must be the name of an environment variable, in upper-case \
                                   letters, digits and underscores";
                     return Err(self.invalid(keys[0], reason));
@@ -559,7 +559,7 @@ backoff_ms = 500
         let model = ASK.replace("timeout_ms = 30000\n", "");
         assert_eq!(seconds(patience(&model)), [600, 600, 120]);
         assert_eq!(seconds(patience(HOOK)), [30, 30, 10]);
-        // Whoever says less about the whole says it about the parts.
+        // A shorter total timeout shortens the timeouts of the parts.
         assert_eq!(seconds(patience(ASK)), [30, 30, 30]);
     }
 

@@ -85,7 +85,7 @@ pub async fn stream(
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let channel = app.node.channel(ids.server, ids.channel).await;
     let channel = channel.map_err(of_read)?;
-    let permit = Permit::new(&app, caller, None, scope, Right::Read).await?;
+    let permit = Permit::new(&app.access, caller, None, scope, Some(Right::Read)).await?;
     let place = app.event_streams.clone().try_acquire_owned().map_err(|_| {
         let detail = "This node has as many event streams as it may. Try another node.";
         Problem::new(Kind::Overloaded, detail)
@@ -124,7 +124,7 @@ pub fn is_stream(path: &str) -> bool {
         .is_some_and(|path| path.rsplit('/').nth(1) == Some("channels"))
 }
 
-/// The answer to whoever should ask again, as browsers do by themselves.
+/// The answer to a client that should ask again, as browsers do by themselves.
 pub fn later(problem: &Problem) -> Response {
     let mut out = Out::default();
     out.retry();
@@ -178,7 +178,7 @@ impl Events {
 
     /// What is sent next: everything that is there, up to a bound. `None` at the end.
     async fn next_piece(&mut self) -> Option<Bytes> {
-        // Whoever asks for the next piece has the last one.
+        // The server asks for the next piece when it has written the last one.
         self.catch_up.taken();
         // A channel that is never silent does not get as far as the waiting below.
         if self.permit.due().now_or_never().is_some() {
@@ -211,11 +211,17 @@ impl Events {
 
     /// Ends a stream that is no longer allowed.
     fn review(&mut self) {
-        match self.permit.review(&self.app) {
+        match self.permit.review(&self.app.access) {
             Ok(None) => {}
             Ok(Some(in_ms)) => self.out.event(&frames::expiring(in_ms), None),
             Err(refusal) => {
-                let problem = self.permit.refuse(&self.app, "close", refusal);
+                let problem = Problem::of_permit(
+                    &self.app.access,
+                    &self.permit,
+                    "close",
+                    self.permit.scope(),
+                    refusal,
+                );
                 self.out.event(&frames::error(None, &problem), None);
                 self.is_over = true;
             }
@@ -242,20 +248,17 @@ impl Events {
 
     fn ask_page(&mut self) {
         let cursor = self.subscription.cursor();
-        self.catch_up.ask(&self.app, &self.channel, cursor);
+        self.catch_up.ask(&self.app.history, &self.channel, cursor);
     }
 
     fn took_page(&mut self, page: Result<Vec<Message>, ReadError>) {
         let problem = match page {
             Ok(messages) => match self.take_page(&messages) {
                 Ok(()) => return,
-                Err(oldest) => {
-                    let detail = format!("The oldest message kept is {oldest}.");
-                    Problem::new(Kind::Gone, detail)
-                }
+                Err(oldest) => Problem::gone(oldest),
             },
             Err(error) => Problem::of_read(error, Subject::Channel)
-                .explained(&self.app, Some(Uuid::from_bytes(self.channel.id))),
+                .explained(&self.app.node, Some(Uuid::from_bytes(self.channel.id))),
         };
         self.out.event(&frames::error(None, &problem), None);
         self.is_over = true;

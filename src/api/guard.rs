@@ -48,7 +48,8 @@ pub enum Need {
     Write,
     /// `read`; the token may stand in the query.
     Stream,
-    /// The same, or `write` for one that only publishes. A refusal is told by a close code.
+    /// The same, or `write` for one that only publishes; one of many channels needs its rights when it joins them.
+    /// A refusal is a close code.
     Socket,
     /// `manage`, unless anybody may write.
     Operate,
@@ -79,9 +80,9 @@ pub async fn guard(
         .proxies
         .as_ref()
         .map_or(remote, |proxies| proxies.client(remote, &head.headers));
-    let mut caller = Caller::anonymous(&app, address);
+    let mut caller = Caller::anonymous(&app.access, address);
     let admitted = admit(&app, need, &mut caller, &mut head).await;
-    let admitted = admitted.and_then(|()| Ok(caller.begin_request(&app)?));
+    let admitted = admitted.and_then(|()| Ok(caller.begin_request(&app.access)?));
     let manages = matches!(need, Need::Operate | Need::Manage) && !method.is_safe();
     let administers = admitted.is_ok() && (manages || method == Method::DELETE);
     let answer = async move {
@@ -105,7 +106,7 @@ pub async fn guard(
             app.access.audit.write(&Event {
                 reason: refusal.map(Problem::reason).as_deref(),
                 made: response.extensions().get(),
-                ..caller.event(&app, &action, response.status().as_u16())
+                ..caller.event(&app.access, &action, response.status().as_u16())
             });
         }
         let closed = upgrade
@@ -146,14 +147,16 @@ async fn admit(
             auth.cookie.as_deref().filter(|_| takes_cookie),
         )
     });
-    caller.authenticate(app, credential.as_deref()).await?;
+    caller
+        .authenticate(&app.access, credential.as_deref())
+        .await?;
     let scope = extract::scope(head).await?;
     head.extensions.insert(scope);
     match (need, head.method.is_safe()) {
         // An operator asks these of a node that reaches nobody.
         (Need::Monitor | Need::Operate, true) => {}
-        (Need::Operate | Need::Manage, false) => caller.catch_up(app, true).await?,
-        _ => caller.catch_up(app, false).await?,
+        (Need::Operate | Need::Manage, false) => caller.catch_up(&app.access, true).await?,
+        _ => caller.catch_up(&app.access, false).await?,
     }
     let right = match need {
         Need::Nothing => return Ok(()),
@@ -167,7 +170,7 @@ async fn admit(
             let asked = Query::parse(head.uri.query()).and_then(|query| query.consistency());
             let listed = caller
                 .listed(
-                    app,
+                    &app.access,
                     server,
                     asked.unwrap_or(accord_raft::Consistency::Stale),
                 )
@@ -176,10 +179,13 @@ async fn admit(
             return Ok(());
         }
         Need::Read | Need::Stream => Right::Read,
+        Need::Socket if scope == Scope::All => {
+            return Ok(caller.require_entry(&app.access).await?);
+        }
         Need::Socket => socket::needs(Query::parse(head.uri.query())?.flag("receive", true)?),
         Need::Write => Right::Write,
         Need::Operate if caller.is_open => Right::Write,
         Need::Monitor | Need::Operate | Need::Manage => Right::Manage,
     };
-    Ok(caller.require(app, right, scope).await?)
+    Ok(caller.require(&app.access, right, scope).await?)
 }

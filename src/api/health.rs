@@ -1,4 +1,4 @@
-//! `/livez` and `/readyz`, for whoever decides where requests go and what is restarted.
+//! `/livez` and `/readyz`, for load balancers and supervisors.
 
 use std::sync::Arc;
 

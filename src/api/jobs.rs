@@ -99,14 +99,14 @@ pub async fn cancel(
     ids: JobIds,
 ) -> Result<Response, Problem> {
     let channel = channel(&app, ids.server, ids.channel).await?;
-    if !caller.acts_for_all(&app, scope) {
+    if !caller.acts_for_all(&app.access, scope) {
         let found = app
             .node
             .job(&channel, ids.job, Consistency::Linearizable)
             .await;
         let found = found.map_err(|error| Problem::of_read(error, Subject::Channel))?;
         if !caller.is(&found.ok_or_else(unknown)?.username) {
-            caller.require(&app, Right::Manage, scope).await?;
+            caller.require(&app.access, Right::Manage, scope).await?;
         }
     }
     app.node

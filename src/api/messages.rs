@@ -41,6 +41,7 @@ use crate::access::rights::Scope;
 use crate::app::App;
 use crate::delivery::encode;
 use crate::delivery::encode::MessageView;
+use crate::parse::parse_id;
 
 /// Messages on a page without `limit`.
 const LIMIT_DEFAULT: usize = 50;
@@ -109,8 +110,8 @@ pub async fn post(
     let username = named
         .or_else(|| caller.name().cloned())
         .ok_or_else(missing)?;
-    caller.require_name(&app, &username, scope).await?;
-    caller.count(&app, Act::Message)?;
+    caller.require_name(&app.access, &username, scope).await?;
+    caller.count(&app.access, Act::Message)?;
     let body = MessageBody::parse(post.message, app.limits.message_bytes_max)?;
     let call = app.agents.call(body.as_str());
     let key = extract::idempotency_key(&headers)?;
@@ -178,7 +179,7 @@ pub async fn post(
 }
 
 fn reply_to(text: &str) -> Result<Uuid, Problem> {
-    extract::parse_id(text)
+    parse_id(text)
         .ok_or_else(|| Problem::bad_request("The field \"reply_to\" must be the id of a message."))
 }
 

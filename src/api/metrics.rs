@@ -92,7 +92,7 @@ fn of_clients(text: &mut Text, app: &App) {
     text.gauge("tails", "Channels with subscribers here.", channels as f64);
     text.gauge(
         "subscribers",
-        "Sockets that receive messages.",
+        "Connections that receive messages, once for each of their channels.",
         subscribers as f64,
     );
     for (name, help, counter) in [

@@ -17,6 +17,7 @@ mod memory;
 mod messages;
 mod metrics;
 mod paging;
+mod presence;
 pub mod problem;
 pub mod query;
 mod routes;
@@ -31,7 +32,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::extract::State;
 use axum::http::HeaderValue;
-use axum::http::Uri;
 use axum::http::header;
 use axum::middleware;
 use axum::middleware::Next;
@@ -51,22 +51,6 @@ pub fn router(app: Arc<App>) -> Router {
         .layer(middleware::from_fn_with_state(app.clone(), finish))
         .layer(middleware::from_fn_with_state(app.clone(), browsers::mind))
         .with_state(app)
-}
-
-/// A slash at the end of a path says nothing.
-pub fn tidy(uri: &mut Uri) {
-    let path = uri.path().trim_end_matches('/');
-    if path.len() == uri.path().len() || path.is_empty() {
-        return;
-    }
-    let target = match uri.query() {
-        Some(query) => format!("{path}?{query}"),
-        None => path.to_owned(),
-    };
-    // A part of what was a path and a query is one.
-    if let Ok(target) = target.parse() {
-        *uri = target;
-    }
 }
 
 async fn root() -> Response {
@@ -91,7 +75,7 @@ async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Re
     let uri = request.uri().clone();
     let mut response = next.run(request).await;
     if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-        let problem = problem.explained(&app, extract::channel_in(uri.path()));
+        let problem = problem.explained(&app.node, extract::channel_in(uri.path()));
         app.counters.http_answered(problem.status().as_u16());
         let is_final = problem.is_refusal() && !problem.passes();
         return match events::is_stream(uri.path()) && !is_final {
@@ -134,22 +118,6 @@ fn link_next(response: &mut Response, path: &str, query: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_slash_at_the_end_says_nothing() {
-        for (target, found) in [
-            ("/api/", "/api"),
-            ("/api//?a=/", "/api?a=/"),
-            ("/api?a=/", "/api?a=/"),
-            ("/", "/"),
-            ("//", "//"),
-            ("*", "*"),
-        ] {
-            let mut uri = target.parse().unwrap();
-            tidy(&mut uri);
-            assert_eq!(uri, found);
-        }
-    }
 
     #[test]
     fn links() {

@@ -80,7 +80,7 @@ impl PageQuery {
         let rest = stream::try_unfold((Some(next), memory), move |(cursor, memory)| {
             let (read, answers) = (read.clone(), answers.clone());
             async move {
-                // Whoever asks for the next piece has the last one.
+                // The server asks for the next piece when it has written the last one.
                 drop(memory);
                 let Some(cursor) = cursor else {
                     return Ok::<_, ReadError>(None);

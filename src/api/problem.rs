@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use accord_raft::CancelError;
+use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::ReadError;
 use accord_raft::WriteError;
@@ -29,14 +30,15 @@ use super::extract::BodyError;
 use super::extract::HeaderError;
 use super::extract::IdError;
 use super::query::QueryError;
+use crate::access::Access;
+use crate::access::Permit;
 use crate::access::Refusal;
 use crate::access::audit::REFUSALS;
 use crate::access::rates::Act;
 use crate::access::rights::Scope;
 use crate::access::token::TokenError;
-use crate::app::App;
 use crate::socket::close::Close;
-use crate::socket::frames::FrameError;
+use crate::socket::request::FrameError;
 use crate::socket::upgrade::UpgradeError;
 use crate::socket::wire::Fault;
 
@@ -68,6 +70,10 @@ pub enum Kind {
     TooFast,
     TooManyConnections,
     TooManyRules,
+    TooManyChannels,
+    TooManySends,
+    AlreadyJoined,
+    NotJoined,
     UnknownPath,
     UnknownServer,
     UnknownChannel,
@@ -117,6 +123,26 @@ impl Kind {
                 "too-many-rules",
                 StatusCode::CONFLICT,
                 "Too many grants or bans",
+            ),
+            Kind::TooManyChannels => (
+                "too-many-channels",
+                StatusCode::CONFLICT,
+                "Too many channels",
+            ),
+            Kind::TooManySends => (
+                "too-many-sends",
+                StatusCode::TOO_MANY_REQUESTS,
+                "Too many unanswered sends",
+            ),
+            Kind::AlreadyJoined => (
+                "already-joined",
+                StatusCode::CONFLICT,
+                "The channel is joined already",
+            ),
+            Kind::NotJoined => (
+                "not-joined",
+                StatusCode::CONFLICT,
+                "The channel is not joined",
             ),
             Kind::UnknownPath => ("unknown-path", StatusCode::NOT_FOUND, "No such path"),
             Kind::UnknownServer => ("unknown-server", StatusCode::NOT_FOUND, "No such server"),
@@ -262,9 +288,9 @@ impl Problem {
     }
 
     /// Begins with what keeps the cluster from serving this channel, or anything at all, if this node knows.
-    pub fn explained(mut self, app: &App, channel: Option<Uuid>) -> Problem {
+    pub fn explained(mut self, node: &Node, channel: Option<Uuid>) -> Problem {
         if std::mem::take(&mut self.has_cause)
-            && let Some(cause) = app.node.obstacle(channel)
+            && let Some(cause) = node.obstacle(channel)
         {
             self.detail = format!("{}. {}", capitalised(&cause), self.detail).into();
         }
@@ -279,6 +305,32 @@ impl Problem {
 
     pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Problem {
         Problem::new(Kind::BadRequest, detail)
+    }
+
+    /// A socket or an event stream may not do `what` in `scope`. That goes into the audit log.
+    pub fn of_permit(
+        access: &Access,
+        permit: &Permit,
+        what: &str,
+        scope: Scope,
+        refusal: Refusal,
+    ) -> Problem {
+        let problem = Problem::from(refusal);
+        if problem.is_refusal() {
+            permit.audit(
+                access,
+                what,
+                scope,
+                problem.status().as_u16(),
+                &problem.reason(),
+            );
+        }
+        problem
+    }
+
+    /// History was asked for from before the `oldest` seq that is kept.
+    pub fn gone(oldest: u64) -> Problem {
+        Problem::new(Kind::Gone, format!("The oldest message kept is {oldest}."))
     }
 
     /// A read that failed.
@@ -533,7 +585,7 @@ impl IntoResponse for Problem {
             headers.insert(name, HeaderValue::from_static(value));
         }
         if self.is_refusal() || self.status().is_server_error() {
-            // For whoever knows the cluster and what was asked for, on the answer's way out.
+            // For the layers that know the cluster and what was asked for, on the answer's way out.
             response.extensions_mut().insert(self);
         }
         response
@@ -680,9 +732,11 @@ impl From<UpgradeError> for Problem {
 impl From<FrameError> for Problem {
     fn from(error: FrameError) -> Problem {
         match error {
-            FrameError::Malformed(_) | FrameError::BadReplyTo | FrameError::UnknownType => {
-                Problem::bad_request(error.to_string())
-            }
+            FrameError::Malformed(_)
+            | FrameError::BadReplyTo
+            | FrameError::UnknownType
+            | FrameError::UnknownMultiplexType
+            | FrameError::BadId(_) => Problem::bad_request(error.to_string()),
             FrameError::Binary => Problem::bad_request(error.to_string()),
         }
     }

@@ -19,6 +19,7 @@ use super::jobs;
 use super::memory;
 use super::messages;
 use super::metrics;
+use super::presence;
 use super::rules;
 use super::scheduled;
 use super::servers;
@@ -36,6 +37,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview)
         .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
         .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::end_upgrade)
+        .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
         .add(Method::GET, "/api/agents", Need::List, agents::list)
         .add(Method::GET, "/api/servers", Need::List, servers::list)
         .add(Method::POST, "/api/servers", Need::Operate, servers::create)
@@ -45,6 +47,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs", Need::Read, jobs::list)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Read, jobs::show)
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Write, jobs::cancel)
@@ -84,7 +87,7 @@ impl Routes<'_> {
     ) -> Self {
         let Routes(app, router) = self;
         let mut route = on(method, handler);
-        // Whoever operates the node asks those when it has no memory left.
+        // An operator asks those of a node that has no memory left.
         if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
             route = route.route_layer(from_fn_with_state(app.clone(), memory::bound));
         }

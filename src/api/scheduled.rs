@@ -20,7 +20,6 @@ use axum::response::Response;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::extract;
 use super::extract::ChannelIds;
 use super::extract::ScheduledIds;
 use super::json_of;
@@ -37,6 +36,7 @@ use crate::access::Identity;
 use crate::access::rights::Right;
 use crate::access::rights::Scope;
 use crate::app::App;
+use crate::parse::parse_id;
 
 /// How far ahead a message may be scheduled: a year and some, so that whatever comes once a year can be
 /// put down a little before it does.
@@ -118,7 +118,7 @@ pub async fn list(
     let after = query.text("cursor")?.map(cursor).transpose()?;
     let consistency = query.consistency()?;
     let channel = channel(&app, ids.server, ids.channel).await?;
-    let found = match caller.acts_for_all(&app, scope) {
+    let found = match caller.acts_for_all(&app.access, scope) {
         true => {
             app.node
                 .scheduled(&channel, consistency, after, limit)
@@ -157,7 +157,9 @@ pub async fn show(
     let found = found
         .await
         .map_err(|error| Problem::of_read(error, Subject::Channel))?;
-    match found.filter(|message| caller.is(&message.username) || caller.acts_for_all(&app, scope)) {
+    match found
+        .filter(|message| caller.is(&message.username) || caller.acts_for_all(&app.access, scope))
+    {
         Some(message) => Ok(json_of(&view(&message))),
         None => Err(unknown()),
     }
@@ -170,14 +172,14 @@ pub async fn cancel(
     ids: ScheduledIds,
 ) -> Result<Response, Problem> {
     let channel = channel(&app, ids.server, ids.channel).await?;
-    if !caller.acts_for_all(&app, scope) {
+    if !caller.acts_for_all(&app.access, scope) {
         let found = app
             .node
             .scheduled_message(&channel, ids.scheduled, Consistency::Linearizable)
             .await;
         let found = found.map_err(|error| Problem::of_read(error, Subject::Channel))?;
         if !caller.is(&found.ok_or_else(unknown)?.username) {
-            caller.require(&app, Right::Manage, scope).await?;
+            caller.require(&app.access, Right::Manage, scope).await?;
         }
     }
     app.node
@@ -198,7 +200,7 @@ pub async fn check_share(
 ) -> Result<(), Problem> {
     let is_limited =
         app.access.config.rates.is_some() && matches!(caller.identity, Identity::User(_));
-    if !is_limited || caller.acts_for_all(app, scope) {
+    if !is_limited || caller.acts_for_all(&app.access, scope) {
         return Ok(());
     }
     let found = own(app, caller, channel, Consistency::Stale, None, OF_USER_MAX).await;
@@ -280,7 +282,7 @@ fn cursor(text: &str) -> Result<ScheduledCursor, QueryError> {
         let digits = time.bytes().all(|byte| byte.is_ascii_digit());
         Some(ScheduledCursor {
             deliver_at_ms: time.parse().ok().filter(|_| digits)?,
-            id: extract::parse_id(id)?,
+            id: parse_id(id)?,
         })
     };
     parse(text).ok_or(QueryError::Invalid {

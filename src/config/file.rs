@@ -1,8 +1,5 @@
 //! The text of `cluster.toml` as serde sees it, and the checks that make a [`Config`] of it.
 
-use std::fmt::Display;
-use std::net::IpAddr;
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,15 +7,18 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::Config;
-use super::ConfigError;
 use super::Limits;
 use super::MEMORY_BYTES_MIN;
 use super::NODES_MAX;
-use super::NodeConfig;
-use super::Place;
 use super::REPLICATION_MAX;
 use super::WORKER_THREADS_MAX;
+use super::error::ConfigError;
+use super::error::Location;
+use super::error::invalid;
+use super::error::within;
 use super::mistakes;
+use super::node::NodeConfig;
+use super::node::is_everywhere;
 use super::path;
 use super::path::CONFIG_DIR;
 use super::path::NODE;
@@ -250,7 +250,7 @@ impl File {
             };
             ConfigError::Syntax {
                 origin: origin.to_owned(),
-                place: Place(place),
+                place: Location(place),
                 message,
             }
         })
@@ -538,19 +538,6 @@ fn check_addresses(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Whether this is the address that means all of a machine's, `0.0.0.0` or `[::]`.
-pub fn is_everywhere(address: &str) -> bool {
-    host_of(address)
-        .parse()
-        .is_ok_and(|ip: IpAddr| ip.is_unspecified())
-}
-
-/// Of `host:port`, without the brackets of IPv6.
-pub fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
-}
-
 fn check_address(key: &str, address: &str) -> Result<(), ConfigError> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let is_host = |c: char| c.is_alphanumeric() || "-_.:%[]".contains(c);
@@ -579,26 +566,4 @@ fn check_name(key: &str, name: &str) -> Result<(), ConfigError> {
     }
     let reason = "must be 1 to 64 letters, digits, dots, hyphens or underscores";
     Err(invalid(key, reason))
-}
-
-pub fn within<T: PartialOrd + Display>(
-    key: &str,
-    value: T,
-    range: RangeInclusive<T>,
-) -> Result<(), ConfigError> {
-    if range.contains(&value) {
-        return Ok(());
-    }
-    let (least, most) = (range.start(), range.end());
-    Err(invalid(
-        key,
-        format!("must be {least} to {most}, not {value}"),
-    ))
-}
-
-pub fn invalid(key: &str, reason: impl Into<String>) -> ConfigError {
-    ConfigError::Invalid {
-        key: key.to_owned(),
-        reason: reason.into(),
-    }
 }

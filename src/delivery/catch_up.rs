@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_raft::Budget;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Hold;
@@ -18,7 +19,7 @@ use futures_util::future::BoxFuture;
 
 use super::Subscription;
 use super::encode;
-use crate::app::App;
+use crate::counters::Counters;
 
 /// Messages read from storage at a time.
 const MESSAGES_MAX: u8 = 128;
@@ -32,15 +33,24 @@ const RETRY: Duration = Duration::from_millis(100);
 /// A page, with the memory that it takes up.
 type Page = (Hold, Result<Vec<Message>, ReadError>);
 
+/// Where pages come from, for all connections of a node.
+pub struct History {
+    pub node: Node,
+    /// What a page takes until its client has it.
+    pub memory: Arc<Budget>,
+    pub counters: Arc<Counters>,
+    pub message_bytes_max: usize,
+}
+
 /// One connection's way through history. Small, since each idle socket has one.
 pub struct CatchUp {
-    state: State,
+    state: Paging,
     /// How many messages to ask for, as far as the last page tells.
     limit: u8,
 }
 
-enum State {
-    Level,
+enum Paging {
+    CaughtUp,
     Reading(BoxFuture<'static, Page>),
     /// The client has yet to take the last page.
     Given {
@@ -51,7 +61,7 @@ enum State {
 impl Default for CatchUp {
     fn default() -> CatchUp {
         CatchUp {
-            state: State::Level,
+            state: Paging::CaughtUp,
             limit: 1,
         }
     }
@@ -59,38 +69,38 @@ impl Default for CatchUp {
 
 impl CatchUp {
     pub fn is_reading(&self) -> bool {
-        matches!(self.state, State::Reading(_))
+        matches!(self.state, Paging::Reading(_))
     }
 
     /// The client has taken all that came of the last page.
     pub fn taken(&mut self) {
-        if let State::Given { .. } = self.state {
-            self.state = State::Level;
+        if let Paging::Given { .. } = self.state {
+            self.state = Paging::CaughtUp;
         }
     }
 
     /// Asks for what follows `cursor`, which is read as soon as there is memory for it.
-    pub fn ask(&mut self, app: &App, channel: &Arc<Channel>, cursor: u64) {
-        app.counters.catch_up_pages.one();
+    pub fn ask(&mut self, history: &History, channel: &Arc<Channel>, cursor: u64) {
+        history.counters.catch_up_pages.one();
         self.taken();
-        let fits_always = PAGE_BYTES_MAX / app.limits.message_bytes_max;
+        let fits_always = PAGE_BYTES_MAX / history.message_bytes_max;
         let range = Range::After {
             seq: cursor,
             limit: fits_always.clamp(usize::from(self.limit), usize::from(MESSAGES_MAX)),
         };
-        let memory = Arc::clone(&app.answers).hold(PAGE_MEMORY_BYTES);
-        let page = read(app.node.clone(), channel.clone(), range);
-        self.state = State::Reading(Box::pin(async { (memory.await, page.await) }));
+        let memory = Arc::clone(&history.memory).hold(PAGE_MEMORY_BYTES);
+        let page = read(history.node.clone(), channel.clone(), range);
+        self.state = Paging::Reading(Box::pin(async { (memory.await, page.await) }));
     }
 
-    /// The page that was asked for; never, if none was. Empty when it cannot be read for now: whoever asks asks
+    /// The page that was asked for; never, if none was. Empty when it cannot be read for now: the caller asks
     /// again, until there is a leader. Nothing is lost if this is dropped before it is ready.
     pub async fn page(&mut self) -> Result<Vec<Message>, ReadError> {
-        let State::Reading(page) = &mut self.state else {
+        let Paging::Reading(page) = &mut self.state else {
             return std::future::pending().await;
         };
         let (memory, page) = page.await;
-        self.state = State::Given { _memory: memory };
+        self.state = Paging::Given { _memory: memory };
         let mut messages = page?;
         let fitting = fitting(messages.iter().map(|it| it.username.len() + it.body.len()));
         let next = match fitting < messages.len() {
@@ -107,7 +117,7 @@ impl CatchUp {
 async fn read(node: Node, channel: Arc<Channel>, range: Range) -> Result<Vec<Message>, ReadError> {
     let mut page = node.messages(&channel, range, Consistency::Stale).await;
     if page.as_ref().is_ok_and(|page| page.messages.is_empty()) {
-        // Whoever answered was behind what this node was told of; the leader is not.
+        // The replica that answered was behind the head that this node knows; the leader is not.
         page = node
             .messages(&channel, range, Consistency::Linearizable)
             .await;
@@ -144,7 +154,7 @@ pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<B
         Some(first) if first.seq != cursor + 1 => return Err(first.seq),
         _ => {}
     }
-    let frames = encode::frames_of(gapless(page));
+    let frames = subscription.framed(encode::frames_of(gapless(page)));
     subscription.set_cursor(cursor + frames.len() as u64);
     Ok(frames)
 }

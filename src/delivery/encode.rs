@@ -14,6 +14,15 @@ use uuid::Uuid;
 /// What surrounds a message's text in JSON, more or less: a first guess for buffers.
 const FIELDS_BYTES: usize = 192;
 
+/// Whether the frames of a connection say which channel they belong to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// A socket or an event stream of one channel.
+    Bare,
+    /// A socket of many channels: see [`named`].
+    Named,
+}
+
 /// A message, wherever its parts are kept.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageView<'a> {
@@ -113,6 +122,14 @@ pub fn frames_of(messages: &[Message]) -> Vec<Bytes> {
     }
     let out = Bytes::from(out);
     ranges.into_iter().map(|range| out.slice(range)).collect()
+}
+
+/// A frame with the field `channel` at its end. Nothing is encoded again.
+pub fn named(frame: &[u8], channel: Uuid) -> Bytes {
+    let mut id = Uuid::encode_buffer();
+    let id = channel.hyphenated().encode_lower(&mut id).as_bytes();
+    let fields = frame.strip_suffix(b"}").unwrap_or(frame);
+    [fields, b",\"channel\":\"", id, b"\"}"].concat().into()
 }
 
 /// Appends a value as JSON.

@@ -15,7 +15,9 @@ use std::thread;
 use accord_os::transfers::AT_ONCE_MAX;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
+use uuid::Uuid;
 
+use super::encode::Framing;
 use super::lock;
 use super::outlet::Outlet;
 use super::outlet::deliver;
@@ -29,13 +31,13 @@ const TURN_BYTES: usize = 256 << 10;
 /// See the module.
 #[derive(Debug)]
 pub struct Fanout {
-    state: Mutex<State>,
+    state: Mutex<Schedule>,
     /// Runs the tasks, if there is more than one shard.
     writers: Handle,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Schedule {
     shards: Vec<Arc<Shard>>,
     /// Those that have yet to be told of what is new, each of them once.
     due: VecDeque<Arc<Shard>>,
@@ -60,7 +62,7 @@ impl Drop for Task<'_> {
 
 /// What a shard's sockets got at once.
 #[derive(Debug, Default)]
-struct Turn {
+struct Served {
     /// The most that one of them got.
     messages: u64,
     /// There is more for some of them.
@@ -88,7 +90,7 @@ impl Fanout {
         }
     }
 
-    /// The outlet hears of everything that is new from now on.
+    /// The outlet gets everything that is new from now on.
     pub fn join(&self, outlet: Arc<Outlet>) -> Seat {
         let shards = &mut lock(&self.state).shards;
         let has_room = |shard: &&Arc<Shard>| lock(&shard.outlets).len() < SHARD_SOCKETS_MAX;
@@ -119,9 +121,9 @@ impl Fanout {
             return;
         };
         let mut state = lock(&self.state);
-        let State { shards, due, tasks } = &mut *state;
-        let rested = |shard: &&Arc<Shard>| !shard.is_due.swap(true, Ordering::AcqRel);
-        due.extend(shards.iter().filter(rested).cloned());
+        let Schedule { shards, due, tasks } = &mut *state;
+        let idle = |shard: &&Arc<Shard>| !shard.is_due.swap(true, Ordering::AcqRel);
+        due.extend(shards.iter().filter(idle).cloned());
         // For one shard, waking another thread would take longer than writing to it.
         let runtime = match shards.len() {
             0 | 1 => &here,
@@ -134,6 +136,18 @@ impl Fanout {
         }
     }
 
+    /// Wakes the sockets of many channels for an event of this one. The others wait for events themselves.
+    pub fn wake_named(&self, channel: Uuid) {
+        let shards = lock(&self.state).shards.clone();
+        for shard in shards {
+            let outlets = lock(&shard.outlets).clone();
+            let named = outlets
+                .iter()
+                .filter(|outlet| outlet.framing() == Framing::Named);
+            named.for_each(|outlet| outlet.wake(channel));
+        }
+    }
+
     /// The shard goes on when all that are due have had their turn.
     fn again(&self, shard: Arc<Shard>) {
         let mut state = lock(&self.state);
@@ -142,7 +156,7 @@ impl Fanout {
         }
     }
 
-    fn is_rested(&self) -> bool {
+    fn is_idle(&self) -> bool {
         lock(&self.state).due.is_empty()
     }
 
@@ -168,7 +182,7 @@ async fn work(tail: Arc<Tail>) {
         if turn.goes_on {
             fanout.again(shard);
         }
-        if fanout.is_rested() {
+        if fanout.is_idle() {
             continue;
         }
         // The next one is taken afterwards: until this thread runs again, another may have seen to it.
@@ -181,13 +195,13 @@ async fn work(tail: Arc<Tail>) {
 
 impl Shard {
     /// Gives each socket what follows its cursor, as much as one write takes.
-    async fn serve(&self, tail: &Tail) -> Turn {
+    async fn serve(&self, tail: &Tail) -> Served {
         // Before looking: whatever comes from now on may not be seen.
         self.is_due.store(false, Ordering::Release);
         // Joining and leaving need not wait for the network.
         let outlets = lock(&self.outlets).clone();
         let mut news = tail.news();
-        let (mut bytes, mut turn) = (0, Turn::default());
+        let (mut bytes, mut turn) = (0, Served::default());
         let mut waiting = &outlets[..];
         while !waiting.is_empty() {
             if bytes >= TURN_BYTES {
@@ -227,8 +241,8 @@ mod tests {
         let mut sockets = Vec::new();
         for _ in 0..SOCKETS {
             let (stream, client) = pair().await;
-            let mut subscription = hub.join(CHANNEL);
-            subscription.seat(Outlet::new(stream));
+            let mut subscription = hub.join(CHANNEL, Uuid::nil());
+            subscription.seat(Outlet::new(Some(stream), Framing::Bare));
             subscription.delegate();
             sockets.push((subscription, client));
         }
@@ -270,8 +284,8 @@ mod tests {
         let hub = hub();
         let (stream, _client) = pair().await;
         while stream.try_write(&[b'x'; 1 << 16]).is_ok() {}
-        let mut subscription = hub.join(CHANNEL);
-        subscription.seat(Outlet::new(stream));
+        let mut subscription = hub.join(CHANNEL, Uuid::nil());
+        subscription.seat(Outlet::new(Some(stream), Framing::Bare));
         subscription.delegate();
         let tail = subscription.tail();
         // More than one write takes.

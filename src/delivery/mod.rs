@@ -5,7 +5,7 @@
 //!                                                                    └─▶ all others are woken ─▶ cursors
 //! ```
 //!
-//! Who writes one message to many sockets is busy for milliseconds. That is done in threads of its own, by all
+//! A task that writes one message to many sockets is busy for milliseconds. That is done in threads of its own, by all
 //! processors, while the others answer senders and tell the other nodes.
 //!
 //! Invariants: a channel without local subscribers costs two lookups per batch and no memory; a
@@ -13,11 +13,13 @@
 //! nobody, and holds no more than one page of history itself.
 
 mod catch_up;
+mod cursors;
 pub mod encode;
 mod fanout;
 mod outlet;
 mod ring;
 mod streams;
+mod subscription;
 mod tail;
 
 use std::collections::HashMap;
@@ -30,6 +32,7 @@ use accord_raft::Channel;
 use accord_raft::Delivery;
 use accord_raft::GroupId;
 use accord_raft::Node;
+use accord_raft::NodeId;
 use accord_raft::Pool;
 use accord_raft::ReadError;
 use accord_raft::machine::Committed;
@@ -39,14 +42,17 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub use catch_up::CatchUp;
+pub use catch_up::History;
 pub use catch_up::follow;
 pub use outlet::Connection;
 pub use outlet::Outlet;
 pub use ring::Reading;
-pub use tail::Subscription;
+pub use subscription::Subscription;
 
 use crate::agents::delta::Delta;
 use crate::counters::Counters;
+use crate::presence::Notice;
+use crate::presence::Presence;
 use streams::Streams;
 use tail::Tail;
 
@@ -63,8 +69,9 @@ pub const EVENT_BYTES_MAX: usize = 4_096;
 /// All tails of this node.
 #[derive(Debug)]
 pub struct Hub {
+    pub presence: Presence,
     shards: [Mutex<Shard>; SHARDS],
-    /// What agents are saying. Held while a delta is passed on, so that whoever connects meanwhile
+    /// What agents are saying. Held while a delta is passed on, so that a client that connects meanwhile
     /// gets it once: with the text so far, or behind it.
     streams: Mutex<Streams>,
     counters: Arc<Counters>,
@@ -86,8 +93,14 @@ struct Followed {
 }
 
 impl Hub {
-    pub fn new(counters: Arc<Counters>, writers: Handle, recent: Arc<Pool>) -> Arc<Hub> {
+    pub fn new(
+        counters: Arc<Counters>,
+        writers: Handle,
+        recent: Arc<Pool>,
+        presence: Presence,
+    ) -> Arc<Hub> {
         Arc::new(Hub {
+            presence,
             shards: std::array::from_fn(|_| Mutex::default()),
             streams: Mutex::default(),
             counters,
@@ -106,7 +119,7 @@ impl Hub {
         channel: &Arc<Channel>,
     ) -> Result<Subscription, ReadError> {
         // Counted from here on by the subscription's drop, also if attaching fails or is given up.
-        let subscription = self.join(GroupId(channel.group));
+        let subscription = self.join(GroupId(channel.group), Uuid::from_bytes(channel.id));
         subscription.tail().attach(node, channel).await?;
         Ok(subscription)
     }
@@ -128,7 +141,9 @@ impl Hub {
             if !self.recent.is_full() {
                 return;
             }
-            lock(shard).values().for_each(|it| it.tail.rest());
+            lock(shard)
+                .values()
+                .for_each(|it| it.tail.release_if_idle());
         }
     }
 
@@ -137,15 +152,26 @@ impl Hub {
     pub fn with_events(&self, subscription: &mut Subscription) -> Vec<Bytes> {
         let streams = lock(&self.streams);
         subscription.with_events();
-        let said = streams.of(subscription.channel(), Instant::now());
-        said.iter().map(Delta::frame).collect()
+        let said = streams.of(subscription.tail().group, Instant::now());
+        subscription.framed(said.iter().map(Delta::frame).collect())
     }
 
-    fn join(self: &Arc<Self>, channel: GroupId) -> Subscription {
+    /// Passes on what has changed about the users of a channel.
+    pub fn notify(&self, channel: GroupId, notice: &Notice) {
+        match (self.tail(channel), notice) {
+            (Some(tail), Notice::Presence { .. }) => tail.event(&notice.frame()),
+            (Some(tail), Notice::Occupancy(_)) => tail.named_event(&notice.frame()),
+            (None, _) => {}
+        }
+    }
+
+    fn join(self: &Arc<Self>, channel: GroupId, id: Uuid) -> Subscription {
         let tail = {
             let mut shard = self.shard(channel);
             let followed = shard.entry(channel).or_insert_with(|| Followed {
                 tail: Arc::new(Tail::new(
+                    channel,
+                    id,
                     Arc::clone(&self.counters),
                     self.writers.clone(),
                     &self.recent,
@@ -156,7 +182,7 @@ impl Hub {
             followed.subscribers += 1;
             followed.tail.clone()
         };
-        Subscription::new(self.clone(), channel, tail)
+        Subscription::new(self.clone(), tail)
     }
 
     fn unsubscribed(self: &Arc<Self>, channel: GroupId) {
@@ -189,7 +215,7 @@ impl Hub {
         });
     }
 
-    /// Removes the tail unless somebody came back.
+    /// Removes the tail unless a subscriber came back.
     fn retire(&self, channel: GroupId) {
         let mut shard = self.shard(channel);
         if let Some(followed) = shard.get_mut(&channel) {
@@ -243,6 +269,10 @@ impl Delivery for Hub {
         }
     }
 
+    fn presence(&self, from: NodeId, update: &Bytes) -> bool {
+        self.presence.receive(from, update)
+    }
+
     fn followed(&self) -> Vec<GroupId> {
         let shards = self.shards.iter();
         shards
@@ -259,7 +289,7 @@ impl Delivery for Hub {
         if event.len() > EVENT_BYTES_MAX || std::str::from_utf8(event).is_err() {
             return;
         }
-        // Also without subscribers: somebody may connect before the answer is whole.
+        // Also without subscribers: a client may connect before the answer is whole.
         let _streams = match Delta::parse(event) {
             Some(delta) => {
                 let mut streams = lock(&self.streams);
@@ -289,7 +319,12 @@ mod tests {
 
     /// One that has memory for all that comes.
     pub fn hub() -> Arc<Hub> {
-        Hub::new(Arc::default(), Handle::current(), Pool::new(usize::MAX))
+        Hub::new(
+            Arc::default(),
+            Handle::current(),
+            Pool::new(usize::MAX),
+            Presence::new([], 0),
+        )
     }
 
     fn texts(out: &[Bytes]) -> Vec<&str> {
@@ -301,8 +336,8 @@ mod tests {
     #[tokio::test]
     async fn subscribers_are_woken_and_read_the_same_frames() {
         let hub = hub();
-        let mut one = hub.join(CHANNEL);
-        let mut two = hub.join(CHANNEL);
+        let mut one = hub.join(CHANNEL, Uuid::nil());
+        let mut two = hub.join(CHANNEL, Uuid::nil());
         let tail = hub.tail(CHANNEL).unwrap();
         tail.push(1, vec![Bytes::from("a"), Bytes::from("b")]);
         hub.announce(CHANNEL);
@@ -318,7 +353,7 @@ mod tests {
     #[tokio::test]
     async fn a_wide_channel_s_subscribers_are_woken_once_the_rest_had_its_turn() {
         let hub = hub();
-        let mut subscriptions: Vec<_> = (0..WIDE).map(|_| hub.join(CHANNEL)).collect();
+        let mut subscriptions: Vec<_> = (0..WIDE).map(|_| hub.join(CHANNEL, Uuid::nil())).collect();
         let tail = hub.tail(CHANNEL).unwrap();
         let order = Arc::new(Mutex::new(Vec::new()));
         let rest = tokio::spawn({
@@ -340,7 +375,7 @@ mod tests {
     #[tokio::test]
     async fn what_was_skipped_is_left_to_storage() {
         let hub = hub();
-        let mut subscription = hub.join(CHANNEL);
+        let mut subscription = hub.join(CHANNEL, Uuid::nil());
         hub.skipped(CHANNEL, 5);
         let mut out = Vec::new();
         subscription.changed(&mut out).await;
@@ -351,9 +386,9 @@ mod tests {
     #[tokio::test]
     async fn events_go_to_those_who_want_them() {
         let hub = hub();
-        let mut rich = hub.join(CHANNEL);
+        let mut rich = hub.join(CHANNEL, Uuid::nil());
         assert!(hub.with_events(&mut rich).is_empty());
-        let mut plain = hub.join(CHANNEL);
+        let mut plain = hub.join(CHANNEL, Uuid::nil());
         hub.ephemeral(CHANNEL, &Bytes::from("{}"));
         hub.ephemeral(CHANNEL, &Bytes::from_static(b"\xff"));
         hub.ephemeral(CHANNEL, &Bytes::from(vec![b' '; EVENT_BYTES_MAX + 1]));
@@ -379,7 +414,7 @@ mod tests {
         // Nobody follows the channel yet.
         hub.ephemeral(CHANNEL, &delta(0, "one ").frame());
         hub.ephemeral(CHANNEL, &delta(4, "two ").frame());
-        let mut late = hub.join(CHANNEL);
+        let mut late = hub.join(CHANNEL, Uuid::nil());
         assert_eq!(hub.with_events(&mut late), [delta(0, "one two ").frame()]);
         hub.ephemeral(CHANNEL, &delta(8, "three").frame());
         let mut out = Vec::new();
@@ -390,10 +425,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_tail_outlives_its_last_subscriber_for_a_while() {
         let hub = hub();
-        drop(hub.join(CHANNEL));
+        drop(hub.join(CHANNEL, Uuid::nil()));
         assert_eq!(hub.size(), (1, 0));
         pass(TAIL_GRACE / 2).await;
-        let back = hub.join(CHANNEL);
+        let back = hub.join(CHANNEL, Uuid::nil());
         pass(TAIL_GRACE).await;
         assert_eq!(hub.size(), (1, 1));
         drop(back);

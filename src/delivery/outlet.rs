@@ -1,8 +1,8 @@
 //! A socket's connection, to which others may write while its session sleeps.
 //!
-//! A session that owes its client nothing delegates its connection together with its cursor. Whoever has news
+//! A session that owes its client nothing delegates its connection and lends its cursors. A task with news
 //! for many sockets then writes them past the sessions, which takes a quarter less than waking each of
-//! them, and moves the cursor, which the session takes back when it wakes.
+//! them, and moves the cursor, which the session reclaims before it reads that channel itself.
 //!
 //! Invariants: a frame's bytes are never torn apart by another's; what was written here follows the
 //! cursor, and the cursor that is taken back stands behind it; news that are not written here wake the
@@ -31,20 +31,26 @@ use tokio::io::AsyncWrite;
 use tokio::io::Interest;
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
+use uuid::Uuid;
 
+use super::cursors::Cursors;
+use super::encode::Framing;
 use super::lock;
 
 /// See the module.
 #[derive(Debug)]
 pub struct Outlet {
-    stream: TcpStream,
-    state: Mutex<State>,
+    /// `None` under TLS, where each socket has bytes of its own: the session is always woken.
+    stream: Option<TcpStream>,
+    framing: Framing,
+    state: Mutex<Writing>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    /// The session's cursor, while others may write.
-    lent: Option<u64>,
+struct Writing {
+    cursors: Cursors,
+    /// Others may write what follows the cursors that are lent.
+    is_delegated: bool,
     /// What the kernel did not take of their bytes. It goes before all else.
     rest: Bytes,
     /// The session has written a part of something.
@@ -58,7 +64,8 @@ struct State {
 #[derive(Debug)]
 struct PendingWrite<'a> {
     socket: BorrowedFd<'a>,
-    state: MutexGuard<'a, State>,
+    state: MutexGuard<'a, Writing>,
+    channel: Uuid,
     bytes: Bytes,
     /// Where the cursor stands before and behind them.
     cursor: u64,
@@ -81,30 +88,48 @@ pub struct Delivered {
 
 /// What follows a cursor, as it goes over the connection.
 pub trait News {
+    fn channel(&self) -> Uuid;
+
     /// The bytes, and where the cursor stands behind them. None if the session has to find them elsewhere.
-    fn after(&mut self, cursor: u64) -> Option<(Bytes, u64)>;
+    fn after(&mut self, cursor: u64, framing: Framing) -> Option<(Bytes, u64)>;
 }
 
 impl Outlet {
-    pub fn new(stream: TcpStream) -> Arc<Outlet> {
+    pub fn new(stream: Option<TcpStream>, framing: Framing) -> Arc<Outlet> {
         Arc::new(Outlet {
             stream,
+            framing,
             state: Mutex::default(),
         })
     }
 
-    /// From now on others write what follows `cursor`. Only for a session that has nothing left to write.
-    pub fn delegate(&self, cursor: u64) {
-        self.state().lent = Some(cursor);
+    pub fn framing(&self) -> Framing {
+        self.framing
     }
 
-    /// From now on only the session writes. Returns where its cursor stands, if it was lent.
-    pub fn take_back(&self) -> Option<u64> {
-        self.state().lent.take()
+    pub fn cursors<T>(&self, with: impl FnOnce(&mut Cursors) -> T) -> T {
+        with(&mut self.state().cursors)
+    }
+
+    /// From now on others write what follows the lent cursors. Only for a session that has nothing left to write.
+    pub fn delegate(&self) {
+        self.state().is_delegated = self.stream.is_some();
+    }
+
+    /// From now on only the session writes. True if others have left something that must be flushed.
+    pub fn take_back(&self) -> bool {
+        let mut state = self.state();
+        state.is_delegated = false;
+        !state.rest.is_empty()
+    }
+
+    /// Has the session look at a channel.
+    pub fn wake(&self, channel: Uuid) {
+        self.state().wake_session(channel);
     }
 
     /// Whether something that others began to write has to be flushed.
-    pub fn owes(&self) -> bool {
+    fn owes(&self) -> bool {
         !self.state().rest.is_empty()
     }
 
@@ -127,34 +152,40 @@ impl Outlet {
     /// What follows the cursor, if it can be sent from here. Otherwise wakes the session for it.
     fn pending_write<'a>(
         &'a self,
-        mut state: MutexGuard<'a, State>,
+        mut state: MutexGuard<'a, Writing>,
         news: &mut impl News,
     ) -> Option<PendingWrite<'a>> {
-        let lent = state
-            .lent
-            .filter(|_| state.rest.is_empty() && !state.is_amid);
-        let Some((cursor, (bytes, upto))) = lent.and_then(|lent| Some((lent, news.after(lent)?)))
-        else {
-            state.wake_session();
+        let channel = news.channel();
+        let is_free = state.is_delegated && state.rest.is_empty() && !state.is_amid;
+        let lent = state.cursors.lent(channel).filter(|_| is_free);
+        let found = lent.and_then(|lent| Some((lent, news.after(lent, self.framing)?)));
+        let Some((cursor, (bytes, upto))) = found else {
+            state.wake_session(channel);
             return None;
         };
         (!bytes.is_empty()).then(|| PendingWrite {
-            socket: self.stream.as_fd(),
+            socket: self.stream().as_fd(),
             state,
+            channel,
             bytes,
             cursor,
             upto,
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn stream(&self) -> &TcpStream {
+        let stream = self.stream.as_ref();
+        stream.expect("an outlet without a stream is neither delegated nor a connection")
+    }
+
+    fn state(&self) -> MutexGuard<'_, Writing> {
         lock(&self.state)
     }
 
     /// Writes what is left; true if nothing is.
-    fn write_rest(&self, state: &mut State) -> io::Result<bool> {
+    fn write_rest(&self, state: &mut Writing) -> io::Result<bool> {
         while !state.rest.is_empty() {
-            match self.stream.try_write(&state.rest) {
+            match self.stream().try_write(&state.rest) {
                 Ok(written) => state.rest.advance(written),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
@@ -178,7 +209,7 @@ pub fn deliver(outlets: &[Arc<Outlet>], news: &mut impl News, bytes_max: usize) 
         }
         let state = match outlet.state.try_lock() {
             Ok(state) => state,
-            // Who holds an outlet does not wait for another, or two could wait for each other.
+            // A thread that holds an outlet does not wait for another, or two could wait for each other.
             Err(in_use) => {
                 drop(in_use);
                 delivered.send(&mut pending);
@@ -200,7 +231,7 @@ impl Delivered {
     fn send(&mut self, pending: &mut Vec<PendingWrite<'_>>) {
         let sends = pending.iter().map(|p| Transfer::Send(p.socket, &p.bytes));
         let sent = transfer_all(sends);
-        // The first one last: whoever waits for it finds the others free.
+        // The first one last: a thread that waits for it finds the others free.
         for (write, sent) in pending.drain(..).zip(sent).rev() {
             let (messages, upto) = (write.upto - write.cursor, write.upto);
             // None if the socket is full or closed, which only its owner can tell apart.
@@ -218,18 +249,19 @@ impl PendingWrite<'_> {
     fn settle(mut self, sent: usize) -> bool {
         if sent < self.bytes.len() {
             // A client that does not read, or that has gone: the session will find out.
-            self.state.wake_session();
+            self.state.wake_session(self.channel);
         }
         if sent > 0 {
-            self.state.lent = Some(self.upto);
+            self.state.cursors.lend(self.channel, self.upto);
             self.state.rest = self.bytes.split_off(sent);
         }
         sent > 0
     }
 }
 
-impl State {
-    fn wake_session(&mut self) {
+impl Writing {
+    fn wake_session(&mut self, channel: Uuid) {
+        self.cursors.set_due(channel);
         self.has_news = true;
         if let Some(session) = self.session.take() {
             session.wake();
@@ -246,15 +278,15 @@ impl Connection {
     fn poll_write_behind<T>(
         &self,
         context: &mut Context<'_>,
-        mut write: impl FnMut(&TcpStream, &mut State) -> io::Result<T>,
+        mut write: impl FnMut(&TcpStream, &mut Writing) -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
         loop {
-            ready!(self.0.stream.poll_write_ready(context))?;
+            ready!(self.0.stream().poll_write_ready(context))?;
             let mut state = self.0.state();
             if !self.0.write_rest(&mut state)? {
                 continue;
             }
-            match write(&self.0.stream, &mut state) {
+            match write(self.0.stream(), &mut state) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 done => return Poll::Ready(done),
             }
@@ -268,7 +300,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let stream = &self.0.stream;
+        let stream = self.0.stream();
         loop {
             ready!(stream.poll_read_ready(context))?;
             let room = buffer.initialize_unfilled();
@@ -323,7 +355,7 @@ impl AsyncWrite for Connection {
                 .get_ref()
                 .poll_write_behind(context, |_, _| Ok(()))
         )?;
-        let shut = rustix::net::shutdown(&self.0.stream, rustix::net::Shutdown::Write);
+        let shut = rustix::net::shutdown(self.0.stream(), rustix::net::Shutdown::Write);
         Poll::Ready(shut.map_err(io::Error::from))
     }
 }
@@ -343,6 +375,24 @@ pub(super) mod tests {
     const WORD: u64 = 0;
     const FRAME_BYTES: usize = 1_000;
 
+    const ID: Uuid = Uuid::nil();
+
+    fn seated(stream: TcpStream) -> Arc<Outlet> {
+        let outlet = Outlet::new(Some(stream), Framing::Bare);
+        outlet.cursors(|cursors| cursors.insert(ID));
+        outlet
+    }
+
+    fn lend(outlet: &Outlet, seq: u64) {
+        outlet.cursors(|cursors| cursors.lend(ID, seq));
+        outlet.delegate();
+    }
+
+    fn reclaim(outlet: &Outlet) -> Option<u64> {
+        outlet.take_back();
+        outlet.cursors(|cursors| cursors.reclaim(ID))
+    }
+
     fn frame(seq: u64) -> Vec<u8> {
         seq.to_be_bytes().repeat(FRAME_BYTES / 8)
     }
@@ -351,7 +401,11 @@ pub(super) mod tests {
     struct Numbers<'a>(&'a AtomicU64);
 
     impl News for Numbers<'_> {
-        fn after(&mut self, cursor: u64) -> Option<(Bytes, u64)> {
+        fn channel(&self) -> Uuid {
+            ID
+        }
+
+        fn after(&mut self, cursor: u64, _: Framing) -> Option<(Bytes, u64)> {
             let head = self.0.load(Ordering::SeqCst).max(cursor);
             Some(((cursor + 1..=head).flat_map(frame).collect(), head))
         }
@@ -383,33 +437,33 @@ pub(super) mod tests {
     #[tokio::test]
     async fn a_sleeping_session_gets_its_cursor_back() {
         let (stream, mut client) = pair().await;
-        let outlet = Outlet::new(stream);
+        let outlet = seated(stream);
         let head = AtomicU64::new(7);
-        outlet.delegate(5);
+        lend(&outlet, 5);
         assert_eq!(deliver_to(&outlet, &head), 2);
         assert_eq!(deliver_to(&outlet, &head), 0);
         assert_eq!((read(&mut client).await, read(&mut client).await), (6, 7));
         assert!(!outlet.state().has_news);
-        assert_eq!(outlet.take_back(), Some(7));
+        assert_eq!(reclaim(&outlet), Some(7));
         head.store(8, Ordering::SeqCst);
         assert_eq!(deliver_to(&outlet, &head), 0);
         outlet.news().await;
-        assert_eq!(outlet.take_back(), None);
+        assert_eq!(reclaim(&outlet), None);
     }
 
     #[tokio::test]
     async fn nothing_comes_between_two_halves_of_what_a_session_writes() {
         let (stream, mut client) = pair().await;
-        let outlet = Outlet::new(stream);
+        let outlet = seated(stream);
         let head = AtomicU64::new(1);
-        outlet.delegate(0);
+        lend(&outlet, 0);
         // More than the kernel takes.
         let words = vec![0; 32 << 20];
         let mut connection = Connection(Arc::clone(&outlet));
         let written = connection.write(&words).await.unwrap();
         assert!(written < words.len());
         client.read_exact(&mut vec![0; written]).await.unwrap();
-        outlet.stream.writable().await.unwrap();
+        outlet.stream().writable().await.unwrap();
         assert_eq!(deliver_to(&outlet, &head), 0);
         assert!(outlet.state().has_news);
         connection.write_all(&words[..FRAME_BYTES]).await.unwrap();
@@ -423,8 +477,8 @@ pub(super) mod tests {
         let (mut outlets, mut clients) = (Vec::new(), Vec::new());
         for _ in 0..AT_ONCE_MAX {
             let (stream, client) = pair().await;
-            outlets.push(Outlet::new(stream));
-            outlets[outlets.len() - 1].delegate(0);
+            outlets.push(seated(stream));
+            lend(&outlets[outlets.len() - 1], 0);
             clients.push(client.into_std().unwrap());
         }
         let head = AtomicU64::new(0);
@@ -458,8 +512,8 @@ pub(super) mod tests {
     async fn a_client_gets_every_message_once_in_order_and_whole() {
         const MESSAGES: u64 = 1_000;
         let (stream, mut client) = pair().await;
-        let outlet = Outlet::new(stream);
-        rustix::net::sockopt::set_socket_send_buffer_size(&outlet.stream, 4_000).unwrap();
+        let outlet = seated(stream);
+        rustix::net::sockopt::set_socket_send_buffer_size(outlet.stream(), 4_000).unwrap();
         let head = Arc::new(AtomicU64::new(0));
         let session = tokio::spawn({
             let (outlet, head) = (Arc::clone(&outlet), Arc::clone(&head));
@@ -469,17 +523,19 @@ pub(super) mod tests {
                 let words = frame(WORD).repeat(100);
                 let (mut cursor, mut delivered) = (0, 0);
                 while cursor < MESSAGES {
-                    let (bytes, upto) = Numbers(&head).after(cursor).unwrap();
+                    let (bytes, upto) = Numbers(&head).after(cursor, Framing::Bare).unwrap();
                     connection.write_all(&bytes).await.unwrap();
                     connection.flush().await.unwrap();
-                    outlet.delegate(upto);
-                    while upto < MESSAGES && outlet.state().lent == Some(upto) {
+                    lend(&outlet, upto);
+                    while upto < MESSAGES
+                        && outlet.cursors(|cursors| cursors.lent(ID)) == Some(upto)
+                    {
                         tokio::task::yield_now().await;
                     }
                     // As the answer to a ping, of which the session learns later.
                     connection.write_all(&words).await.unwrap();
                     outlet.news().await;
-                    cursor = outlet.take_back().unwrap();
+                    cursor = reclaim(&outlet).unwrap();
                     delivered += cursor - upto;
                 }
                 connection.flush().await.unwrap();
@@ -497,7 +553,7 @@ pub(super) mod tests {
                     head.store(next, Ordering::SeqCst);
                     deliver_to(&outlet, &head);
                     if next == MESSAGES {
-                        outlet.state().wake_session();
+                        outlet.wake(ID);
                     }
                     tokio::task::yield_now().await;
                 }

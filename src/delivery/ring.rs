@@ -13,7 +13,7 @@ use accord_raft::Kept;
 use accord_raft::Pool;
 use bytes::Bytes;
 
-use crate::socket::FLUSH_BYTES_MAX;
+use crate::socket::wire::FLUSH_BYTES_MAX;
 
 /// Most messages kept: what a reader that is a little slow still finds without asking storage.
 pub const RING_MESSAGES_MAX: usize = 1_024;
@@ -29,7 +29,7 @@ pub struct Ring {
     frames: VecDeque<Bytes>,
     kept: Kept,
     head: u64,
-    /// Frames came since [`Ring::rest`].
+    /// Frames came since [`Ring::release_if_idle`].
     is_busy: bool,
 }
 
@@ -37,7 +37,7 @@ pub struct Ring {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
     /// Nothing follows the cursor yet.
-    Level,
+    CaughtUp,
     /// Frames were handed out; the cursor now stands here.
     Advanced(u64),
     /// What follows the cursor is no longer here; storage has it.
@@ -97,7 +97,7 @@ impl Ring {
     /// `bytes_max`.
     pub fn read(&self, cursor: u64, bytes_max: usize, out: &mut Vec<Bytes>) -> Reading {
         if cursor >= self.head {
-            return Reading::Level;
+            return Reading::CaughtUp;
         }
         let missing = self.head - cursor;
         let kept = self.frames.len();
@@ -121,7 +121,7 @@ impl Ring {
     }
 
     /// Gives its frames away if none came since the last call: cursors find them in storage.
-    pub fn rest(&mut self) {
+    pub fn release_if_idle(&mut self) {
         if !std::mem::take(&mut self.is_busy) {
             self.clear();
         }
@@ -163,14 +163,14 @@ mod tests {
     fn a_cursor_gets_what_follows_it() {
         let mut ring = Ring::default();
         ring.reach(4);
-        assert_eq!(read(&ring, 4), (Reading::Level, vec![]));
+        assert_eq!(read(&ring, 4), (Reading::CaughtUp, vec![]));
         assert_eq!(read(&ring, 3), (Reading::Behind, vec![]));
         ring.push(5, frames(5, 3));
         assert_eq!(read(&ring, 4), (Reading::Advanced(7), vec![5, 6, 7]));
         assert_eq!(read(&ring, 6), (Reading::Advanced(7), vec![7]));
-        assert_eq!(read(&ring, 7), (Reading::Level, vec![]));
+        assert_eq!(read(&ring, 7), (Reading::CaughtUp, vec![]));
         // A cursor from a node that is ahead of this one waits.
-        assert_eq!(read(&ring, 9), (Reading::Level, vec![]));
+        assert_eq!(read(&ring, 9), (Reading::CaughtUp, vec![]));
     }
 
     #[test]
@@ -207,11 +207,11 @@ mod tests {
     fn an_idle_ring_gives_its_frames_away() {
         let mut ring = Ring::default();
         ring.push(1, frames(1, 2));
-        ring.rest();
+        ring.release_if_idle();
         assert_eq!(read(&ring, 0), (Reading::Advanced(2), vec![1, 2]));
-        ring.rest();
+        ring.release_if_idle();
         assert_eq!(ring.kept.bytes(), 0);
-        assert_eq!(read(&ring, 2), (Reading::Level, vec![]));
+        assert_eq!(read(&ring, 2), (Reading::CaughtUp, vec![]));
         assert_eq!(read(&ring, 1), (Reading::Behind, vec![]));
         ring.push(3, frames(3, 1));
         assert_eq!(read(&ring, 2), (Reading::Advanced(3), vec![3]));
@@ -267,7 +267,7 @@ mod tests {
                 let cursor = sent.last().copied().unwrap_or(0);
                 let mut out = Vec::new();
                 match ring.read(cursor, bytes_max, &mut out) {
-                    Reading::Level => false,
+                    Reading::CaughtUp => false,
                     Reading::Advanced(to) => {
                         sent.extend(out.iter().map(seq_of));
                         assert_eq!(sent.last(), Some(&to));

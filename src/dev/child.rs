@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 
 use super::Event;
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 use crate::serve::READY;
 
 /// Keys of a single node that would otherwise be replaced for all of them alike.

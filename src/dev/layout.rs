@@ -20,8 +20,8 @@ use toml::Spanned;
 use super::Options;
 use crate::config;
 use crate::config::Config;
-use crate::config::ConfigError;
 use crate::config::Overrides;
+use crate::config::error::ConfigError;
 use crate::config::path::CONFIG_DIR;
 
 const FILE_NAME: &str = "cluster.toml";
@@ -213,7 +213,7 @@ fn beside_the_file(node: u64) -> String {
 fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, LayoutError> {
     let values: Values = toml::from_str(&text).map_err(|error| ConfigError::Syntax {
         origin: path.display().to_string(),
-        place: config::Place(None),
+        place: config::error::Location(None),
         message: error.message().to_owned(),
     })?;
     let mut replaced: Vec<(Range<usize>, String)> = Vec::new();

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::TcpListener;
 
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 
 /// A port that no node could use; a sentence.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use serde::Deserialize;
 
 use super::layout::Layout;
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 use crate::probe::Probe;
 
 /// Prints one text and a line end. If nobody reads any more there is nobody to tell.

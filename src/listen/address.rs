@@ -18,7 +18,7 @@ use tokio::net::lookup_host;
 
 use super::ACCEPT_QUEUE;
 use crate::config::Config;
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 
 /// Why a node cannot listen; each is a sentence.
 #[derive(Debug, thiserror::Error)]

@@ -15,8 +15,8 @@
 //! | 96 | rows that are not in tables yet | tables are written |
 //! | 64 | blocks of tables (`storage.block_cache_bytes`) | they are read again |
 //!
-//! What is left is for the program itself, for idle sockets, whose number is bounded by it, and for what an
-//! allocator cannot use.
+//! What is left is for the program itself, for idle sockets and their channels, whose numbers are bounded by it, and
+//! for what an allocator cannot use.
 
 mod limit;
 
@@ -28,6 +28,9 @@ const USUAL_MAX: usize = 1 << 30;
 /// Of an idle socket, here and in the kernel.
 const SOCKET_BYTES: usize = 10_000;
 
+/// Of a channel that a socket has joined, with its user's presence on three nodes.
+const JOIN_BYTES: usize = 300;
+
 /// Bytes for each purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
@@ -37,8 +40,10 @@ pub struct Shares {
     pub tails: usize,
     /// What clients have asked for and not read yet.
     pub answers: usize,
-    /// How many sockets there is room for.
+    /// How many sockets the memory allows.
     pub sockets: usize,
+    /// How many channels all sockets of many channels may have joined together.
+    pub joins: usize,
 }
 
 impl Shares {
@@ -47,6 +52,7 @@ impl Shares {
         let bytes = usize::try_from(limit::of_process()).unwrap_or(usize::MAX) / nodes_here.max(1);
         Shares {
             sockets: Shares::of(bytes).sockets,
+            joins: Shares::of(bytes).joins,
             ..Shares::of(bytes.min(USUAL_MAX))
         }
     }
@@ -69,6 +75,7 @@ impl Shares {
             tails: 2 * unit,
             answers: 2 * unit,
             sockets: 4 * unit / SOCKET_BYTES,
+            joins: 2 * unit / JOIN_BYTES,
         }
     }
 }

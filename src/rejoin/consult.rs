@@ -6,7 +6,7 @@ use std::time::Duration;
 use accord_raft::Holding;
 use serde::Deserialize;
 
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 use crate::probe::Probe;
 
 /// Channels that are asked for, the newest ones: one request each. Data of another cluster, or data that the

@@ -10,7 +10,7 @@ use accord_raft::holdings;
 use accord_raft::rejoin;
 
 use crate::config::Config;
-use crate::config::NodeConfig;
+use crate::config::node::NodeConfig;
 use crate::probe::Probe;
 use crate::probe::TOKEN_VARIABLE;
 use crate::target::Target;

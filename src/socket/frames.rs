@@ -1,110 +1,15 @@
-//! The frames of both kinds of socket as JSON, apart from the message frame, which all share.
+//! The frames that a node sends, apart from those of messages, agents and presence, which all sockets share.
 
 use bytes::Bytes;
-use serde::Deserialize;
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::api::extract;
+use crate::api::problem::FrameFields;
 use crate::api::problem::Problem;
 use crate::delivery::encode::MessageView;
 use crate::delivery::encode::write_json;
-
-/// What a client asks for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    Send {
-        message: String,
-        reply_to: Option<Uuid>,
-    },
-    Typing,
-    Ping,
-    Auth {
-        token: String,
-    },
-}
-
-/// Why a frame cannot be used; each is a sentence for the client.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FrameError {
-    #[error("{0}")]
-    Malformed(String),
-    #[error("The field \"reply_to\" must be the id of a message.")]
-    BadReplyTo,
-    #[error("The field \"type\" must be \"send\", \"typing\", \"ping\" or \"auth\".")]
-    UnknownType,
-    #[error("Binary frames are not understood here; send text.")]
-    Binary,
-}
-
-/// A frame and the nonce that its answer goes back with.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parsed {
-    pub nonce: Option<String>,
-    pub request: Result<Request, FrameError>,
-}
-
-#[derive(Debug, Deserialize)]
-struct ClientFrame {
-    r#type: String,
-    nonce: Option<String>,
-    message: Option<String>,
-    reply_to: Option<String>,
-    /// Of any type: in other frames than `auth` it is a field that is not known.
-    token: Option<Value>,
-}
-
-#[derive(Debug, Deserialize)]
-struct OnlyNonce {
-    nonce: Option<String>,
-}
-
-/// Reads a frame of the subprotocol `accord.v1`. Fields that are not known are ignored.
-pub fn parse(text: &str) -> Parsed {
-    match extract::object::<ClientFrame>(text.as_bytes()) {
-        Ok(frame) => Parsed {
-            request: request(frame.r#type, frame.message, frame.reply_to, frame.token),
-            nonce: frame.nonce,
-        },
-        Err(reason) => Parsed {
-            // The client can match the error to its frame if that much of it makes sense.
-            nonce: extract::object::<OnlyNonce>(text.as_bytes())
-                .ok()
-                .and_then(|only| only.nonce),
-            request: Err(FrameError::Malformed(reason)),
-        },
-    }
-}
-
-fn request(
-    kind: String,
-    message: Option<String>,
-    reply_to: Option<String>,
-    token: Option<Value>,
-) -> Result<Request, FrameError> {
-    match kind.as_str() {
-        "send" => {
-            let missing = || FrameError::Malformed("The field \"message\" is missing.".to_owned());
-            let reply_to = reply_to
-                .map(|text| extract::parse_id(&text).ok_or(FrameError::BadReplyTo))
-                .transpose()?;
-            Ok(Request::Send {
-                message: message.ok_or_else(missing)?,
-                reply_to,
-            })
-        }
-        "typing" => Ok(Request::Typing),
-        "ping" => Ok(Request::Ping),
-        "auth" => match token {
-            Some(Value::String(token)) => Ok(Request::Auth { token }),
-            _ => Err(FrameError::Malformed(
-                "The field \"token\" must be a string.".to_owned(),
-            )),
-        },
-        _ => Err(FrameError::UnknownType),
-    }
-}
+use crate::presence::Occupancy;
 
 /// The first frame of a rich socket: the channel's head, which node it is on, and its name in logs.
 pub fn hello(seq: u64, node: u64, session: Uuid) -> Bytes {
@@ -120,6 +25,43 @@ pub fn hello(seq: u64, node: u64, session: Uuid) -> Bytes {
         seq,
         node,
         session,
+    })
+}
+
+/// The first frame of a socket of many channels.
+pub fn multiplex_hello(node: u64, session: Uuid, username: &str) -> Bytes {
+    let username = Value::from(username);
+    format!(r#"{{"type":"hello","node":{node},"session":"{session}","username":{username}}}"#)
+        .into()
+}
+
+/// A channel is joined; `seq` is its head.
+pub fn joined(seq: u64, occupancy: Occupancy) -> Bytes {
+    #[derive(Serialize)]
+    struct Joined {
+        r#type: &'static str,
+        seq: u64,
+        #[serde(flatten)]
+        occupancy: Occupancy,
+    }
+    encode(&Joined {
+        r#type: "joined",
+        seq,
+        occupancy,
+    })
+}
+
+/// A channel is left: because of a problem, or because the client asked for it.
+pub fn left(problem: Option<&Problem>) -> Bytes {
+    #[derive(Serialize)]
+    struct Left<'a> {
+        r#type: &'static str,
+        #[serde(flatten)]
+        problem: Option<FrameFields<'a>>,
+    }
+    encode(&Left {
+        r#type: "left",
+        problem: problem.map(Problem::frame_fields),
     })
 }
 
@@ -149,7 +91,7 @@ pub fn error(nonce: Option<&str>, problem: &Problem) -> Bytes {
         #[serde(skip_serializing_if = "Option::is_none")]
         nonce: Option<&'a str>,
         #[serde(flatten)]
-        problem: crate::api::problem::FrameFields<'a>,
+        problem: FrameFields<'a>,
     }
     encode(&ErrorFrame {
         r#type: "error",
@@ -188,28 +130,6 @@ pub fn typing(username: &str) -> Bytes {
     })
 }
 
-/// Whether a user came or went.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Presence {
-    Join,
-    Leave,
-}
-
-pub fn presence(username: &str, event: Presence) -> Bytes {
-    #[derive(Serialize)]
-    struct PresenceFrame<'a> {
-        r#type: &'static str,
-        username: &'a str,
-        event: Presence,
-    }
-    encode(&PresenceFrame {
-        r#type: "presence",
-        username,
-        event,
-    })
-}
-
 fn encode<T: Serialize>(value: &T) -> Bytes {
     let mut out = Vec::with_capacity(128);
     write_json(&mut out, value);
@@ -219,7 +139,6 @@ fn encode<T: Serialize>(value: &T) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     const ID: Uuid = Uuid::from_u128(7);
 
@@ -261,59 +180,6 @@ mod tests {
              \"title\":\"Bad request\",\"status\":400,\"detail\":\"No.\",\"message\":\"No.\"}",
         );
         golden(&typing("ann"), "{\"type\":\"typing\",\"username\":\"ann\"}");
-        golden(
-            &presence("ann", Presence::Join),
-            "{\"type\":\"presence\",\"username\":\"ann\",\"event\":\"join\"}",
-        );
         golden(&pong(), "{\"type\":\"pong\"}");
-    }
-
-    #[test]
-    fn client_frames() {
-        let send = parse(r#"{"type":"send","nonce":"n1","message":"hi","x":[1]}"#);
-        assert_eq!(send.nonce.as_deref(), Some("n1"));
-        let hi = |reply_to| Request::Send {
-            message: "hi".to_owned(),
-            reply_to,
-        };
-        assert_eq!(send.request, Ok(hi(None)));
-        let reply = format!(r#"{{"type":"send","message":"hi","reply_to":"{ID}"}}"#);
-        assert_eq!(parse(&reply).request, Ok(hi(Some(ID))));
-        assert_eq!(parse(r#"{"type":"typing"}"#).request, Ok(Request::Typing));
-        assert_eq!(parse(r#"{"type":"ping","n":1}"#).request, Ok(Request::Ping));
-    }
-
-    #[test]
-    fn bad_frames_keep_their_nonce() {
-        for bad in [
-            r#"{"type":"send","nonce":"n1"}"#,
-            r#"{"type":"send","nonce":"n1","message":3}"#,
-            r#"{"type":"send","nonce":"n1","message":"a","reply_to":"b"}"#,
-            r#"{"type":"message","nonce":"n1","message":"a"}"#,
-            r#"{"nonce":"n1"}"#,
-        ] {
-            let parsed = parse(bad);
-            assert_eq!(parsed.nonce.as_deref(), Some("n1"), "{bad}");
-            assert!(parsed.request.is_err(), "{bad}");
-        }
-        for bad in [
-            "",
-            "hi",
-            "[]",
-            r#"["send","n","hi"]"#,
-            "{",
-            r#"{"type":"send","nonce":1}"#,
-        ] {
-            let parsed = parse(bad);
-            assert_eq!(parsed.nonce, None, "{bad}");
-            assert!(parsed.request.is_err(), "{bad}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn no_text_panics(text in any::<String>()) {
-            let _ = parse(&text);
-        }
     }
 }

@@ -57,7 +57,7 @@ impl<S> Intake<S> {
         self.memory = None;
     }
 
-    /// The connection, for whoever keeps nothing of what it reads.
+    /// The connection, for a caller that keeps nothing of what it reads.
     pub fn connection(&mut self) -> &mut S {
         &mut self.io
     }

@@ -4,11 +4,17 @@
 //! since a browser cannot read the status of a refused upgrade. After that a socket ends because its client or this
 //! node ends, or with a code that says what cannot go on.
 
+mod channels;
 pub mod close;
 pub mod frames;
 mod intake;
 mod liveness;
+mod multiplex;
+pub mod request;
+mod sender;
 mod session;
+mod single;
+mod subscribe;
 mod unacked;
 pub mod upgrade;
 pub mod wire;
@@ -16,9 +22,7 @@ pub mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_raft::Channel;
 use accord_raft::Consistency;
-use accord_raft::ReadError;
 use accord_raft::names::Username;
 use axum::Extension;
 use axum::extract::Request;
@@ -27,8 +31,9 @@ use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
+use uuid::Uuid;
 
-pub use session::FLUSH_BYTES_MAX;
+pub use subscribe::subscribe;
 
 use crate::access::Caller;
 use crate::access::Permit;
@@ -40,16 +45,18 @@ use crate::api::problem::Subject;
 use crate::api::query::Query;
 use crate::app::App;
 use crate::app::Phase;
+use crate::app::Slot;
 use crate::app::Slots;
 use crate::delivery::Connection;
 use crate::delivery::Outlet;
-use crate::delivery::Subscription;
 use crate::listen::Accepted;
 use crate::tls::Stream;
+use channels::Channels;
 use close::Close;
-use session::Dialect;
-use session::Member;
+use multiplex::Multiplex;
+use sender::Sender;
 use session::Session;
+use single::Single;
 use upgrade::Upgrade;
 use upgrade::UpgradeError;
 use wire::Wire;
@@ -80,18 +87,15 @@ pub async fn connect(
         .map_err(of_read)?;
     let upgrade = Upgrade::of(&request)?;
     let permit = Permit::new(
-        &app,
+        &app.access,
         caller,
         Some(asked.username.clone()),
         scope,
-        needs(asked.receive),
+        Some(needs(asked.receive)),
     )
     .await?;
-    let Some(slot) = Slots::take(&app) else {
-        app.counters.sockets_refused.one();
-        return Err(UpgradeError::TooManySockets.into());
-    };
-    let (subscription, head) = match (asked.receive, upgrade.rich) {
+    let slot = slot(&app)?;
+    let (mut subscription, head) = match (asked.receive, upgrade.rich) {
         (true, _) => {
             let (subscription, head) = subscribe(&app, &channel, asked.after).await?;
             (Some(subscription), head)
@@ -103,28 +107,64 @@ pub async fn connect(
         }
         (false, false) => (None, 0),
     };
-    let dialect = match upgrade.rich {
-        true => Dialect::Rich,
-        false => Dialect::Plain,
-    };
+    let (sender, mut out) = (Sender::new(app, asked.username, permit), Vec::new());
+    if upgrade.rich {
+        out.push(frames::hello(head, sender.app.node.id(), Uuid::now_v7()));
+        if let Some(subscription) = &mut subscription {
+            out.extend(sender.app.hub.with_events(subscription));
+            sender.show(subscription);
+        }
+    }
+    let single = Single::new(channel, upgrade.rich, subscription);
+    Ok(accept(upgrade, Session::new(sender, single, out, slot)))
+}
+
+/// `GET /api/connect?username=`. It speaks `accord.v1` also to a client that has not named the subprotocol.
+pub async fn connect_many(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let username = username(&Query::parse(request.uri().query())?, caller.name())?;
+    if app.phase() != Phase::Running {
+        return Err(Problem::stopping());
+    }
+    let upgrade = Upgrade::of(&request)?;
+    let permit = Permit::new(
+        &app.access,
+        caller,
+        Some(username.clone()),
+        Scope::All,
+        None,
+    )
+    .await?;
+    let slot = slot(&app)?;
+    let hello = frames::multiplex_hello(app.node.id(), Uuid::now_v7(), username.as_str());
+    let sender = Sender::new(app, username, permit);
+    Ok(accept(
+        upgrade,
+        Session::new(sender, Multiplex::new(), vec![hello], slot),
+    ))
+}
+
+fn slot(app: &Arc<App>) -> Result<Slot, UpgradeError> {
+    Slots::take(app).ok_or_else(|| {
+        app.counters.sockets_refused.one();
+        UpgradeError::TooManySockets
+    })
+}
+
+/// The answer 101, after which the session runs.
+fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
     let (on_upgrade, response) = upgrade.accept();
-    let mut session = Session::new(
-        app,
-        channel,
-        Member::new(asked.username, permit),
-        dialect,
-        subscription,
-        head,
-        slot,
-    );
     tokio::spawn(async move {
         let Some((stream, read)) = upgraded(on_upgrade).await else {
             return;
         };
         match stream {
             Stream::Plain(tcp) => {
-                let outlet = Outlet::new(tcp);
-                session.seat(&outlet);
+                let outlet = Outlet::new(Some(tcp), C::FRAMING);
+                session.channels.seat(&outlet);
                 let mut wire = session.wire(Connection(outlet), read).await;
                 session.run(&mut wire).await;
             }
@@ -135,7 +175,7 @@ pub async fn connect(
             }
         }
     });
-    Ok(response)
+    response
 }
 
 /// The right without which a socket cannot be open.
@@ -172,57 +212,22 @@ struct Asked {
 }
 
 impl Asked {
-    /// A caller with a name of its `own` need not repeat it.
     fn parse(raw: Option<&str>, own: Option<&Username>) -> Result<Asked, Problem> {
         let query = Query::parse(raw)?;
         Ok(Asked {
-            username: match (query.text("username")?, own) {
-                (None, Some(own)) => own.clone(),
-                _ => Username::parse(query.required("username")?)?,
-            },
+            username: username(&query, own)?,
             after: query.seq("after")?,
             receive: query.flag("receive", true)?,
         })
     }
 }
 
-/// Follows the channel from `after`, or from now on. Answers with the channel's head too.
-pub async fn subscribe(
-    app: &Arc<App>,
-    channel: &Arc<Channel>,
-    after: Option<u64>,
-) -> Result<(Subscription, u64), Problem> {
-    let of_read = |error| Problem::of_read(error, Subject::Channel);
-    let mut subscription = app
-        .hub
-        .subscribe(&app.node, channel)
-        .await
-        .map_err(of_read)?;
-    // What this node has applied may lack messages that were acknowledged elsewhere before this
-    // request; without `after` those are old and not to be sent, and with it they count for what
-    // the head is. While there is no leader nothing is acknowledged anywhere, and what this node
-    // knows has to do: better an open socket that may repeat a moment than none.
-    let known = subscription.head();
-    let head = match after {
-        Some(after) if after <= known => known,
-        _ => match app.node.head(channel, Consistency::Linearizable).await {
-            Ok(head) => head.max(known),
-            Err(ReadError::NoLeader | ReadError::Busy) if after.is_none() => known,
-            Err(error) => return Err(of_read(error)),
-        },
-    };
-    let cursor = after.unwrap_or(head);
-    // Whoever claims to have seen what does not exist has mixed up channels or clusters; waiting
-    // for the channel to grow there would silently skip what comes until then.
-    if cursor > head {
-        return Err(UpgradeError::AfterHead {
-            after: cursor,
-            head,
-        }
-        .into());
-    }
-    subscription.set_cursor(cursor);
-    Ok((subscription, head))
+/// A caller with a name of its `own` need not repeat it.
+fn username(query: &Query, own: Option<&Username>) -> Result<Username, Problem> {
+    Ok(match (query.text("username")?, own) {
+        (None, Some(own)) => own.clone(),
+        _ => Username::parse(query.required("username")?)?,
+    })
 }
 
 /// The connection once its answer 101 is written, and what was read beyond the request; `None` if the client has

@@ -5,115 +5,53 @@
 //! sends are unanswered as may be, or as the node has memory for, nothing is read: the client's TCP
 //! connection fills up and it waits. While the client does not read, nothing is gathered: its cursor
 //! stays where it is. While nothing is owed the loop sleeps, and messages are written past it
-//! ([`Subscription::delegate`]).
+//! ([`Channels::delegate`]).
 //!
 //! Invariants: sends are submitted in the order in which they came; a message goes out only if it
-//! follows the cursor; at most `socket_unacked_max` sends are unanswered.
+//! follows the cursor.
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_raft::Channel;
-use accord_raft::Draft;
-use accord_raft::Pending;
-use accord_raft::ReadError;
-use accord_raft::machine::Message;
-use accord_raft::names::IdempotencyKey;
-use accord_raft::names::MessageBody;
-use accord_raft::names::Username;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::future::Either;
 use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
-use uuid::Uuid;
 
+use super::channels::Channels;
+use super::channels::Out;
 use super::close::Close;
 use super::frames;
-use super::frames::FrameError;
-use super::frames::Parsed;
-use super::frames::Presence;
-use super::frames::Request;
 use super::liveness::Check;
 use super::liveness::Liveness;
-use super::unacked::Answer;
-use super::unacked::Sent;
-use super::unacked::Unacked;
+use super::request::FrameError;
+use super::request::Request;
+use super::sender::Sender;
+use super::wire::FLUSH_BYTES_MAX;
 use super::wire::Fault;
 use super::wire::Incoming;
 use super::wire::Wire;
-use crate::access::Permit;
-use crate::access::rates::Bucket;
-use crate::api::problem::Problem;
-use crate::app::App;
 use crate::app::OpenGuard;
 use crate::app::Phase;
 use crate::app::Slot;
-use crate::delivery::CatchUp;
-use crate::delivery::Outlet;
-use crate::delivery::Reading;
-use crate::delivery::Subscription;
-use crate::delivery::encode::MessageView;
-use crate::delivery::follow;
+use crate::delivery::encode::Framing;
 
-/// Bytes of frames that are gathered for one flush, if one frame alone is not larger. With the time
-/// below it is also the slowest reading that is put up with: about a kilobyte a second.
-pub const FLUSH_BYTES_MAX: usize = 32 << 10;
-/// How long a flush may take before the client counts as not reading.
+/// How long a flush may take before the client counts as not reading: about a kilobyte a second is put up with.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
 /// How long a socket that is to end waits for the answers to what it has sent.
 const FINISH_MAX: Duration = Duration::from_millis(1_000);
-/// Typing events a second of one socket that are passed on.
-const TYPING_PER_SECOND_MAX: u32 = 10;
-/// Where there are rates: frames of one socket that bring no message, in a second and at once. They are pings,
-/// typing and whatever is refused; a client that sends more does not listen to errors, and is closed.
-const IDLE_FRAMES_PER_SECOND: u32 = 50;
-const IDLE_FRAMES_BURST: u32 = 200;
-
-/// Whose socket it is, and what it may send.
-pub struct Member {
-    username: Username,
-    permit: Permit,
-    typing: Bucket,
-    idle_frames: Bucket,
-}
-
-impl Member {
-    pub fn new(username: Username, permit: Permit) -> Member {
-        let now = Instant::now();
-        Member {
-            username,
-            permit,
-            typing: Bucket::new(TYPING_PER_SECOND_MAX, TYPING_PER_SECOND_MAX, now),
-            idle_frames: Bucket::new(IDLE_FRAMES_PER_SECOND, IDLE_FRAMES_BURST, now),
-        }
-    }
-}
-
-/// Which frames the two sides speak.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
-    /// Each text is a message body.
-    Plain,
-    /// `accord.v1`.
-    Rich,
-}
 
 /// See the module.
-pub struct Session {
-    app: Arc<App>,
-    channel: Arc<Channel>,
-    /// Apart: without it the task of a socket fits 2 KiB, and the next size is a quarter more.
-    member: Box<Member>,
-    dialect: Dialect,
-    /// What it receives; nothing on a socket that only publishes.
-    subscription: Option<Subscription>,
-    catch_up: CatchUp,
-    unacked: Unacked<Pending>,
-    out: Vec<Bytes>,
+pub struct Session<C> {
+    /// These two are apart: without them the task of a socket fits 2 KiB, and the next size is a quarter more.
+    sender: Box<Sender>,
+    pub channels: Box<C>,
+    out: Out,
     /// The connection has something to write that is not in `out`.
     must_flush: bool,
     liveness: Liveness,
@@ -140,80 +78,48 @@ impl From<Fault> for End {
 }
 
 /// What woke the loop.
-enum Event {
+enum Event<Change> {
     Stopping,
     Late,
     Review,
-    Answer(Answer),
-    Page(Result<Vec<Message>, ReadError>),
-    News,
+    Channels(Change),
     Incoming(Result<Incoming, Fault>),
     Timer,
 }
 
-impl Session {
-    /// A session that has yet to run. `head` is what its hello says.
-    pub fn new(
-        app: Arc<App>,
-        channel: Arc<Channel>,
-        member: Member,
-        dialect: Dialect,
-        mut subscription: Option<Subscription>,
-        head: u64,
-        slot: Slot,
-    ) -> Session {
-        let mut out = Vec::new();
-        if dialect == Dialect::Rich {
-            out.push(frames::hello(head, app.node.id(), Uuid::now_v7()));
-            if let Some(subscription) = &mut subscription {
-                out.extend(app.hub.with_events(subscription));
-            }
-        }
-        let now = Instant::now();
+impl<C: Channels> Session<C> {
+    /// A session that has yet to run. It begins by sending `out`.
+    pub fn new(sender: Sender, channels: C, out: Out, slot: Slot) -> Session<C> {
         Session {
-            unacked: Unacked::new(),
             out,
             must_flush: false,
-            liveness: Liveness::new(now),
+            liveness: Liveness::new(Instant::now()),
             finish: None,
-            member: Box::new(member),
             _slot: slot,
-            _open: app.open.enter(),
-            app,
-            channel,
-            dialect,
-            subscription,
-            catch_up: CatchUp::default(),
-        }
-    }
-
-    /// Says over which connection it will run.
-    pub fn seat(&mut self, outlet: &Arc<Outlet>) {
-        if let Some(subscription) = &mut self.subscription {
-            subscription.seat(Arc::clone(outlet));
+            _open: sender.app.open.enter(),
+            sender: Box::new(sender),
+            channels: Box::new(channels),
         }
     }
 
     /// The socket over a connection of which `read` is read already. Its frames may be longer than message
     /// bodies, so that a message that is a little too long gets an error and not the end of its socket.
-    pub fn wire<S>(&self, io: S, read: Vec<u8>) -> impl Future<Output = Wire<S>> + use<S>
+    pub fn wire<S>(&self, io: S, read: Vec<u8>) -> impl Future<Output = Wire<S>> + use<S, C>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let budget = Arc::clone(self.app.node.commands());
-        Wire::new(io, read, self.app.limits.request_bytes_max, budget)
+        let budget = Arc::clone(self.sender.app.node.commands());
+        Wire::new(io, read, self.sender.app.limits.request_bytes_max, budget)
     }
 
     /// Serves the socket until its end, to be called once. It borrows: what is handed to a future by
     /// value takes up its size twice there.
     pub async fn run<S: AsyncRead + AsyncWrite + Unpin>(&mut self, wire: &mut Wire<S>) {
-        self.app.counters.sockets_opened.one();
-        self.announce(Presence::Join);
+        self.sender.app.counters.sockets_opened.one();
         let end = match self.serve(wire).await {
             Ok(never) => match never {},
             Err(end) => end,
         };
-        self.announce(Presence::Leave);
         match end {
             End::Closed => wire.closed().await,
             End::Gone => {}
@@ -225,34 +131,27 @@ impl Session {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut phase = self.app.phase.clone();
+        let mut phase = self.sender.app.phase.clone();
         // Registered once, not at each turn. If the sender has gone the process is ending too.
         let stopping = phase.wait_for(|phase| *phase >= Phase::Closing).map(drop);
         let mut stopping = pin!(stopping.fuse());
         let mut timer = pin!(tokio::time::sleep_until(self.liveness.due()));
         loop {
-            let more = self.gather();
+            let more = self.channels.gather(&self.sender.app, &mut self.out);
             self.write(wire).await?;
             if let Some((close, by)) = self.finish.as_deref()
-                && (self.unacked.is_empty() || Instant::now() >= *by)
+                && (self.channels.is_answered() || Instant::now() >= *by)
             {
                 return Err(End::Close(close.clone()));
             }
-            let reading = self.finish.is_none() && self.may_send();
+            let reading = self.is_reading();
             if !more {
-                self.delegate();
+                self.channels.delegate();
             }
             let event = {
-                let (subscription, out) = (&mut self.subscription, &mut self.out);
                 // Pinned here and lent from here on: a future that is moved into another one takes up its
                 // size twice, and all of this is kept for every idle socket.
-                let news = pin!(async {
-                    match subscription {
-                        Some(subscription) => subscription.changed(out).await,
-                        None => std::future::pending().await,
-                    }
-                });
-                let page = pin!(self.catch_up.page());
+                let changed = pin!(self.channels.changed(&mut self.out));
                 let late = pin!(async {
                     match self.finish.as_deref() {
                         Some((_, by)) => tokio::time::sleep_until(*by).await,
@@ -264,10 +163,8 @@ impl Session {
                         biased;
                         () = &mut stopping, if self.finish.is_none() => Event::Stopping,
                         () = late => Event::Late,
-                        () = self.member.permit.due() => Event::Review,
-                        answer = self.unacked.next() => Event::Answer(answer),
-                        page = page => Event::Page(page),
-                        () = news => Event::News,
+                        () = self.sender.permit.due() => Event::Review,
+                        change = changed => Event::Channels(change),
                         incoming = wire.recv(), if reading => Event::Incoming(incoming),
                         () = &mut timer => Event::Timer,
                     }
@@ -279,13 +176,15 @@ impl Session {
                 }
             };
             // What comes now may have to write, and to wait for it.
-            self.take_back();
+            self.must_flush |= self.channels.take_back();
             match event {
                 Some(Event::Stopping) => self.finish(Close::GOING_AWAY),
                 Some(Event::Review) => self.review()?,
-                Some(Event::Answer(answer)) => self.answer(answer),
-                Some(Event::Page(page)) => self.take_page(page)?,
-                Some(Event::News | Event::Late) | None => {}
+                Some(Event::Channels(change)) => {
+                    let applied = self.channels.apply(&mut self.sender, change, &mut self.out);
+                    applied.map_err(End::Close)?;
+                }
+                Some(Event::Late) | None => {}
                 Some(Event::Incoming(incoming)) => self.take(wire, incoming?).await?,
                 Some(Event::Timer) => {
                     self.check(wire).await?;
@@ -293,14 +192,15 @@ impl Session {
                 }
             }
             // Whatever else is there already goes into the same turn.
-            while !self.must_flush && self.finish.is_none() && self.may_send() {
+            while !self.must_flush && self.is_reading() {
                 match wire.try_recv() {
                     Some(incoming) => self.take(wire, incoming?).await?,
                     None => break,
                 }
             }
-            while let Some(answer) = self.unacked.try_next() {
-                self.answer(answer);
+            self.channels.drain(&mut self.sender, &mut self.out);
+            if self.sender.is_too_fast {
+                self.finish(Close::TOO_FAST);
             }
         }
     }
@@ -312,101 +212,45 @@ impl Session {
 
     /// Ends a socket that is no longer allowed, at once: it must get no more messages.
     fn review(&mut self) -> Result<(), End> {
-        match self.member.permit.review(&self.app) {
-            Ok(Some(in_ms)) if self.dialect == Dialect::Rich => {
-                self.out.push(frames::expiring(in_ms))
-            }
-            Ok(_) => {}
-            Err(refusal) => {
-                return Err(End::Close(
-                    self.member
-                        .permit
-                        .refuse(&self.app, "close", refusal)
+        let sender = &mut *self.sender;
+        let warning = sender
+            .permit
+            .review(&sender.app.access)
+            .map_err(|refusal| {
+                End::Close(
+                    sender
+                        .refuse("close", sender.permit.scope(), refusal)
                         .close(),
-                ));
-            }
-        }
+                )
+            })?;
+        self.out.extend(
+            warning
+                .filter(|_| self.channels.is_rich())
+                .map(frames::expiring),
+        );
+        self.channels.review(sender, &mut self.out);
         Ok(())
     }
 
     async fn renew(&mut self, nonce: Option<String>, token: String) {
-        self.count_idle_frame();
-        match self.member.permit.renew(&self.app, &token).await {
-            Ok(until_ms) => self.out.push(frames::authenticated(until_ms)),
-            Err(refusal) => self
-                .unacked
-                .refused(nonce, self.member.permit.refuse(&self.app, "auth", refusal)),
-        }
-    }
-
-    fn count_idle_frame(&mut self) {
-        if self.app.access.config.rates.is_some() && !self.member.idle_frames.allows(Instant::now())
-        {
-            self.finish(Close::TOO_FAST);
-        }
-    }
-
-    /// Whether the client may have another send under way. While memory is short that is one at a time, so
-    /// that all get on.
-    fn may_send(&self) -> bool {
-        let unacked = self.unacked.len();
-        unacked == 0
-            || unacked < self.app.limits.socket_unacked_max && !self.app.node.commands().is_tight()
-    }
-
-    /// Has others write messages while it sleeps, unless an answer is to come: that leaves with them.
-    fn delegate(&self) {
-        if let Some(subscription) = &self.subscription
-            && !self.catch_up.is_reading()
-            && self.unacked.is_empty()
-        {
-            subscription.delegate();
-        }
-    }
-
-    fn take_back(&mut self) {
-        if let Some(subscription) = &mut self.subscription {
-            self.must_flush |= subscription.take_back();
-        }
-    }
-
-    /// Gathers what the client has not got yet, up to what one flush takes. Says whether there is
-    /// more at once.
-    fn gather(&mut self) -> bool {
-        let Some(subscription) = &mut self.subscription else {
-            return false;
-        };
-        subscription.read_events(&mut self.out);
-        if self.catch_up.is_reading() {
-            return false;
-        }
-        let before = self.out.len();
-        let reading = subscription.read(FLUSH_BYTES_MAX, &mut self.out);
-        let frames = self.out.len() - before;
-        self.app.counters.messages_out.add(frames as u64);
-        match reading {
-            Reading::Level => false,
-            Reading::Advanced(to) => to < subscription.head(),
-            Reading::Behind => {
-                let cursor = subscription.cursor();
-                self.catch_up.ask(&self.app, &self.channel, cursor);
-                false
+        let sender = &mut *self.sender;
+        match sender.permit.renew(&sender.app.access, &token).await {
+            Ok(until_ms) => {
+                sender.count_idle_frame();
+                self.out.push(frames::authenticated(until_ms));
+                self.channels.review(sender, &mut self.out);
+            }
+            Err(refusal) => {
+                let problem = sender.refuse("auth", sender.permit.scope(), refusal);
+                self.channels.refuse(sender, nonce, problem, &mut self.out);
             }
         }
     }
 
-    fn take_page(&mut self, page: Result<Vec<Message>, ReadError>) -> Result<(), End> {
-        let messages = page.map_err(|error| End::Close(error.into()))?;
-        let Some(subscription) = &mut self.subscription else {
-            return Ok(());
-        };
-        let frames = follow(subscription, &messages);
-        let frames = frames.map_err(|oldest| End::Close(Close::gone(oldest)))?;
-        self.app.counters.messages_out.add(frames.len() as u64);
-        #[cfg(feature = "planted-bugs")]
-        let frames = crate::planted::shifted(frames);
-        self.out.extend(frames);
-        Ok(())
+    fn is_reading(&self) -> bool {
+        self.finish.is_none()
+            && !self.sender.is_too_fast
+            && self.channels.may_send(&self.sender.app)
     }
 
     async fn write<S>(&mut self, wire: &mut Wire<S>) -> Result<(), End>
@@ -421,14 +265,17 @@ impl Session {
         let mut from = 0;
         loop {
             let to = flush_end(&self.out, from);
-            let mut flushed = pin!(wire.send_all(&self.out[from..to]));
+            let mut flushed = pin!(match C::FRAMING {
+                Framing::Bare => Either::Left(wire.send_all(&self.out[from..to])),
+                Framing::Named => Either::Right(wire.send_all_unbuffered(&self.out[from..to])),
+            });
             // Most often the kernel takes it at once, and no clock is needed.
             let result = match flushed.as_mut().now_or_never() {
                 Some(result) => Some(result),
                 None => {
                     // What is not read takes memory, of which there may be none for those who do not read.
                     let bytes = self.out[from..to].iter().map(Bytes::len).sum();
-                    match self.app.answers.try_hold(bytes) {
+                    match self.sender.app.answers.try_hold(bytes) {
                         Some(_memory) => {
                             // Beside the loop, which each idle socket has in memory.
                             let flushed = tokio::time::timeout(FLUSH_MAX, flushed);
@@ -441,7 +288,7 @@ impl Session {
             match result {
                 Some(result) => result?,
                 None => {
-                    self.app.counters.slow_readers.one();
+                    self.sender.app.counters.slow_readers.one();
                     return Err(End::Close(Close::SLOW_READER));
                 }
             }
@@ -450,8 +297,7 @@ impl Session {
                 break;
             }
         }
-        self.out.clear();
-        self.catch_up.taken();
+        self.channels.flushed(&mut self.out);
         Ok(())
     }
 
@@ -468,16 +314,15 @@ impl Session {
                 Ok(())
             }
             Incoming::Binary => {
-                let problem = Problem::from(FrameError::Binary);
-                self.out.push(frames::error(None, &problem));
-                self.app.counters.errors.one();
+                self.out
+                    .push(self.sender.error(None, None, FrameError::Binary.into()));
                 self.write(wire).await?;
                 Err(End::Close(Close::BINARY))
             }
             Incoming::Sign => {
                 // A ping is answered already, and a client that does not read must not send more of them.
                 self.must_flush = true;
-                self.count_idle_frame();
+                self.sender.count_idle_frame();
                 Ok(())
             }
             Incoming::Closed => Err(End::Closed),
@@ -486,112 +331,21 @@ impl Session {
 
     /// Only a new token has to be waited for: beside the loop, which each idle socket has in memory.
     fn take_text(&mut self, text: &str) -> Option<BoxFuture<'_, ()>> {
-        let parsed = match self.dialect {
-            Dialect::Plain => Parsed {
-                nonce: None,
-                request: Ok(Request::Send {
-                    message: text.to_owned(),
-                    reply_to: None,
-                }),
-            },
-            Dialect::Rich => frames::parse(text),
-        };
-        match parsed.request {
-            Ok(Request::Send { message, reply_to }) => {
-                self.app.counters.messages_in.one();
-                match self.draft(parsed.nonce.as_deref(), &message, reply_to) {
-                    Ok(draft) => {
-                        let sent = Sent {
-                            message: draft.body.clone(),
-                            reply_to,
-                        };
-                        let pending = self.app.node.submit(&self.channel, draft);
-                        self.unacked.waiting(parsed.nonce, sent, pending);
-                        return None;
-                    }
-                    Err(problem) => self.unacked.refused(parsed.nonce, problem),
-                }
+        let (frame, before) = (self.channels.parse(text), self.out.len());
+        match frame.request {
+            Ok(Request::Auth { token }) => {
+                self.must_flush = true;
+                return Some(self.renew(frame.nonce, token).boxed());
             }
-            Ok(Request::Typing) => match self.member.permit.check_writing(&self.app) {
-                Ok(()) => self.typing(),
-                Err(refusal) => self.unacked.refused(
-                    parsed.nonce,
-                    self.member.permit.refuse(&self.app, "typing", refusal),
-                ),
-            },
-            Ok(Request::Auth { token }) => return Some(self.renew(parsed.nonce, token).boxed()),
-            Ok(Request::Ping) => self.out.push(frames::pong()),
-            Err(error) => self.unacked.refused(parsed.nonce, error.into()),
+            Ok(Request::Ping) => {
+                self.sender.count_idle_frame();
+                self.out.push(frames::pong());
+            }
+            _ => self.channels.take(&mut self.sender, frame, &mut self.out),
         }
-        self.count_idle_frame();
+        // What is answered at once is written before more is read, so that it cannot pile up.
+        self.must_flush |= self.out.len() > before;
         None
-    }
-
-    fn draft(
-        &self,
-        nonce: Option<&str>,
-        message: &str,
-        reply_to: Option<Uuid>,
-    ) -> Result<Draft, Problem> {
-        let taken = self.member.permit.take_message(&self.app);
-        taken.map_err(|refusal| self.member.permit.refuse(&self.app, "send", refusal))?;
-        Ok(Draft {
-            id: Uuid::now_v7(),
-            username: self.member.username.clone(),
-            body: MessageBody::parse(message, self.app.limits.message_bytes_max)?,
-            key: nonce.map(IdempotencyKey::parse).transpose()?,
-            expected_head: None,
-            reply_to,
-            call: self.app.agents.call(message),
-        })
-    }
-
-    fn answer(&mut self, answer: Answer) {
-        let nonce = answer.nonce.as_deref();
-        let frame = match answer.outcome {
-            Ok((position, sent)) => {
-                self.app.counters.acks.one();
-                let view = MessageView {
-                    id: position.id,
-                    timestamp_ms: position.timestamp_ms,
-                    username: self.member.username.as_str(),
-                    message: sent.message.as_str(),
-                    seq: position.seq,
-                    reply_to: sent.reply_to,
-                    agent: None,
-                };
-                let agents = (self.dialect == Dialect::Rich).then_some(&self.app.agents);
-                let hint = agents.and_then(|agents| agents.hint(sent.message.as_str()));
-                frames::ack(nonce, &view, hint.as_deref())
-            }
-            Err(problem) => {
-                self.app.counters.errors.one();
-                let channel = Uuid::from_bytes(self.channel.id);
-                frames::error(nonce, &problem.explained(&self.app, Some(channel)))
-            }
-        };
-        self.out.push(frame);
-    }
-
-    fn typing(&mut self) {
-        if self.member.typing.allows(Instant::now()) && self.member.permit.takes_typing(&self.app) {
-            let event = frames::typing(self.member.username.as_str());
-            self.app.node.broadcast(&self.channel, event);
-        } else {
-            self.app.counters.ephemeral_dropped.one();
-        }
-    }
-
-    /// Tells the others that this user came or went. Only of those who take part in both ways: a
-    /// socket that only publishes is no presence, and plain sockets know none.
-    fn announce(&self, event: Presence) {
-        if self.dialect == Dialect::Rich
-            && self.subscription.is_some()
-            && self.member.permit.is_visible()
-        {
-            let event = frames::presence(self.member.username.as_str(), event);
-            self.app.node.broadcast(&self.channel, event);
-        }
     }
 
     async fn check<S>(&mut self, wire: &mut Wire<S>) -> Result<(), End>
@@ -605,7 +359,7 @@ impl Session {
                 Ok(wire.ping().await?)
             }
             Check::Silent => {
-                self.app.counters.silent_sockets.one();
+                self.sender.app.counters.silent_sockets.one();
                 Err(End::Close(Close::SILENT))
             }
         }
@@ -628,13 +382,14 @@ fn flush_end(frames: &[Bytes], from: usize) -> usize {
 mod tests {
     use super::*;
     use crate::delivery::Connection;
+    use crate::socket::single::Single;
     use proptest::prelude::*;
 
-    /// Most bytes of what lives as long as a socket: with tokio's part of a task, which is less than 128, 2 KiB.
+    /// Most bytes of the task of a socket: with tokio's part of a task, which is less than 128, 2 KiB.
     const IDLE_BYTES_MAX: usize = 1_920;
 
     fn size_of_future<F>(
-        _: impl FnOnce(&'static mut Session, &'static mut Wire<Connection>) -> F,
+        _: impl FnOnce(&'static mut Session<Single>, &'static mut Wire<Connection>) -> F,
     ) -> usize {
         size_of::<F>()
     }
@@ -642,8 +397,7 @@ mod tests {
     #[test]
     fn an_idle_socket_is_small() {
         let run = size_of_future(|session, wire| session.run(wire));
-        let bytes =
-            run + size_of::<Session>() + size_of::<Wire<Connection>>() + size_of::<Outlet>();
+        let bytes = run + size_of::<Session<Single>>() + size_of::<Wire<Connection>>();
         assert!(
             bytes <= IDLE_BYTES_MAX,
             "{bytes} bytes, {run} of them the loop"

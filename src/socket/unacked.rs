@@ -27,11 +27,11 @@ pub struct Unacked<P> {
 #[derive(Debug)]
 struct Unanswered<P> {
     nonce: Option<String>,
-    state: State<P>,
+    state: Progress<P>,
 }
 
 #[derive(Debug)]
-enum State<P> {
+enum Progress<P> {
     Refused(Problem),
     Waiting { sent: Sent, pending: P },
 }
@@ -45,7 +45,7 @@ pub struct Sent {
 
 /// The answer to one send.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Receipt {
     pub nonce: Option<String>,
     pub outcome: Result<(Position, Sent), Problem>,
 }
@@ -71,38 +71,38 @@ where
     pub fn waiting(&mut self, nonce: Option<String>, sent: Sent, pending: P) {
         self.sends.push_back(Unanswered {
             nonce,
-            state: State::Waiting { sent, pending },
+            state: Progress::Waiting { sent, pending },
         });
     }
 
     pub fn refused(&mut self, nonce: Option<String>, problem: Problem) {
         self.sends.push_back(Unanswered {
             nonce,
-            state: State::Refused(problem),
+            state: Progress::Refused(problem),
         });
     }
 
     /// The next answer in order; pending for ever while nothing was sent. May be dropped and called
     /// again at will.
-    pub async fn next(&mut self) -> Answer {
+    pub async fn next(&mut self) -> Receipt {
         std::future::poll_fn(|context| self.poll_next(context)).await
     }
 
     /// The next answer if it is there. Wakes nobody later.
-    pub fn try_next(&mut self) -> Option<Answer> {
+    pub fn try_next(&mut self) -> Option<Receipt> {
         match self.poll_next(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Some(answer),
             Poll::Pending => None,
         }
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Answer> {
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Receipt> {
         let Some(first) = self.sends.front_mut() else {
             return Poll::Pending;
         };
         let result = match &mut first.state {
-            State::Refused(_) => None,
-            State::Waiting { pending, .. } => match Pin::new(pending).poll(context) {
+            Progress::Refused(_) => None,
+            Progress::Waiting { pending, .. } => match Pin::new(pending).poll(context) {
                 Poll::Ready(result) => Some(result),
                 Poll::Pending => return Poll::Pending,
             },
@@ -111,15 +111,15 @@ where
             return Poll::Pending;
         };
         let outcome = match (state, result) {
-            (State::Refused(problem), _) => Err(problem),
-            (State::Waiting { sent, .. }, Some(Ok(position))) => Ok((position, sent)),
-            (State::Waiting { .. }, failed) => {
+            (Progress::Refused(problem), _) => Err(problem),
+            (Progress::Waiting { sent, .. }, Some(Ok(position))) => Ok((position, sent)),
+            (Progress::Waiting { .. }, failed) => {
                 let error = failed.and_then(Result::err);
                 let error = error.unwrap_or(WriteError::OutcomeUnknown);
                 Err(Problem::of_write(error, Repeat::of_nonce(nonce.as_deref())))
             }
         };
-        Poll::Ready(Answer { nonce, outcome })
+        Poll::Ready(Receipt { nonce, outcome })
     }
 }
 

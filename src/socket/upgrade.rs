@@ -30,9 +30,7 @@ pub enum UpgradeError {
     Malformed(&'static str),
     #[error("This node has as many sockets as it may. Try again, best on another node.")]
     TooManySockets,
-    #[error(
-        "The query parameter \"after\" is {after}, beyond the channel's head, which is {head}."
-    )]
+    #[error("The parameter \"after\" is {after}, beyond the channel's head, which is {head}.")]
     AfterHead { after: u64, head: u64 },
 }
 

@@ -37,11 +37,13 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 use super::close::Close;
 use super::intake::Intake;
 
+/// Bytes of frames that are gathered for one flush, if one frame alone is not larger.
+pub const FLUSH_BYTES_MAX: usize = 32 << 10;
 /// Bytes read at a time. Each idle socket keeps a buffer of this size, and it is zeroed before each read.
 const READ_BUFFER_BYTES: u16 = 2 << 10;
 /// Bytes of frames gathered before they are written without being flushed: above what a session
 /// hands over at once, so that one hand-over is one write.
-const WRITE_BUFFER_BYTES: usize = 2 * super::session::FLUSH_BYTES_MAX;
+const WRITE_BUFFER_BYTES: usize = 2 * FLUSH_BYTES_MAX;
 /// What a server's frame has besides its payload (RFC 6455, section 5.2).
 const HEADER_BYTES_MAX: usize = 10;
 /// How long closing may take, the client's part included.
@@ -55,6 +57,8 @@ const CLOSE_DISCARD_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug)]
 pub struct Wire<S> {
     stream: WebSocketStream<Intake<S>>,
+    /// A frame was written in part: nothing may follow it.
+    is_torn: bool,
 }
 
 /// What came from the client.
@@ -101,6 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         let stream = WebSocketStream::from_partially_read(io, read, Role::Server, Some(config));
         Wire {
             stream: stream.await,
+            is_torn: false,
         }
     }
 
@@ -130,6 +135,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.stream.flush().await.map_err(fault)
     }
 
+    /// The same through a buffer that is freed afterwards. The usual one keeps the size of its largest flush, which
+    /// for a socket of many channels is the first.
+    pub async fn send_all_unbuffered(&mut self, frames: &[Bytes]) -> Result<(), Fault> {
+        self.stream.flush().await.map_err(fault)?;
+        self.is_torn = true;
+        let io = self.stream.get_mut().connection();
+        io.write_all(&bytes_of(frames))
+            .await
+            .map_err(|_| Fault::Gone)?;
+        self.is_torn = false;
+        io.flush().await.map_err(|_| Fault::Gone)
+    }
+
     /// Asks the client for a sign of life, with the next flush.
     pub async fn ping(&mut self) -> Result<(), Fault> {
         self.feed(Message::Ping(Bytes::new())).await
@@ -148,6 +166,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
 
     /// Tells the client why, and waits a moment for it to go. Nothing can be sent after it.
     pub async fn close(&mut self, close: &Close) {
+        if self.is_torn {
+            return;
+        }
         let frame = CloseFrame {
             code: CloseCode::from(close.code),
             reason: Utf8Bytes::from(close.reason()),
@@ -182,7 +203,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     }
 }
 
-/// Text frames as they go over a connection, for whoever writes them past its [`Wire`].
+/// Text frames as they go over a connection, for a task that writes them past its [`Wire`].
 pub fn bytes_of(frames: &[Bytes]) -> Bytes {
     let mut out = Vec::with_capacity(
         frames

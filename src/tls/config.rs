@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::config::ConfigError;
-use crate::config::file::invalid;
+use crate::config::error::ConfigError;
+use crate::config::error::invalid;
 
 /// The two files are for clients; either port may be encrypted without the other.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

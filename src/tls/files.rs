@@ -18,8 +18,8 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 
-use crate::config::ConfigError;
-use crate::config::read_key_file;
+use crate::config::error::ConfigError;
+use crate::config::key_file::read_key_file;
 
 /// Why files cannot be used; each is a sentence.
 #[derive(Debug, thiserror::Error)]

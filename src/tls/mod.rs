@@ -18,8 +18,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::config::NodeConfig;
-use crate::config::file::is_everywhere;
+use crate::config::node::NodeConfig;
+use crate::config::node::is_everywhere;
 use config::TlsConfig;
 use files::Files;
 use files::Loaded;

@@ -1,4 +1,4 @@
-//! Mutual TLS between nodes. Whoever has a certificate of the cluster's authority is a node of it; the one that is
+//! Mutual TLS between nodes. A peer with a certificate of the cluster's authority is a node of it; the one that is
 //! dialled must also be the host that was meant.
 
 use std::io;
@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::Port;
-use crate::config::file::host_of;
+use crate::config::node::host_of;
 
 const SPEAKS_NONE: &str =
     "the other end speaks no TLS; tls.peer.allow_plain bridges the time until all nodes do";

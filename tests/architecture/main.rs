@@ -198,7 +198,7 @@ const RULES: &[Rule] = &[
 ];
 
 /// The sentence about circles; it is checked by [`circles::between_folders`].
-const CIRCLES: &str = "No circle of imports in `raft/` spans two folders of a crate.";
+const CIRCLES: &str = "No circle of imports in `src/` or `raft/` spans two folders of a crate.";
 
 /// The sentence about lints; it is checked by [`lint_violations`] instead of a [`Rule`].
 const LINTS: &str = "Every crate inherits the workspace's lints.";
@@ -234,8 +234,9 @@ fn the_tree_keeps_its_invariants() {
 #[test]
 fn features_are_layers() {
     let tree = read_tree(Path::new(env!("CARGO_MANIFEST_DIR")));
-    for part in ["runtime", "machine", "transport", "consensus", "cluster"] {
-        let source = format!("raft/{part}/src/");
+    let raft = ["runtime", "machine", "transport", "consensus", "cluster"];
+    let raft = raft.map(|part| format!("raft/{part}/src/"));
+    for source in raft.into_iter().chain(["src/".to_owned()]) {
         assert!(tree.iter().any(|file| file.path.starts_with(&source)));
         let circles = circles::between_folders(&tree, &source);
         assert!(circles.is_empty(), "{CIRCLES} In {source}: {circles:?}");

@@ -12,7 +12,7 @@ fn program() -> PathBuf {
     options(1).binary.unwrap()
 }
 
-/// As typed in a directory, by somebody who has set nothing of ours.
+/// As typed in a directory, by a user who has set nothing of ours.
 fn typed(dir: &Path, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {

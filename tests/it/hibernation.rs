@@ -26,7 +26,7 @@ pub async fn sleepy_cluster(nodes: u64) -> Cluster {
 }
 
 /// Waits until these nodes keep no channel open.
-async fn asleep(apis: &[Api]) {
+pub async fn asleep(apis: &[Api]) {
     open_at_most(apis, 0).await;
 }
 
@@ -45,7 +45,7 @@ async fn open_at_most(apis: &[Api], channels: u64) {
 }
 
 /// Replicas that these nodes have opened since they started.
-async fn wakes_of(apis: &[Api]) -> f64 {
+pub async fn wakes_of(apis: &[Api]) -> f64 {
     let mut wakes = 0.0;
     for api in apis {
         wakes += api.metric("accord_groups_woken_total").await.unwrap();

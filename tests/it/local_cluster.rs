@@ -91,7 +91,7 @@ fn a_busy_port_is_named_before_anything_starts() {
     });
 }
 
-/// Whoever answers at a node's address is not asked whether the node is ready.
+/// Another program that answers at a node's address is not asked whether the node is ready.
 #[test]
 fn a_node_speaks_for_itself() {
     run(120, async {

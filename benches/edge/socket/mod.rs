@@ -6,8 +6,3 @@ pub mod close;
 mod intake;
 #[path = "../../../src/socket/wire.rs"]
 pub mod wire;
-
-pub mod session {
-    /// As much as a session hands over at once (src/socket/session.rs).
-    pub const FLUSH_BYTES_MAX: usize = 32 << 10;
-}

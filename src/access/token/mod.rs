@@ -19,7 +19,7 @@ use serde_json::json;
 use super::config::Auth;
 use super::rights::Grant;
 use super::rights::Right;
-use crate::api::extract::parse_id;
+use crate::parse::parse_id;
 pub use key::Algorithm;
 use key::Key;
 

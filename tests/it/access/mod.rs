@@ -2,6 +2,7 @@
 
 mod browser;
 mod limits;
+mod multiplex;
 mod provider;
 mod rights;
 mod tls;

@@ -66,7 +66,8 @@ fn no_route_answers_without_its_right() {
             }
             for (right, api) in &holders {
                 let answer = ask(api).await;
-                match [needed, "manage"].contains(right) {
+                // A socket of many channels needs its rights when it joins them.
+                match [needed, "manage"].contains(right) || path == "/api/connect" {
                     true => assert!(
                         ![401, 403].contains(&answer.status),
                         "{method} {path} with {right}"

@@ -1,0 +1,122 @@
+//! The cursors that a session has lent to the tasks that write past it, one for each of its channels. Pure.
+//!
+//! They are found by the channel's id, not by a slot: a task may still hold a socket that has left its channel, and
+//! must not take another channel's cursor for its own.
+
+use uuid::Uuid;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Cursors(Vec<Cursor>);
+
+#[derive(Debug)]
+struct Cursor {
+    channel: Uuid,
+    seq: u64,
+    is_lent: bool,
+    /// The session has to look at the channel.
+    is_due: bool,
+}
+
+impl Cursors {
+    /// The channel is due, and its cursor is with the session.
+    pub fn insert(&mut self, channel: Uuid) {
+        if let Err(index) = self.index(channel) {
+            // Most sockets have one.
+            self.0.reserve_exact(1);
+            let cursor = Cursor {
+                channel,
+                seq: 0,
+                is_lent: false,
+                is_due: true,
+            };
+            self.0.insert(index, cursor);
+        }
+    }
+
+    pub fn remove(&mut self, channel: Uuid) {
+        if let Ok(index) = self.index(channel) {
+            self.0.remove(index);
+        }
+    }
+
+    /// Lends the cursor, or moves one that is lent.
+    pub fn lend(&mut self, channel: Uuid, seq: u64) {
+        if let Some(cursor) = self.get_mut(channel) {
+            (cursor.seq, cursor.is_lent) = (seq, true);
+        }
+    }
+
+    pub fn lent(&self, channel: Uuid) -> Option<u64> {
+        let cursor = &self.0[self.index(channel).ok()?];
+        cursor.is_lent.then_some(cursor.seq)
+    }
+
+    /// Gives the cursor back to the session, if it was lent.
+    pub fn reclaim(&mut self, channel: Uuid) -> Option<u64> {
+        let cursor = self.get_mut(channel)?;
+        std::mem::take(&mut cursor.is_lent).then_some(cursor.seq)
+    }
+
+    pub fn set_due(&mut self, channel: Uuid) {
+        if let Some(cursor) = self.get_mut(channel) {
+            cursor.is_due = true;
+        }
+    }
+
+    /// The next channel behind `last` that is due, round and round, so that a busy one starves no other.
+    pub fn next_due(&mut self, last: Uuid) -> Option<Uuid> {
+        let start = self.0.partition_point(|cursor| cursor.channel <= last);
+        let (before, behind) = self.0.split_at_mut(start);
+        let next = behind
+            .iter_mut()
+            .chain(before)
+            .find(|cursor| cursor.is_due)?;
+        next.is_due = false;
+        Some(next.channel)
+    }
+
+    fn get_mut(&mut self, channel: Uuid) -> Option<&mut Cursor> {
+        let index = self.index(channel).ok()?;
+        Some(&mut self.0[index])
+    }
+
+    fn index(&self, channel: Uuid) -> Result<usize, usize> {
+        self.0
+            .binary_search_by_key(&channel, |cursor| cursor.channel)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_channel_waits_for_the_others() {
+        let [a, b, c] = [1, 2, 3].map(Uuid::from_u128);
+        let mut cursors = Cursors::default();
+        [c, a, b].into_iter().for_each(|id| cursors.insert(id));
+        assert_eq!(cursors.next_due(a), Some(b));
+        cursors.set_due(b);
+        assert_eq!(
+            [b, c, a, b].map(|last| cursors.next_due(last)),
+            [Some(c), Some(a), Some(b), None]
+        );
+    }
+
+    #[test]
+    fn a_channel_that_was_left_has_no_cursor() {
+        let [a, b] = [1, 2].map(Uuid::from_u128);
+        let mut cursors = Cursors::default();
+        cursors.insert(a);
+        cursors.lend(a, 7);
+        cursors.remove(a);
+        cursors.insert(b);
+        cursors.lend(b, 3);
+        cursors.lend(a, 8);
+        assert_eq!(
+            (cursors.lent(a), cursors.reclaim(b), cursors.lent(b)),
+            (None, Some(3), None)
+        );
+    }
+}

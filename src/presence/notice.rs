@@ -1,0 +1,58 @@
+//! What clients learn of a channel's users.
+
+use bytes::Bytes;
+use serde::Serialize;
+
+/// A frame.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+pub enum Notice {
+    Presence { username: String, event: Movement },
+    Occupancy(Occupancy),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Movement {
+    Join,
+    Leave,
+}
+
+/// The users of a channel as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Occupancy {
+    pub count: usize,
+    /// Sorted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub users: Option<Vec<String>>,
+}
+
+impl Notice {
+    pub fn frame(&self) -> Bytes {
+        serde_json::to_vec(self)
+            .expect("texts and numbers have a JSON form")
+            .into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames() {
+        let join = Notice::Presence {
+            username: "ann".to_owned(),
+            event: Movement::Join,
+        };
+        assert_eq!(
+            join.frame(),
+            r#"{"type":"presence","username":"ann","event":"join"}"#
+        );
+        let crowd = Notice::Occupancy(Occupancy {
+            count: 101,
+            users: None,
+        });
+        assert_eq!(crowd.frame(), r#"{"type":"occupancy","count":101}"#);
+    }
+}

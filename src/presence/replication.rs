@@ -1,0 +1,255 @@
+//! Keeps the other nodes' rosters up to date on this node's users. No I/O; time is an argument.
+//!
+//! To each peer goes a stream of numbered updates, one under way at a time. After any failure a new stream begins,
+//! which replaces the old one by all users that are here. An empty update is a heartbeat: the users of a node that
+//! has sent nothing for [`LINGER`] are gone.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use accord_raft::GroupId;
+use accord_raft::names::Username;
+use serde::Deserialize;
+use serde::Serialize;
+
+use super::notice::Notice;
+use super::roster::LINGER;
+use super::roster::Name;
+use super::roster::Roster;
+use super::roster::Tick;
+
+/// Changes in one update. The receiver's link waits while they are applied, for less than a millisecond.
+const UPDATE_CHANGES_MAX: usize = 512;
+/// So many more changes than a new stream would have may wait for a peer.
+const BACKLOG_MAX: usize = 16_384;
+
+/// What goes to another node, as JSON.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Update {
+    /// One more than the last, from a random beginning.
+    serial: u64,
+    /// It begins a stream, and is empty: a peer that is down costs no list.
+    is_first: bool,
+    /// The channel's group, the user, and whether the sender has a socket of theirs in it.
+    changes: Vec<(u64, String, bool)>,
+}
+
+impl Update {
+    pub fn is_heartbeat(&self) -> bool {
+        !self.is_first && self.changes.is_empty()
+    }
+
+    /// Whether more is likely to wait behind it.
+    pub fn has_sequel(&self) -> bool {
+        self.is_first || self.changes.len() == UPDATE_CHANGES_MAX
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Replication {
+    pub roster: Roster,
+    peers: Vec<Peer>,
+    /// Members of the roster with a socket on this node.
+    local: usize,
+}
+
+#[derive(Debug)]
+struct Peer {
+    stream: Stream,
+    sent: u64,
+    /// The serial of its last update, and when that came.
+    received: Option<(u64, Tick)>,
+}
+
+#[derive(Debug)]
+enum Stream {
+    Closed,
+    Opening,
+    Open(VecDeque<(GroupId, Name, bool)>),
+}
+
+impl Replication {
+    pub fn new(peers: usize, members_max: usize, random: u64) -> Replication {
+        let peer = |_| Peer {
+            stream: Stream::Closed,
+            sent: random,
+            received: None,
+        };
+        Replication {
+            roster: Roster::new(members_max),
+            peers: (0..peers).map(peer).collect(),
+            local: 0,
+        }
+    }
+
+    /// False if the roster is full.
+    pub fn enter(&mut self, channel: GroupId, user: &Username) -> bool {
+        let sockets = self.roster.enter(channel, user);
+        if sockets == 1 {
+            self.local += 1;
+            self.enqueue(channel, user, true);
+        }
+        sockets > 0
+    }
+
+    pub fn leave(&mut self, channel: GroupId, user: &Username, now: Tick) {
+        if self.roster.leave(channel, user, now) {
+            self.local -= 1;
+            self.enqueue(channel, user, false);
+        }
+    }
+
+    /// What to send to a peer; [`Replication::answered`] must follow. A node without users sends nothing.
+    pub fn next_update(&mut self, peer: usize) -> Option<Update> {
+        let Peer { stream, sent, .. } = &mut self.peers[peer];
+        *sent = sent.wrapping_add(1);
+        let mut update = Update {
+            serial: *sent,
+            ..Update::default()
+        };
+        match stream {
+            Stream::Open(waiting) if self.local > 0 || !waiting.is_empty() => {
+                let changes = waiting.drain(..waiting.len().min(UPDATE_CHANGES_MAX));
+                let changes = changes
+                    .map(|(channel, name, is_here)| (channel.0, name.as_str().to_owned(), is_here));
+                update.changes = changes.collect();
+                if waiting.is_empty() {
+                    waiting.shrink_to_fit();
+                }
+            }
+            _ if self.local > 0 => (*stream, update.is_first) = (Stream::Opening, true),
+            _ => {
+                *stream = Stream::Closed;
+                return None;
+            }
+        }
+        Some(update)
+    }
+
+    pub fn answered(&mut self, peer: usize, is_taken: bool) {
+        let stream = &mut self.peers[peer].stream;
+        if !is_taken {
+            *stream = Stream::Closed;
+        } else if matches!(stream, Stream::Opening) {
+            let here = self
+                .roster
+                .local()
+                .map(|(channel, name)| (channel, Arc::clone(name), true));
+            *stream = Stream::Open(here.collect());
+        }
+    }
+
+    /// False if the update does not follow the last one of that peer.
+    pub fn receive(&mut self, peer: usize, update: Update, now: Tick) -> bool {
+        let received = &mut self.peers[peer].received;
+        match (*received, update.is_first) {
+            (Some(_), true) => self.roster.forget(peer, now),
+            (None, true) => {}
+            (Some((last, _)), false) if update.serial == last.wrapping_add(1) => {}
+            (_, false) => return false,
+        }
+        *received = Some((update.serial, now));
+        for (channel, user, is_there) in update.changes {
+            match (Username::parse(user), is_there) {
+                (Ok(user), true) => self.roster.enter_at(peer, GroupId(channel), &user),
+                (Ok(user), false) => self.roster.leave_at(peer, GroupId(channel), &user, now),
+                (Err(_), _) => {}
+            }
+        }
+        true
+    }
+
+    /// What sockets are to learn now.
+    pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
+        for (index, peer) in self.peers.iter_mut().enumerate() {
+            if let Some((_, at)) = peer
+                .received
+                .take_if(|(_, at)| now.saturating_sub(*at) > LINGER)
+            {
+                self.roster.forget(index, at);
+            }
+        }
+        self.roster.tick(now)
+    }
+
+    fn enqueue(&mut self, channel: GroupId, user: &Username, is_here: bool) {
+        let name = self.roster.name(user);
+        for Peer { stream, .. } in &mut self.peers {
+            match stream {
+                Stream::Open(waiting) if waiting.len() > self.local + BACKLOG_MAX => {
+                    *stream = Stream::Closed
+                }
+                Stream::Open(waiting) => waiting.push_back((channel, Arc::clone(&name), is_here)),
+                Stream::Closed | Stream::Opening => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::roster::tests::user;
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+    use std::collections::BTreeSet;
+
+    const CHANNEL: GroupId = GroupId(7);
+
+    fn exchange(from: &mut Replication, to: &mut Replication, now: Tick) {
+        if let Some(update) = from.next_update(0) {
+            from.answered(0, to.receive(0, update, now));
+        }
+    }
+
+    #[test]
+    fn an_update_on_the_wire() {
+        let update = Update {
+            serial: 9,
+            is_first: false,
+            changes: vec![(7, "ann".to_owned(), true)],
+        };
+        let json = serde_json::to_string(&update).unwrap();
+        assert_eq!(
+            json,
+            r#"{"serial":9,"is_first":false,"changes":[[7,"ann",true]]}"#
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(36), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_peer_ends_with_the_senders_users_whatever_was_lost(
+            steps in prop::collection::vec((0..12_u8, 0..5_usize), 0..80),
+        ) {
+            let node = |now| Replication::new(1, 100, u64::from(now) << 32);
+            let (mut from, mut to, mut now) = (node(0_u32), node(0), 0);
+            let (mut here, mut delayed) = (BTreeSet::new(), Vec::new());
+            for (step, number) in steps {
+                now += 1;
+                match step {
+                    0..=2 if here.remove(&number) => from.leave(CHANNEL, &user(number), now),
+                    0..=2 => prop_assert!(here.insert(number) && from.enter(CHANNEL, &user(number))),
+                    3 => {
+                        delayed.extend(from.next_update(0));
+                        from.answered(0, false);
+                    }
+                    4 => drop(delayed.pop().map(|update| to.receive(0, update, now))),
+                    5 => to = node(now),
+                    6 => (from, here) = (node(now), BTreeSet::new()),
+                    7 => now += LINGER,
+                    _ => exchange(&mut from, &mut to, now),
+                }
+                to.tick(now);
+            }
+            for now in (now..now + 2 * LINGER).step_by(9) {
+                exchange(&mut from, &mut to, now);
+                to.tick(now);
+            }
+            let expected = here.iter().map(|number| format!("u{number}")).collect();
+            prop_assert_eq!(to.roster.occupancy(CHANNEL).users, Some(expected));
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! The users of all channels, and what sockets have yet to learn of them. No I/O; time is an argument.
+//!
+//! A user is a member of a channel while any node has a socket of theirs in it, and for [`LINGER`] afterwards. So a
+//! reconnect changes nothing, and a channel of at most [`NAMES_MAX`] has at most twice as many notices in that time.
+
+use std::collections::HashMap;
+use std::collections::HashSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use accord_raft::GroupId;
+use accord_raft::names::Username;
+
+use super::notice::Movement;
+use super::notice::Notice;
+use super::notice::Occupancy;
+
+/// Time since the node's start. Small, since each member has one.
+pub type Tick = u32;
+pub const SECOND: Tick = 10;
+/// How long a user without a socket is waited for.
+pub const LINGER: Tick = 10 * SECOND;
+/// More users are a crowd, of which only the size is reported.
+const NAMES_MAX: usize = 100;
+/// Notices of one channel in one tick: well below the events that a tail keeps for its sockets.
+const NOTICES_MAX: usize = 25;
+
+/// One copy for all channels of a user.
+pub type Name = Arc<Username>;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Roster {
+    channels: HashMap<GroupId, Members>,
+    /// With the number of channels that have each.
+    names: HashMap<Name, usize>,
+    /// How many more members there may be.
+    vacancies: usize,
+    /// Channels with members that linger.
+    lingering: HashSet<GroupId>,
+    /// Channels that have changed, with the notices that wait.
+    unreported: HashMap<GroupId, VecDeque<Notice>>,
+    /// When lingering members are looked at and crowds are counted next, all of them together.
+    next_count: Tick,
+}
+
+#[derive(Debug, Default)]
+struct Members {
+    by_name: HashMap<Name, Member>,
+    /// Sockets lack the names, until they get all of them anew.
+    is_crowd: bool,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    /// A bit for each other node that has a socket of the user.
+    peers: u64,
+    /// On this node.
+    sockets: u32,
+    /// Without either, the user leaves after this.
+    lingers_until: Tick,
+}
+
+impl Member {
+    fn is_connected(&self) -> bool {
+        self.peers != 0 || self.sockets > 0
+    }
+}
+
+impl Roster {
+    pub fn new(members_max: usize) -> Roster {
+        Roster {
+            vacancies: members_max,
+            ..Roster::default()
+        }
+    }
+
+    /// Counts a socket of this node. Answers how many the user has in the channel; 0 if the roster is full.
+    pub fn enter(&mut self, channel: GroupId, user: &Username) -> u32 {
+        self.admit(channel, user).map_or(0, |member| {
+            member.sockets += 1;
+            member.sockets
+        })
+    }
+
+    /// The reverse. True if that was the user's last one here.
+    pub fn leave(&mut self, channel: GroupId, user: &Username, now: Tick) -> bool {
+        self.release(channel, user, now).is_some_and(|member| {
+            member.sockets -= 1;
+            member.sockets == 0
+        })
+    }
+
+    pub fn enter_at(&mut self, peer: usize, channel: GroupId, user: &Username) {
+        if let Some(member) = self.admit(channel, user) {
+            member.peers |= 1 << peer;
+        }
+    }
+
+    pub fn leave_at(&mut self, peer: usize, channel: GroupId, user: &Username, now: Tick) {
+        if let Some(member) = self.release(channel, user, now) {
+            member.peers &= !(1 << peer);
+        }
+    }
+
+    /// All sockets of another node count as closed `since` then.
+    pub fn forget(&mut self, peer: usize, since: Tick) {
+        for (channel, members) in &mut self.channels {
+            let mut has_lost = false;
+            for member in members
+                .by_name
+                .values_mut()
+                .filter(|it| it.peers & 1 << peer != 0)
+            {
+                member.peers &= !(1 << peer);
+                member.lingers_until = member.lingers_until.max(since.saturating_add(LINGER));
+                has_lost = true;
+            }
+            self.lingering.extend(has_lost.then_some(*channel));
+        }
+    }
+
+    /// The members with a socket on this node.
+    pub fn local(&self) -> impl Iterator<Item = (GroupId, &Name)> {
+        self.channels.iter().flat_map(|(channel, members)| {
+            let here = members
+                .by_name
+                .iter()
+                .filter(|(_, member)| member.sockets > 0);
+            here.map(|(name, _)| (*channel, name))
+        })
+    }
+
+    pub fn name(&self, user: &Username) -> Name {
+        let known = self.names.get_key_value(user);
+        known.map_or_else(|| Arc::new(user.clone()), |(name, _)| Arc::clone(name))
+    }
+
+    pub fn occupancy(&self, channel: GroupId) -> Occupancy {
+        self.channels
+            .get(&channel)
+            .unwrap_or(&Members::default())
+            .occupancy()
+    }
+
+    pub fn sample(&self, channel: GroupId) -> Occupancy {
+        self.channels
+            .get(&channel)
+            .unwrap_or(&Members::default())
+            .sample()
+    }
+
+    /// Whether no notice waits for a later tick.
+    pub fn is_settled(&self) -> bool {
+        self.unreported.is_empty()
+    }
+
+    /// What sockets are to learn now.
+    pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
+        let counts = now > self.next_count;
+        if counts {
+            self.next_count = now.saturating_add(SECOND);
+            for channel in std::mem::take(&mut self.lingering) {
+                self.expire(channel, now);
+            }
+        }
+        let mut notices = Vec::new();
+        self.unreported.retain(|channel, waiting| {
+            let Some(members) = self.channels.get_mut(channel) else {
+                return false;
+            };
+            if members.is_crowd {
+                if !counts {
+                    return true;
+                }
+                members.is_crowd = members.by_name.len() > NAMES_MAX;
+                *waiting = [Notice::Occupancy(members.occupancy())].into();
+            }
+            let due = waiting.drain(..waiting.len().min(NOTICES_MAX));
+            notices.extend(due.map(|notice| (*channel, notice)));
+            if waiting.is_empty() && members.by_name.is_empty() {
+                self.channels.remove(channel);
+            }
+            !waiting.is_empty()
+        });
+        notices
+    }
+
+    fn admit(&mut self, channel: GroupId, user: &Username) -> Option<&mut Member> {
+        let members = self.channels.get(&channel);
+        if !members.is_some_and(|members| members.by_name.contains_key(user)) {
+            self.vacancies = self.vacancies.checked_sub(1)?;
+            let name = self.name(user);
+            *self.names.entry(Arc::clone(&name)).or_default() += 1;
+            let members = self.channels.entry(channel).or_default();
+            members.by_name.insert(name, Member::default());
+            members.is_crowd |= members.by_name.len() > NAMES_MAX;
+            let notice = members.notice(user, Movement::Join);
+            self.unreported.entry(channel).or_default().extend(notice);
+        }
+        self.channels.get_mut(&channel)?.by_name.get_mut(user)
+    }
+
+    fn release(&mut self, channel: GroupId, user: &Username, now: Tick) -> Option<&mut Member> {
+        let member = self.channels.get_mut(&channel)?.by_name.get_mut(user)?;
+        member.lingers_until = now.saturating_add(LINGER);
+        self.lingering.insert(channel);
+        Some(member)
+    }
+
+    fn expire(&mut self, channel: GroupId, now: Tick) {
+        let Some(members) = self.channels.get_mut(&channel) else {
+            return;
+        };
+        let gone = members
+            .by_name
+            .extract_if(|_, it| !it.is_connected() && now > it.lingers_until);
+        for (name, _) in gone.collect::<Vec<_>>() {
+            self.vacancies += 1;
+            let notice = members.notice(&name, Movement::Leave);
+            self.unreported.entry(channel).or_default().extend(notice);
+            match self.names.get_mut(&name) {
+                Some(channels) if *channels > 1 => *channels -= 1,
+                _ => drop(self.names.remove(&name)),
+            }
+        }
+        members.by_name.shrink_to(2 * members.by_name.len());
+        if !members.by_name.values().all(Member::is_connected) {
+            self.lingering.insert(channel);
+        }
+    }
+}
+
+impl Members {
+    fn notice(&self, user: &Username, event: Movement) -> Option<Notice> {
+        (!self.is_crowd).then(|| Notice::Presence {
+            username: user.as_str().to_owned(),
+            event,
+        })
+    }
+
+    fn occupancy(&self) -> Occupancy {
+        match self.by_name.len() {
+            0..=NAMES_MAX => self.sample(),
+            count => Occupancy { count, users: None },
+        }
+    }
+
+    fn sample(&self) -> Occupancy {
+        let names = self.by_name.keys().take(NAMES_MAX);
+        let mut users: Vec<_> = names.map(|name| name.as_str().to_owned()).collect();
+        users.sort_unstable();
+        Occupancy {
+            count: self.by_name.len(),
+            users: Some(users),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use std::ops::Range;
+
+    const CHANNEL: GroupId = GroupId(7);
+
+    pub fn user(number: usize) -> Username {
+        Username::parse(format!("u{number}")).unwrap()
+    }
+
+    fn during(roster: &mut Roster, ticks: Range<Tick>) -> Vec<Notice> {
+        ticks
+            .flat_map(|now| roster.tick(now))
+            .map(|(_, notice)| notice)
+            .collect()
+    }
+
+    fn moved(number: usize, event: Movement) -> Notice {
+        Notice::Presence {
+            username: format!("u{number}"),
+            event,
+        }
+    }
+
+    #[test]
+    fn a_user_joins_with_the_first_socket_and_leaves_a_while_after_the_last() {
+        let mut roster = Roster::new(1);
+        roster.enter(CHANNEL, &user(1));
+        roster.enter_at(0, CHANNEL, &user(1));
+        roster.leave(CHANNEL, &user(1), 0);
+        assert_eq!(roster.enter(CHANNEL, &user(2)), 0);
+        assert_eq!(during(&mut roster, 0..500), [moved(1, Movement::Join)]);
+        roster.leave_at(0, CHANNEL, &user(1), 500);
+        assert_eq!(during(&mut roster, 500..601), []);
+        assert_eq!(during(&mut roster, 601..612), [moved(1, Movement::Leave)]);
+        assert!(
+            roster.channels.is_empty() && roster.names.is_empty() && roster.lingering.is_empty()
+        );
+        assert_eq!(roster.enter(CHANNEL, &user(2)), 1);
+    }
+
+    #[test]
+    fn a_hundred_at_once_are_named_a_few_at_a_time() {
+        let mut roster = Roster::new(1_000);
+        (0..100).for_each(|number| roster.enter_at(0, CHANNEL, &user(number)));
+        assert_eq!(
+            [0, 1, 2, 3, 4].map(|now| roster.tick(now).len()),
+            [25, 25, 25, 25, 0]
+        );
+    }
+
+    #[test]
+    fn a_crowd_is_counted_once_a_second_and_its_reconnects_are_no_news() {
+        let mut roster = Roster::new(10_000);
+        let mut notices = Vec::new();
+        for now in 0..20 {
+            (0..150)
+                .for_each(|number| roster.enter_at(0, CHANNEL, &user(now as usize * 150 + number)));
+            notices.extend(during(&mut roster, now..now + 1));
+        }
+        notices.extend(during(&mut roster, 20..100));
+        assert_eq!(notices.len(), 3);
+        assert_eq!(
+            notices[2],
+            Notice::Occupancy(Occupancy {
+                count: 3_000,
+                users: None
+            })
+        );
+        assert_eq!(roster.sample(CHANNEL).users.unwrap().len(), NAMES_MAX);
+
+        roster.forget(0, 100);
+        assert_eq!(during(&mut roster, 100..190), []);
+        (0..3_000).for_each(|number| roster.enter_at(1, CHANNEL, &user(number)));
+        assert_eq!(during(&mut roster, 190..500), []);
+
+        roster.enter(CHANNEL, &user(5));
+        roster.forget(1, 500);
+        let rest = Occupancy {
+            count: 1,
+            users: Some(vec!["u5".to_owned()]),
+        };
+        assert_eq!(during(&mut roster, 500..700), [Notice::Occupancy(rest)]);
+        roster.enter(CHANNEL, &user(6));
+        assert_eq!(during(&mut roster, 700..701), [moved(6, Movement::Join)]);
+    }
+}

@@ -1,0 +1,244 @@
+//! The channels that one socket has joined, and what each of them has for the client.
+//!
+//! A channel is live or behind. A live one has lent its cursor to the outlet, which says when it is due; one that is
+//! behind reads pages of history, in turns with others that are.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Context;
+use std::task::Poll;
+
+use accord_raft::ReadError;
+use accord_raft::machine::Message;
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use uuid::Uuid;
+
+use crate::api::problem::Problem;
+use crate::api::problem::Subject;
+use crate::app::App;
+use crate::delivery::CatchUp;
+use crate::delivery::Outlet;
+use crate::delivery::Reading;
+use crate::delivery::Subscription;
+use crate::delivery::encode::Framing;
+use crate::delivery::encode::named;
+use crate::delivery::follow;
+use crate::presence::Notice;
+use crate::socket::channels::Out;
+use crate::socket::frames;
+use crate::socket::sender::Sender;
+use crate::socket::sender::Target;
+use crate::socket::sender::scope_of;
+use crate::socket::wire::FLUSH_BYTES_MAX;
+
+/// Pages that one socket reads at once. A client that stops reading holds their memory.
+const PAGES_MAX: usize = 4;
+
+pub type Page = Result<Vec<Message>, ReadError>;
+
+/// See the module.
+pub struct Joined {
+    pub outlet: Arc<Outlet>,
+    /// Sorted by id.
+    channels: Vec<Entry>,
+    /// The first [`PAGES_MAX`] are reading.
+    behind: VecDeque<(Uuid, CatchUp)>,
+    last_gathered: Uuid,
+}
+
+struct Entry {
+    subscription: Subscription,
+    may_write: bool,
+    is_behind: bool,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Joined {
+    pub fn new() -> Joined {
+        Joined {
+            outlet: Outlet::new(None, Framing::Named),
+            channels: Vec::new(),
+            behind: VecDeque::new(),
+            last_gathered: Uuid::nil(),
+        }
+    }
+
+    pub fn count(&self) -> usize {
+        self.channels.len()
+    }
+
+    pub fn target(&self, channel: Uuid) -> Option<Target<'_>> {
+        let entry = &self.channels[index(&self.channels, channel)?];
+        Some(Target {
+            channel: entry.subscription.channel(),
+            may_write: entry.may_write,
+        })
+    }
+
+    /// Adds a channel that is not joined yet, and answers `joined`.
+    pub fn add(
+        &mut self,
+        sender: &Sender,
+        (mut subscription, head): (Subscription, u64),
+        place: OwnedSemaphorePermit,
+        out: &mut Out,
+    ) -> Result<(), Problem> {
+        let (id, scope) = (subscription.id(), scope_of(subscription.channel()));
+        // Once more: a review may have passed while the join was under way.
+        let may_write = sender.permit.check_channel(&sender.app.access, scope);
+        let may_write = may_write.map_err(|refusal| sender.refuse("join", scope, refusal))?;
+        subscription.seat(Arc::clone(&self.outlet));
+        // Before the users are listed, so that no change falls between.
+        let deltas = sender.app.hub.with_events(&mut subscription);
+        sender.show(&mut subscription);
+        out.push(named(&frames::joined(head, subscription.occupancy()), id));
+        out.extend(deltas);
+        let index = self
+            .channels
+            .partition_point(|entry| entry.subscription.id() < id);
+        self.channels.insert(
+            index,
+            Entry {
+                subscription,
+                may_write,
+                is_behind: false,
+                _place: place,
+            },
+        );
+        Ok(())
+    }
+
+    /// Removes a channel, and answers `left`.
+    pub fn remove(&mut self, channel: Uuid, problem: Option<&Problem>, out: &mut Out) {
+        if let Some(index) = index(&self.channels, channel) {
+            self.channels.remove(index);
+            self.channels.shrink_to(2 * self.channels.len());
+            self.behind.retain(|(id, _)| *id != channel);
+            out.push(named(&frames::left(problem), channel));
+        }
+    }
+
+    /// Removes the channels that are no longer allowed.
+    pub fn review(&mut self, sender: &Sender, out: &mut Out) {
+        let mut refused = Vec::new();
+        for entry in &mut self.channels {
+            let scope = scope_of(entry.subscription.channel());
+            match sender.permit.check_channel(&sender.app.access, scope) {
+                Ok(may_write) => {
+                    entry.may_write = may_write;
+                    sender.show(&mut entry.subscription);
+                }
+                Err(refusal) => refused.push((
+                    entry.subscription.id(),
+                    sender.refuse("close", scope, refusal),
+                )),
+            }
+        }
+        for (channel, problem) in refused {
+            self.remove(channel, Some(&problem), out);
+        }
+    }
+
+    /// Reads the channels that are due, up to about one flush. True if there may be more at once.
+    pub fn gather(&mut self, app: &App, out: &mut Out) -> bool {
+        let mut bytes = 0;
+        while bytes < FLUSH_BYTES_MAX
+            && let Some(channel) = self
+                .outlet
+                .cursors(|cursors| cursors.next_due(self.last_gathered))
+        {
+            let before = out.len();
+            self.last_gathered = channel;
+            self.read(app, channel, out);
+            bytes += out[before..].iter().map(Bytes::len).sum::<usize>();
+        }
+        for (channel, catch_up) in self.behind.iter_mut().take(PAGES_MAX) {
+            if let Some(index) = index(&self.channels, *channel).filter(|_| !catch_up.is_reading())
+            {
+                let subscription = &self.channels[index].subscription;
+                catch_up.ask(&app.history, subscription.channel(), subscription.cursor());
+            }
+        }
+        bytes >= FLUSH_BYTES_MAX
+    }
+
+    pub fn poll_page(&mut self, context: &mut Context<'_>) -> Option<(Uuid, Page)> {
+        let mut reading = self.behind.iter_mut().take(PAGES_MAX);
+        reading.find_map(
+            |(channel, catch_up)| match pin!(catch_up.page()).poll(context) {
+                Poll::Ready(page) => Some((*channel, page)),
+                Poll::Pending => None,
+            },
+        )
+    }
+
+    /// The channel goes to the end of those that are behind, or becomes live.
+    pub fn take_page(&mut self, app: &App, channel: Uuid, page: Page, out: &mut Out) {
+        let position = self.behind.iter().position(|(id, _)| *id == channel);
+        let reading = position.and_then(|position| self.behind.remove(position));
+        let (Some((_, mut catch_up)), Some(index)) = (reading, index(&self.channels, channel))
+        else {
+            return;
+        };
+        let entry = &mut self.channels[index];
+        let frames = page
+            .map_err(|error| Problem::of_read(error, Subject::Channel))
+            .and_then(|page| follow(&mut entry.subscription, &page).map_err(Problem::gone));
+        let frames = match frames {
+            Ok(frames) => frames,
+            Err(problem) => return self.remove(channel, Some(&problem), out),
+        };
+        app.counters.messages_out.add(frames.len() as u64);
+        out.extend(frames);
+        catch_up.taken();
+        entry.is_behind = entry.subscription.is_behind();
+        match entry.is_behind {
+            true => self.behind.push_back((channel, catch_up)),
+            false => self.outlet.cursors(|cursors| cursors.set_due(channel)),
+        }
+        self.behind.shrink_to(2 * self.behind.len());
+    }
+
+    fn read(&mut self, app: &App, channel: Uuid, out: &mut Out) {
+        let Some(index) = index(&self.channels, channel) else {
+            return;
+        };
+        let Entry {
+            subscription,
+            is_behind,
+            ..
+        } = &mut self.channels[index];
+        if subscription.read_events(out) {
+            out.push(named(
+                &Notice::Occupancy(subscription.occupancy()).frame(),
+                channel,
+            ));
+        }
+        if *is_behind {
+            return;
+        }
+        subscription.reclaim();
+        let before = out.len();
+        match subscription.read(FLUSH_BYTES_MAX, out) {
+            Reading::Behind => {
+                *is_behind = true;
+                return self.behind.push_back((channel, CatchUp::default()));
+            }
+            Reading::Advanced(to) if to < subscription.head() => {
+                self.outlet.cursors(|cursors| cursors.set_due(channel))
+            }
+            Reading::Advanced(_) | Reading::CaughtUp => {}
+        }
+        app.counters.messages_out.add((out.len() - before) as u64);
+        // What precedes the cursor is written before the outlet is delegated again.
+        subscription.lend();
+    }
+}
+
+fn index(channels: &[Entry], channel: Uuid) -> Option<usize> {
+    channels
+        .binary_search_by_key(&channel, |entry| entry.subscription.id())
+        .ok()
+}

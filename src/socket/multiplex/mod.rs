@@ -1,0 +1,301 @@
+//! The socket of many channels, `/api/connect` (docs/adr/0032).
+//!
+//! Invariants: the frames of one channel are carried out in the order in which they came, and its acks leave in that
+//! order; what one channel waits for or is refused neither ends the socket nor stops its reading.
+
+mod joined;
+mod joining;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Context;
+use std::task::Poll;
+use std::task::Waker;
+
+use accord_raft::Pending;
+use uuid::Uuid;
+
+use super::channels::Channels;
+use super::channels::Out;
+use super::close::Close;
+use super::request;
+use super::request::FrameError;
+use super::request::Parsed;
+use super::request::Request;
+use super::sender::Sender;
+use super::unacked::Receipt;
+use super::unacked::Unacked;
+use super::wire::FLUSH_BYTES_MAX;
+use crate::api::problem::Kind;
+use crate::api::problem::Problem;
+use crate::app::App;
+use crate::delivery::Outlet;
+use crate::delivery::encode::Framing;
+use crate::delivery::encode::named;
+use joined::Joined;
+use joined::Page;
+use joining::Attempt;
+use joining::Failure;
+use joining::Join;
+use joining::Joining;
+
+/// Most channels of one socket, as the contract has it.
+const CHANNELS_MAX: usize = 1_000;
+/// Joins that are answered in one turn: each may list a hundred users.
+const TURN_JOINS_MAX: usize = 16;
+
+/// See the module.
+pub struct Multiplex {
+    joining: Joining,
+    joined: Joined,
+    /// Only channels with unanswered sends, which may have been left meanwhile.
+    unacked: Vec<(Uuid, Unacked<Pending>)>,
+}
+
+pub enum Change {
+    Answer(Uuid, Receipt),
+    Join(Box<Attempt>),
+    Page(Uuid, Page),
+    News,
+}
+
+impl Multiplex {
+    pub fn new() -> Multiplex {
+        Multiplex {
+            joining: Joining::new(),
+            joined: Joined::new(),
+            unacked: Vec::new(),
+        }
+    }
+
+    fn carry_out(
+        &mut self,
+        sender: &mut Sender,
+        channel: Uuid,
+        nonce: &mut Option<String>,
+        request: Request,
+        out: &mut Out,
+    ) -> Result<(), Problem> {
+        if self.joining.has(channel) {
+            return self
+                .joining
+                .defer(&sender.app, channel, nonce.as_deref(), request);
+        }
+        match (request, self.joined.target(channel)) {
+            (Request::Join { .. }, Some(_)) => Err(Problem::new(
+                Kind::AlreadyJoined,
+                "This socket has joined the channel already.",
+            )),
+            (Request::Join { .. }, None)
+                if self.joining.count() + self.joined.count() >= CHANNELS_MAX =>
+            {
+                let detail = format!(
+                    "A socket has at most {CHANNELS_MAX} channels. Leave one, or open another socket."
+                );
+                Err(Problem::new(Kind::TooManyChannels, detail))
+            }
+            (Request::Join { server, after }, None) => self.joining.begin(
+                sender,
+                Join {
+                    server,
+                    channel,
+                    after,
+                    nonce: nonce.clone(),
+                },
+            ),
+            (_, None) => Err(Problem::new(
+                Kind::NotJoined,
+                "This socket has not joined the channel; nothing was done.",
+            )),
+            (Request::Leave, Some(_)) => {
+                self.joined.remove(channel, None, out);
+                Ok(())
+            }
+            (Request::Send { message, reply_to }, Some(target)) => {
+                let draft = sender.draft(target, nonce.as_deref(), &message, reply_to)?;
+                let index = self.unacked.iter().position(|(id, _)| *id == channel);
+                let index = index.unwrap_or_else(|| {
+                    self.unacked.push((channel, Unacked::new()));
+                    self.unacked.len() - 1
+                });
+                let unacked = &mut self.unacked[index].1;
+                if unacked.len() >= sender.app.limits.socket_unacked_max {
+                    return Err(too_many_sends(&sender.app));
+                }
+                let (sent, pending) = sender.submit(target.channel, draft);
+                unacked.waiting(nonce.take(), sent, pending);
+                Ok(())
+            }
+            (Request::Typing, Some(target)) => sender.typing(target),
+            (Request::Ping | Request::Auth { .. }, Some(_)) => Ok(()),
+        }
+    }
+
+    fn end_join(&mut self, sender: &mut Sender, attempt: Attempt, out: &mut Out) {
+        let Attempt {
+            join,
+            outcome,
+            place,
+        } = attempt;
+        let added = match outcome {
+            Ok(subscribed) => self.joined.add(sender, subscribed, place, out),
+            Err(Failure::Refused(refusal)) => Err(sender.refuse("join", join.scope(), refusal)),
+            Err(Failure::Other(problem)) => Err(problem),
+        };
+        if let Err(problem) = added {
+            let error = sender.error(Some(join.channel), join.nonce.as_deref(), problem);
+            out.push(named(&error, join.channel));
+        }
+        for frame in self.joining.end(join.channel) {
+            self.take(sender, frame, out);
+        }
+    }
+
+    /// Pages first: joins and answers are drained at the end of each turn anyway.
+    fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Change> {
+        if let Some((channel, page)) = self.joined.poll_page(context) {
+            return Poll::Ready(Change::Page(channel, page));
+        }
+        if let Some(attempt) = self.joining.poll(context) {
+            return Poll::Ready(Change::Join(Box::new(attempt)));
+        }
+        for (channel, unacked) in &mut self.unacked {
+            if let Poll::Ready(receipt) = unacked.poll_next(context) {
+                return Poll::Ready(Change::Answer(*channel, receipt));
+            }
+        }
+        pin!(self.joined.outlet.news())
+            .poll(context)
+            .map(|()| Change::News)
+    }
+}
+
+impl Channels for Multiplex {
+    const FRAMING: Framing = Framing::Named;
+    type Change = Change;
+
+    fn seat(&mut self, outlet: &Arc<Outlet>) {
+        self.joined.outlet = Arc::clone(outlet);
+    }
+
+    fn gather(&mut self, app: &App, out: &mut Out) -> bool {
+        self.joined.gather(app, out)
+    }
+
+    fn flushed(&mut self, out: &mut Out) {
+        *out = Out::new();
+    }
+
+    fn is_answered(&self) -> bool {
+        self.unacked.is_empty()
+    }
+
+    /// Only the whole node's lack of memory holds a client back.
+    fn may_send(&self, app: &App) -> bool {
+        self.is_answered() || !app.node.commands().is_tight()
+    }
+
+    fn delegate(&self) {
+        if self.is_answered() {
+            self.joined.outlet.delegate();
+        }
+    }
+
+    fn changed(&mut self, _: &mut Out) -> impl Future<Output = Change> + Send {
+        poll_fn(|context| self.poll_change(context))
+    }
+
+    fn take_back(&mut self) -> bool {
+        self.joined.outlet.take_back()
+    }
+
+    fn apply(&mut self, sender: &mut Sender, change: Change, out: &mut Out) -> Result<(), Close> {
+        match change {
+            Change::Answer(channel, receipt) => {
+                out.push(named(&sender.answer(channel, receipt, true), channel))
+            }
+            Change::Join(attempt) => self.end_join(sender, *attempt, out),
+            Change::Page(channel, page) => self.joined.take_page(&sender.app, channel, page, out),
+            Change::News => {}
+        }
+        Ok(())
+    }
+
+    fn review(&mut self, sender: &Sender, out: &mut Out) {
+        self.joined.review(sender, out);
+    }
+
+    fn is_rich(&self) -> bool {
+        true
+    }
+
+    fn parse(&self, text: &str) -> Parsed {
+        request::parse_multiplexed(text)
+    }
+
+    fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
+        let Parsed {
+            mut nonce,
+            channel,
+            request,
+        } = frame;
+        let Some(channel) = channel else {
+            let error = request.err().unwrap_or(FrameError::BadId("channel"));
+            return self.refuse(sender, nonce, error.into(), out);
+        };
+        let request = request.map_err(Problem::from);
+        if let Err(problem) =
+            request.and_then(|request| self.carry_out(sender, channel, &mut nonce, request, out))
+        {
+            sender.count_idle_frame();
+            out.push(named(
+                &sender.error(Some(channel), nonce.as_deref(), problem),
+                channel,
+            ));
+        }
+    }
+
+    fn refuse(
+        &mut self,
+        sender: &mut Sender,
+        nonce: Option<String>,
+        problem: Problem,
+        out: &mut Out,
+    ) {
+        sender.count_idle_frame();
+        out.push(sender.error(None, nonce.as_deref(), problem));
+    }
+
+    fn drain(&mut self, sender: &mut Sender, out: &mut Out) {
+        for _ in 0..TURN_JOINS_MAX {
+            match self.joining.poll(&mut Context::from_waker(Waker::noop())) {
+                Some(attempt) => self.end_join(sender, attempt, out),
+                None => break,
+            }
+        }
+        let mut bytes = 0;
+        self.unacked.retain_mut(|(channel, unacked)| {
+            while bytes < FLUSH_BYTES_MAX
+                && let Some(receipt) = unacked.try_next()
+            {
+                let frame = named(&sender.answer(*channel, receipt, true), *channel);
+                bytes += frame.len();
+                out.push(frame);
+            }
+            !unacked.is_empty()
+        });
+        match self.unacked.is_empty() {
+            true => self.unacked = Vec::new(),
+            // The next turn begins with another channel.
+            false => self.unacked.rotate_left(1),
+        }
+    }
+}
+
+fn too_many_sends(app: &App) -> Problem {
+    let most = app.limits.socket_unacked_max;
+    let detail =
+        format!("{most} frames for this channel wait for their answers; nothing was done.");
+    Problem::new(Kind::TooManySends, detail)
+}

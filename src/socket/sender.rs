@@ -1,0 +1,176 @@
+//! Whose socket it is: what they may send, and what they are answered.
+
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use accord_raft::Draft;
+use accord_raft::Pending;
+use accord_raft::names::IdempotencyKey;
+use accord_raft::names::MessageBody;
+use accord_raft::names::Username;
+use bytes::Bytes;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::frames;
+use super::unacked::Receipt;
+use super::unacked::Sent;
+use crate::access::Permit;
+use crate::access::Refusal;
+use crate::access::rates::Act;
+use crate::access::rates::Bucket;
+use crate::access::rights::Right;
+use crate::access::rights::Scope;
+use crate::api::problem::Problem;
+use crate::app::App;
+use crate::delivery::Subscription;
+use crate::delivery::encode::MessageView;
+
+/// Typing events a second of one socket that are passed on.
+const TYPING_PER_SECOND_MAX: u32 = 10;
+/// Where there are rates: frames of one socket that bring no message, in a second and at once. They are pings,
+/// typing and whatever is refused; a client that sends more does not listen to errors, and is closed.
+const IDLE_FRAMES_PER_SECOND: u32 = 50;
+const IDLE_FRAMES_BURST: u32 = 200;
+
+/// See the module.
+pub struct Sender {
+    pub app: Arc<App>,
+    pub username: Username,
+    pub permit: Permit,
+    /// It has sent too many frames that bring no message.
+    pub is_too_fast: bool,
+    typing: Bucket,
+    idle_frames: Bucket,
+}
+
+/// A channel that a frame is for.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    pub channel: &'a Arc<Channel>,
+    /// As of the permit's last review.
+    pub may_write: bool,
+}
+
+pub fn scope_of(channel: &Channel) -> Scope {
+    Scope::Channel(channel.server, channel.id)
+}
+
+impl Sender {
+    pub fn new(app: Arc<App>, username: Username, permit: Permit) -> Sender {
+        let now = Instant::now();
+        Sender {
+            app,
+            username,
+            permit,
+            is_too_fast: false,
+            typing: Bucket::new(TYPING_PER_SECOND_MAX, TYPING_PER_SECOND_MAX, now),
+            idle_frames: Bucket::new(IDLE_FRAMES_PER_SECOND, IDLE_FRAMES_BURST, now),
+        }
+    }
+
+    /// Counts a message, unless it is not allowed or not valid.
+    pub fn draft(
+        &self,
+        target: Target<'_>,
+        nonce: Option<&str>,
+        message: &str,
+        reply_to: Option<Uuid>,
+    ) -> Result<Draft, Problem> {
+        self.app.counters.messages_in.one();
+        let taken = self
+            .check_writing(target)
+            .and_then(|()| self.count(Act::Message));
+        taken.map_err(|refusal| self.refuse("send", scope_of(target.channel), refusal))?;
+        Ok(Draft {
+            id: Uuid::now_v7(),
+            username: self.username.clone(),
+            body: MessageBody::parse(message, self.app.limits.message_bytes_max)?,
+            key: nonce.map(IdempotencyKey::parse).transpose()?,
+            expected_head: None,
+            reply_to,
+            call: self.app.agents.call(message),
+        })
+    }
+
+    pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> (Sent, Pending) {
+        let sent = Sent {
+            message: draft.body.clone(),
+            reply_to: draft.reply_to,
+        };
+        (sent, self.app.node.submit(channel, draft))
+    }
+
+    /// The frame `ack` or `error`. Only a rich socket `takes_hints`.
+    pub fn answer(&self, channel: Uuid, receipt: Receipt, takes_hints: bool) -> Bytes {
+        let nonce = receipt.nonce.as_deref();
+        let (position, sent) = match receipt.outcome {
+            Ok(committed) => committed,
+            Err(problem) => return self.error(Some(channel), nonce, problem),
+        };
+        self.app.counters.acks.one();
+        let view = MessageView {
+            id: position.id,
+            timestamp_ms: position.timestamp_ms,
+            username: self.username.as_str(),
+            message: sent.message.as_str(),
+            seq: position.seq,
+            reply_to: sent.reply_to,
+            agent: None,
+        };
+        let hint = takes_hints
+            .then(|| self.app.agents.hint(view.message))
+            .flatten();
+        frames::ack(nonce, &view, hint.as_deref())
+    }
+
+    pub fn error(&self, channel: Option<Uuid>, nonce: Option<&str>, problem: Problem) -> Bytes {
+        self.app.counters.errors.one();
+        frames::error(nonce, &problem.explained(&self.app.node, channel))
+    }
+
+    pub fn typing(&mut self, target: Target<'_>) -> Result<(), Problem> {
+        let allowed = self.check_writing(target);
+        allowed.map_err(|refusal| self.refuse("typing", scope_of(target.channel), refusal))?;
+        self.count_idle_frame();
+        if self.typing.allows(Instant::now()) && self.count(Act::Typing).is_ok() {
+            self.app
+                .node
+                .broadcast(target.channel, frames::typing(self.username.as_str()));
+        } else {
+            self.app.counters.ephemeral_dropped.one();
+        }
+        Ok(())
+    }
+
+    /// Makes the user present in the channel, if the name can be trusted.
+    pub fn show(&self, subscription: &mut Subscription) {
+        if self.permit.is_visible() {
+            subscription.show(&self.username);
+        }
+    }
+
+    pub fn count_idle_frame(&mut self) {
+        self.is_too_fast |=
+            self.app.access.config.rates.is_some() && !self.idle_frames.allows(Instant::now());
+    }
+
+    pub fn refuse(&self, what: &str, scope: Scope, refusal: Refusal) -> Problem {
+        Problem::of_permit(&self.app.access, &self.permit, what, scope, refusal)
+    }
+
+    fn check_writing(&self, target: Target<'_>) -> Result<(), Refusal> {
+        match target.may_write {
+            true => Ok(()),
+            false => {
+                self.permit
+                    .caller()
+                    .check(&self.app.access, Right::Write, scope_of(target.channel))
+            }
+        }
+    }
+
+    fn count(&self, act: Act) -> Result<(), Refusal> {
+        self.permit.caller().count(&self.app.access, act)
+    }
+}

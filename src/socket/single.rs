@@ -1,0 +1,231 @@
+//! The socket of one channel, plain or rich.
+//!
+//! Invariants: answers leave in the order of sends, refusals too; at most `socket_unacked_max` sends are unanswered,
+//! and more wait in the client's TCP connection; what ends the subscription ends the socket.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use accord_raft::Pending;
+use accord_raft::ReadError;
+use accord_raft::machine::Message;
+use uuid::Uuid;
+
+use super::channels::Channels;
+use super::channels::Out;
+use super::close::Close;
+use super::request;
+use super::request::FrameError;
+use super::request::Parsed;
+use super::request::Request;
+use super::sender::Sender;
+use super::sender::Target;
+use super::unacked::Receipt;
+use super::unacked::Unacked;
+use super::wire::FLUSH_BYTES_MAX;
+use crate::api::problem::Problem;
+use crate::app::App;
+use crate::delivery::CatchUp;
+use crate::delivery::Outlet;
+use crate::delivery::Reading;
+use crate::delivery::Subscription;
+use crate::delivery::encode::Framing;
+use crate::delivery::follow;
+
+/// See the module.
+pub struct Single {
+    channel: Arc<Channel>,
+    /// It speaks `accord.v1`. Otherwise each text is a message body.
+    is_rich: bool,
+    /// What it receives; nothing on a socket that only publishes.
+    subscription: Option<Subscription>,
+    catch_up: CatchUp,
+    unacked: Unacked<Pending>,
+}
+
+pub enum Change {
+    Answer(Receipt),
+    Page(Result<Vec<Message>, ReadError>),
+    News,
+}
+
+impl Single {
+    pub fn new(channel: Arc<Channel>, is_rich: bool, subscription: Option<Subscription>) -> Single {
+        Single {
+            channel,
+            is_rich,
+            subscription,
+            catch_up: CatchUp::default(),
+            unacked: Unacked::new(),
+        }
+    }
+
+    fn answer(&self, sender: &Sender, receipt: Receipt, out: &mut Out) {
+        out.push(sender.answer(Uuid::from_bytes(self.channel.id), receipt, self.is_rich));
+    }
+}
+
+impl Channels for Single {
+    const FRAMING: Framing = Framing::Bare;
+    type Change = Change;
+
+    fn seat(&mut self, outlet: &Arc<Outlet>) {
+        if let Some(subscription) = &mut self.subscription {
+            subscription.seat(Arc::clone(outlet));
+        }
+    }
+
+    fn gather(&mut self, app: &App, out: &mut Out) -> bool {
+        let Some(subscription) = &mut self.subscription else {
+            return false;
+        };
+        subscription.read_events(out);
+        if self.catch_up.is_reading() {
+            return false;
+        }
+        let before = out.len();
+        let reading = subscription.read(FLUSH_BYTES_MAX, out);
+        let frames = out.len() - before;
+        app.counters.messages_out.add(frames as u64);
+        match reading {
+            Reading::CaughtUp => false,
+            Reading::Advanced(to) => to < subscription.head(),
+            Reading::Behind => {
+                let cursor = subscription.cursor();
+                self.catch_up.ask(&app.history, &self.channel, cursor);
+                false
+            }
+        }
+    }
+
+    fn flushed(&mut self, out: &mut Out) {
+        out.clear();
+        self.catch_up.taken();
+    }
+
+    fn is_answered(&self) -> bool {
+        self.unacked.is_empty()
+    }
+
+    /// While memory is short there is one send at a time, so that all clients get on.
+    fn may_send(&self, app: &App) -> bool {
+        let unacked = self.unacked.len();
+        unacked == 0 || unacked < app.limits.socket_unacked_max && !app.node.commands().is_tight()
+    }
+
+    fn delegate(&self) {
+        if let Some(subscription) = &self.subscription
+            && !self.catch_up.is_reading()
+            && self.unacked.is_empty()
+        {
+            subscription.delegate();
+        }
+    }
+
+    async fn changed(&mut self, out: &mut Out) -> Change {
+        let subscription = &mut self.subscription;
+        // Pinned here and lent from here on: a future that is moved into another one takes up its size twice, and
+        // all of this is kept for every idle socket.
+        let news = pin!(async move {
+            match subscription {
+                Some(subscription) => subscription.changed(out).await,
+                None => std::future::pending().await,
+            }
+        });
+        tokio::select! {
+            biased;
+            receipt = self.unacked.next() => Change::Answer(receipt),
+            page = self.catch_up.page() => Change::Page(page),
+            () = news => Change::News,
+        }
+    }
+
+    fn take_back(&mut self) -> bool {
+        self.subscription
+            .as_mut()
+            .is_some_and(Subscription::take_back)
+    }
+
+    fn apply(&mut self, sender: &mut Sender, change: Change, out: &mut Out) -> Result<(), Close> {
+        match (change, &mut self.subscription) {
+            (Change::Answer(receipt), _) => self.answer(sender, receipt, out),
+            (Change::Page(page), Some(subscription)) => {
+                let frames = follow(subscription, &page?).map_err(Close::gone)?;
+                sender.app.counters.messages_out.add(frames.len() as u64);
+                #[cfg(feature = "planted-bugs")]
+                let frames = crate::planted::shifted(frames);
+                out.extend(frames);
+            }
+            (Change::Page(_), None) | (Change::News, _) => {}
+        }
+        Ok(())
+    }
+
+    /// The permit is that of the channel. A reader may have shown a token meanwhile.
+    fn review(&mut self, sender: &Sender, _: &mut Out) {
+        if let (Some(subscription), true) = (&mut self.subscription, self.is_rich) {
+            sender.show(subscription);
+        }
+    }
+
+    fn is_rich(&self) -> bool {
+        self.is_rich
+    }
+
+    fn parse(&self, text: &str) -> Parsed {
+        match self.is_rich {
+            true => request::parse(text),
+            false => Parsed {
+                nonce: None,
+                channel: None,
+                request: Ok(Request::Send {
+                    message: text.to_owned(),
+                    reply_to: None,
+                }),
+            },
+        }
+    }
+
+    fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
+        let Parsed {
+            mut nonce, request, ..
+        } = frame;
+        let target = Target {
+            channel: &self.channel,
+            may_write: sender.permit.may_write(),
+        };
+        let taken = match request {
+            Ok(Request::Send { message, reply_to }) => {
+                let draft = sender.draft(target, nonce.as_deref(), &message, reply_to);
+                draft.map(|draft| {
+                    let (sent, pending) = sender.submit(target.channel, draft);
+                    self.unacked.waiting(nonce.take(), sent, pending);
+                })
+            }
+            Ok(Request::Typing) => sender.typing(target),
+            Ok(_) => Err(FrameError::UnknownType.into()),
+            Err(error) => Err(error.into()),
+        };
+        if let Err(problem) = taken {
+            self.refuse(sender, nonce, problem, out);
+        }
+    }
+
+    fn refuse(
+        &mut self,
+        sender: &mut Sender,
+        nonce: Option<String>,
+        problem: Problem,
+        _: &mut Out,
+    ) {
+        sender.count_idle_frame();
+        self.unacked.refused(nonce, problem);
+    }
+
+    fn drain(&mut self, sender: &mut Sender, out: &mut Out) {
+        while let Some(receipt) = self.unacked.try_next() {
+            self.answer(sender, receipt, out);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Where in a channel a connection begins.
+
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use accord_raft::Consistency;
+use accord_raft::ReadError;
+
+use super::upgrade::UpgradeError;
+use crate::api::problem::Problem;
+use crate::api::problem::Subject;
+use crate::app::App;
+use crate::delivery::Subscription;
+
+/// Follows the channel from `after`, or from now on. Answers with the channel's head too.
+pub async fn subscribe(
+    app: &Arc<App>,
+    channel: &Arc<Channel>,
+    after: Option<u64>,
+) -> Result<(Subscription, u64), Problem> {
+    let of_read = |error| Problem::of_read(error, Subject::Channel);
+    let mut subscription = app
+        .hub
+        .subscribe(&app.node, channel)
+        .await
+        .map_err(of_read)?;
+    // What this node has applied may lack messages that were acknowledged elsewhere before this
+    // request; without `after` those are old and not to be sent, and with it they count for what
+    // the head is. While there is no leader nothing is acknowledged anywhere, and what this node
+    // knows has to do: better an open socket that may repeat a moment than none.
+    let known = subscription.head();
+    let head = match after {
+        Some(after) if after <= known => known,
+        _ => match app.node.head(channel, Consistency::Linearizable).await {
+            Ok(head) => head.max(known),
+            Err(ReadError::NoLeader | ReadError::Busy) if after.is_none() => known,
+            Err(error) => return Err(of_read(error)),
+        },
+    };
+    let cursor = after.unwrap_or(head);
+    // A client that claims to have seen what does not exist has mixed up channels or clusters; waiting
+    // for the channel to grow there would silently skip what comes until then.
+    if cursor > head {
+        return Err(UpgradeError::AfterHead {
+            after: cursor,
+            head,
+        }
+        .into());
+    }
+    subscription.set_cursor(cursor);
+    Ok((subscription, head))
+}
