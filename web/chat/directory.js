@@ -1,0 +1,106 @@
+// The servers, the channels of the selected one, and the agents. No frame announces new ones, so they are polled.
+
+import { AccordError } from "../../accord.js";
+import { reason } from "../ui/format.js";
+
+/** @import { ChannelInfo, ServerInfo } from "../../accord.js" */
+
+/** One page of a list: a cluster may have a million channels. A link opens any channel, listed or not. */
+export const LISTED_MAX = 1_000;
+const REFRESH_MS = 5_000;
+const PLAYGROUND = "Playground";
+
+export class Directory {
+  /** @type {ServerInfo[] | undefined} */
+  servers;
+  /** @type {string | undefined} The id of the selected server. */
+  server;
+  /** @type {ChannelInfo[] | undefined} */
+  channels;
+  /** @type {string[] | undefined} */
+  commands;
+  error = "";
+  #client;
+  #onChange;
+  #latest = 0;
+  #mayPoll = false;
+
+  /**
+   * @param {import("../session.js").Session} session
+   * @param {() => void} onChange
+   */
+  constructor(session, onChange) {
+    this.#client = session.client;
+    this.#onChange = onChange;
+    session.every(REFRESH_MS, () => this.#mayPoll && !document.hidden && this.refresh());
+    this.refresh();
+  }
+
+  get serverName() {
+    return this.servers?.find(({ id }) => id === this.server)?.name;
+  }
+
+  /** @param {string} channel */
+  nameOf(channel) {
+    return this.channels?.find(({ id }) => id === channel)?.name ?? "channel";
+  }
+
+  /** @param {string | undefined} server */
+  select(server) {
+    if (server === this.server) return;
+    this.server = server;
+    this.channels = undefined;
+    this.refresh();
+  }
+
+  /** Stale by default, which works without a majority too. */
+  async refresh(consistency = "stale") {
+    const turn = ++this.#latest;
+    this.#mayPoll = false;
+    const [servers, channels, commands] = await Promise.allSettled([
+      this.#list("/api/servers", consistency),
+      this.server ? this.#list(`/api/servers/${this.server}/channels`, consistency) : undefined,
+      this.commands ?? this.#commands(),
+    ]);
+    if (turn !== this.#latest || this.#client.state.status === "closed") return;
+    if (servers.status === "fulfilled") this.servers = servers.value;
+    if (channels.status === "fulfilled") this.channels = channels.value;
+    if (commands.status === "fulfilled") this.commands = commands.value;
+    const error = [servers, channels].find((result) => result.status === "rejected")?.reason;
+    this.error = reason(error ?? "");
+    // Each refusal is a line in the audit log.
+    this.#mayPoll = !(error instanceof AccordError && error.status === 403);
+    this.#onChange();
+  }
+
+  /**
+   * Finds or creates a channel to try things in. By the keys, two windows get the same one.
+   * @param {string} name
+   */
+  async playground(name) {
+    const server =
+      this.servers?.find((known) => known.name === PLAYGROUND) ??
+      (await this.#client.createServer(PLAYGROUND, { key: "playground" }));
+    const channels = await this.#list(`/api/servers/${server.id}/channels`, "linearizable");
+    const channel =
+      channels.find((known) => known.name === name) ??
+      (await this.#client.createChannel(server.id, name, { key: `playground-${name}` }));
+    await this.refresh("linearizable");
+    return channel;
+  }
+
+  /**
+   * @param {string} path
+   * @param {string} consistency
+   * @returns {Promise<ChannelInfo[]>}
+   */
+  #list(path, consistency) {
+    return this.#client.request(`${path}?limit=${LISTED_MAX}&consistency=${consistency}`);
+  }
+
+  async #commands() {
+    /** @type {{commands: string[]}[]} */
+    const agents = await this.#client.request("/api/agents");
+    return agents.flatMap((agent) => agent.commands);
+  }
+}

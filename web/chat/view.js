@@ -1,0 +1,114 @@
+// A channel: the conversation, and beside it the nodes, who is here, and what is scheduled.
+
+import { mapView } from "../cluster/map.js";
+import { nodeList } from "../cluster/nodes.js";
+import { html, nothing, redraw, repeat } from "../ui/draw.js";
+import { moment, number } from "../ui/format.js";
+import { avatar, failure, iconButton } from "../ui/parts.js";
+import { composerView } from "./composer.js";
+import { messagesView } from "./messages.js";
+import { isAtEnd } from "./scroll.js";
+
+/** @import { App } from "../app.js" */
+/** @import { Room } from "./room.js" */
+
+/** Older messages are loaded this far before the user reaches them. */
+const AHEAD_PX = 300;
+
+/**
+ * @param {App} app
+ * @param {Room} room
+ */
+export function chatView(app, room) {
+  const name = app.directory.nameOf(room.channel.id);
+  /** @param {Event} event */
+  const onScroll = (event) => {
+    const log = /** @type {Element} */ (event.target);
+    const wasScrolledUp = room.isScrolledUp;
+    room.isScrolledUp = !isAtEnd(log);
+    if (room.isScrolledUp !== wasScrolledUp) redraw();
+    if (log.scrollTop < AHEAD_PX && room.channel.state.hasOlder && !room.historyError) room.loadOlder();
+  };
+  // The log is no live region: it would read out each page of history. The session announces new messages.
+  return html`
+    <div class="chat">
+      <div class="conversation grow">
+        <div class="log scroll" role="log" aria-label="Messages" aria-live="off" tabindex="0" @scroll=${onScroll}>
+          <div class="log-start stack">${start(app, room, name)}</div>
+          <div>${messagesView(room)}</div>
+        </div>
+        ${composerView(room, name, app.directory.commands ?? [])}
+      </div>
+      <section id="details" class="details drawer" popover aria-label="About this channel" tabindex="0">
+        ${nodes(app)}${presence(room)}${scheduled(room)}
+      </section>
+    </div>`;
+}
+
+/**
+ * @param {App} app
+ * @param {Room} room
+ * @param {string} name
+ */
+function start({ session, directory, monitor }, room, name) {
+  const { hasOlder, status, messages } = room.channel.state;
+  if (hasOlder) {
+    return html`
+      ${failure(room.historyError)}
+      <button class="small" @click=${() => room.loadOlder()}>Load older messages</button>`;
+  }
+  if (status === "closed") return nothing;
+  if (status === "joining" && messages.length === 0) return html`<p class="muted">Loading…</p>`;
+  const other = monitor.urlBeside(session.client.state.node?.id) ?? session.url;
+  const tour = html`
+    Open a <a href="${other}/${location.hash}" target="_blank" rel="noopener">second window</a> and talk to
+    yourself. Then kill a node, and keep talking.`;
+  return html`
+    <h2 class="title">Welcome to #${name}</h2>
+    <p class="muted">
+      ${session.site.settings.dev ? tour : "This is the beginning of the channel."}
+      ${directory.commands?.length ? html`Type <code>/</code> to ask an agent.` : nothing}
+    </p>`;
+}
+
+/** @param {App} app */
+function nodes({ monitor }) {
+  if (monitor.nodes.length === 0) return nothing;
+  return html`<div class="stack"><h2 class="caption">Nodes</h2>${mapView(monitor)}${nodeList(monitor)}</div>`;
+}
+
+/** @param {Room} room */
+function presence({ channel, session }) {
+  const { count, users } = channel.state.presence;
+  const rows = users?.map(
+    (user) => html`
+    <li class="row">
+      ${avatar(user)}<span class="clip">${user}</span>
+      ${user === session.username ? html`<small>you</small>` : nothing}
+    </li>`,
+  );
+  return html`
+    <div class="stack">
+      <h2 class="caption">Here now · ${number(count)}</h2>
+      ${rows ? html`<ul class="stack" aria-label="Here now">${rows}</ul>` : html`<small>Too many to name.</small>`}
+    </div>`;
+}
+
+/** @param {Room} room */
+function scheduled(room) {
+  if (room.scheduled.length === 0) return nothing;
+  /** @param {import("../../accord.js").Scheduled} entry */
+  const row = ({ id, username, message, deliver_at }) => html`
+    <li class="row">
+      <div class="grow">
+        <p class="clip" title=${message}>${message}</p>
+        <small><bdi>${username}</bdi> · ${moment(deliver_at)}</small>
+      </div>
+      ${iconButton("close", "Cancel scheduled message", () => room.session.attempt(() => room.unschedule(id)))}
+    </li>`;
+  return html`
+    <div class="stack">
+      <h2 class="caption">Scheduled</h2>
+      <ul class="stack" aria-label="Scheduled">${repeat(room.scheduled, ({ id }) => id, row)}</ul>
+    </div>`;
+}

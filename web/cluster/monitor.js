@@ -1,0 +1,128 @@
+// Polls `/api/cluster` at every usable address. An answer is filed under the node that it names, so behind a
+// load balancer the figures of different nodes do not mix.
+
+import { AccordError } from "../../accord.js";
+import { redraw } from "../ui/draw.js";
+import { History } from "./history.js";
+
+/** @typedef {{id: number, api: string | null, zone: string | null, up: boolean}} Member */
+/** @typedef {{timestamp: number, group: number, channel: {name: string} | null, leader: number}} LeaderChange */
+/**
+ * @typedef {object} Report
+ * @property {number} node
+ * @property {string} version
+ * @property {number} timestamp
+ * @property {Member[]} nodes
+ * @property {{open: number, leading: number}} groups
+ * @property {{leader: number | null}} directory
+ * @property {number} replication
+ * @property {number} replicas_missing
+ * @property {string[]} problems
+ * @property {Record<"sockets" | "disk_bytes" | "free_bytes" | "messages_in" | "fsyncs" | "fsync_seconds", number>} usage
+ * @property {LeaderChange[]} leader_changes
+ */
+
+const POLL_MS = 2_000;
+/** A balancer may not pick a node for several polls. */
+const REPORT_AGE_MS_MAX = 20_000;
+/** While a node is being killed or started it is watched more closely, for so long at most. */
+const ORDER_POLL_MS = 250;
+const ORDER_MS_MAX = 20_000;
+
+export class Monitor {
+  history = new History();
+  /** @type {Member[]} As last reported. */
+  nodes = [];
+  /** @type {Map<number, "kill" | "start">} Orders whose effect is not seen yet. */
+  orders = new Map();
+  /** Why the user may not see the cluster. */
+  refusal = "";
+  /** @type {Map<number, {report: Report, url: string, at: number}>} */
+  #answers = new Map();
+  /** @type {Set<string>} */
+  #asking = new Set();
+  #isStarted = false;
+
+  /** @param {import("../session.js").Session} session */
+  constructor(session) {
+    this.session = session;
+  }
+
+  /** The current reports, by the nodes' ids. */
+  get reports() {
+    return [...this.#answers.values()].map(({ report }) => report).sort((a, b) => a.node - b.node);
+  }
+
+  /** The cluster as the node of this window's socket sees it, or else another one. */
+  get overview() {
+    const { reports } = this;
+    return reports.find(({ node }) => node === this.session.client.state.node?.id) ?? reports.at(0);
+  }
+
+  /**
+   * The address of a node that answers, other than this one.
+   * @param {number} [id]
+   */
+  urlBeside(id) {
+    const isOther = (/** @type {number} */ other) => other !== id && !this.orders.has(other);
+    return [...this.session.site.urls].find(([other]) => isOther(other) && this.#answers.has(other))?.[1];
+  }
+
+  start() {
+    if (this.#isStarted) return;
+    this.#isStarted = true;
+    this.poll();
+    this.session.every(POLL_MS, () => {
+      this.history.sample(this.reports, Date.now());
+      this.poll();
+    });
+  }
+
+  poll() {
+    if (!this.#isStarted || this.refusal) return;
+    for (const url of this.session.site.urls.values()) if (!this.#asking.has(url)) this.#ask(url);
+  }
+
+  /**
+   * Goes through another node, which is then also the way back.
+   * @param {number} id
+   * @param {"kill" | "start"} verb
+   */
+  async order(id, verb) {
+    if (this.orders.has(id)) return;
+    const url = this.urlBeside(id);
+    if (!url) throw new Error(`This page reaches no other node, so it could not start node ${id} again.`);
+    this.orders.set(id, verb);
+    try {
+      await this.session.fetch(`${url}/api/dev/nodes/${id}/${verb}`, "POST");
+      const deadline = Date.now() + ORDER_MS_MAX;
+      while (this.nodes.find((node) => node.id === id)?.up !== (verb === "start")) {
+        if (Date.now() > deadline) throw new Error(`Node ${id} has not reacted. See the terminal of accord dev.`);
+        this.poll();
+        await new Promise((resolve) => setTimeout(resolve, ORDER_POLL_MS));
+      }
+    } finally {
+      this.orders.delete(id);
+    }
+  }
+
+  /** @param {string} url */
+  async #ask(url) {
+    this.#asking.add(url);
+    /** @type {Report | undefined} */
+    let report;
+    try {
+      report = await (await this.session.fetch(`${url}/api/cluster`)).json();
+    } catch (error) {
+      if (error instanceof AccordError && [401, 403].includes(error.status)) this.refusal = error.message;
+    }
+    this.#asking.delete(url);
+    // During an upgrade, a node of the version before answers without `usage`.
+    if (report?.usage) this.#answers.set(report.node, { report, url, at: Date.now() });
+    for (const [id, answer] of this.#answers) {
+      if ((!report && answer.url === url) || Date.now() - answer.at > REPORT_AGE_MS_MAX) this.#answers.delete(id);
+    }
+    this.nodes = this.overview?.nodes ?? this.nodes.map((node) => ({ ...node, up: false }));
+    redraw();
+  }
+}

@@ -1,0 +1,128 @@
+// The cluster: whether all is well and if not why, the nodes, the charts, and a node's log of leaders.
+
+import { html, nothing, redraw, repeat, typed } from "../ui/draw.js";
+import { counted, moment } from "../ui/format.js";
+import { icon } from "../ui/icons.js";
+import { chartView } from "./chart.js";
+import { mapView } from "./map.js";
+import { nodeCard } from "./nodes.js";
+
+/** @import { App } from "../app.js" */
+/** @import { Monitor, Report } from "./monitor.js" */
+
+const FIGURES = /** @type {const} */ ([
+  { key: "rate", title: "Message rate", unit: "per second", about: "Sent to the nodes that this page reaches" },
+  { key: "latencyMs", title: "Message latency", unit: "ms", about: "From this window to a majority and back" },
+  { key: "flushMs", title: "Disk flush", unit: "ms", about: "Mean of the slowest node" },
+]);
+
+/** @type {number | undefined} The node whose log the user has chosen. */
+let logNode;
+
+/** @param {App} app */
+export function clusterView(app) {
+  const { monitor } = app;
+  const { overview, refusal } = monitor;
+  if (refusal || !overview) {
+    return html`
+      <div class="welcome stack">
+        <h2 class="title">${refusal ? "For operators only" : "Waiting for a node"}</h2>
+        <p class="muted">${refusal || "This view fills as soon as one answers."}</p>
+      </div>`;
+  }
+  return html`
+    <div class="scroll" tabindex="0" role="region" aria-label="Cluster"><div class="sheet stack">
+      ${health(app, overview)}
+      ${notices(monitor, overview)}
+      <div class="cards">${monitor.nodes.map((node) => nodeCard(monitor, node))}</div>
+      <div class="cards">${FIGURES.map((figure) => chartView(monitor.history.samples, figure))}</div>
+      ${leaderLog(monitor.reports, overview)}
+    </div></div>`;
+}
+
+/**
+ * @param {App} app
+ * @param {Report} overview
+ */
+function health({ monitor, session, traffic }, overview) {
+  const { nodes, replication, directory } = overview;
+  const up = nodes.filter((node) => node.up).length;
+  const hasLeader = nodes.some((node) => node.up && node.id === directory.leader) && 2 * up > nodes.length;
+  const trafficButton = html`
+    <p><button class="small" @click=${() => session.attempt(() => traffic.toggle())}>
+      ${traffic.isRunning ? "Stop" : "Send"} sample traffic
+    </button></p>`;
+  return html`
+    <div class="health">
+      <div class="stack">
+        <h2 class="title" aria-live="polite">${verdict(monitor.reports, overview, up)}</h2>
+        <p class="muted">
+          ${up} of ${counted(nodes.length, "node")} up · ${counted(replication, "replica")} of each channel ·
+          ${hasLeader ? `node ${directory.leader}` : "no node"} leads the directory
+        </p>
+        ${session.site.settings.dev ? trafficButton : nothing}
+      </div>
+      ${mapView(monitor)}
+    </div>`;
+}
+
+/**
+ * @param {Report[]} reports
+ * @param {Report} overview
+ * @param {number} up
+ */
+function verdict(reports, { node, nodes, replication, replicas_missing }, up) {
+  if (2 * up <= nodes.length) return `Node ${node} reaches no majority`;
+  if (2 * (nodes.length - up) >= replication) return "Some channels may lack a majority";
+  if (up < nodes.length || replicas_missing > 0) return "Serving, with less redundancy";
+  return reports.some(({ problems }) => problems.length > 0) ? "Something needs attention" : "All is well";
+}
+
+/**
+ * @param {Monitor} monitor
+ * @param {Report} overview
+ */
+function notices({ reports, session }, overview) {
+  // Nodes word one outage differently, so only one of them is quoted.
+  const source = [overview, ...reports].find(({ problems }) => problems.length > 0);
+  return [
+    source?.problems.map(
+      (problem) => html`
+      <p class="notice warn">${icon("alert")}<span class="grow">Node ${source.node} reports: ${problem}</span></p>`,
+    ),
+    session.failover && html`<p class="notice good">${icon("swap")}This window: ${session.failover}</p>`,
+  ];
+}
+
+/**
+ * @param {Report[]} reports
+ * @param {Report} overview
+ */
+function leaderLog(reports, overview) {
+  const shown = reports.find(({ node }) => node === logNode) ?? overview;
+  /** @param {Event} event */
+  const choose = (event) => {
+    logNode = Number(typed(event));
+    redraw();
+  };
+  /** @param {Report} report */
+  const option = ({ node }) =>
+    html`<option value=${node} .selected=${node === shown.node}>Seen by node ${node}</option>`;
+  const rows = shown.leader_changes.toReversed().map(
+    ({ timestamp, group, channel, leader }) => html`
+    <li>
+      <span class="grow">
+        <strong>Node ${leader}</strong> leads ${group === 0 ? "the directory" : `#${channel?.name ?? group}`}
+      </span>
+      <time>${moment(timestamp)}</time>
+    </li>`,
+  );
+  return html`
+    <section class="changes card stack" aria-label="Leader changes">
+      <div class="row">
+        <h2 class="grow">Leader changes</h2>
+        <select aria-label="Whose log" @change=${choose}>${repeat(reports, ({ node }) => node, option)}</select>
+      </div>
+      ${rows.length > 0 ? html`<ol>${rows}</ol>` : html`<p class="muted">None since this node started.</p>`}
+    </section>`;
+}

@@ -1,0 +1,77 @@
+// What surrounds the chat and the cluster view: navigation, the user, and the state of the connection.
+
+import { directoryView, welcomeView } from "./chat/directory-view.js";
+import { chatView } from "./chat/view.js";
+import { clusterView } from "./cluster/view.js";
+import { accountView } from "./sign-in.js";
+import { html, nothing, repeat } from "./ui/draw.js";
+import { icon } from "./ui/icons.js";
+import { bar, iconButton, navLink, shell } from "./ui/parts.js";
+
+/** @import { App } from "./app.js" */
+
+/** @param {App} app */
+export function appView(app) {
+  const { session, isClusterShown } = app;
+  const { cluster, docs } = session.site.settings;
+  const sidebar = html`
+    <ul>
+      ${navLink("#/chat", !isClusterShown, [icon("chat"), "Chat"])}
+      ${navLink("#/cluster", isClusterShown, [icon("cluster"), "Cluster"])}
+      ${docs ? navLink(`${session.url}/docs`, false, [icon("code"), "API"]) : nothing}
+    </ul>
+    <div class="scroll">${directoryView(app)}</div>
+    ${accountView(app)}`;
+  const main = html`
+    ${top(app)}
+    <div class="alerts" role="alert">${outage(app)}${error(app)}</div>
+    ${content(app)}
+    <p class="unseen" aria-live="polite">${session.announcement}</p>`;
+  return shell(cluster, sidebar, main);
+}
+
+/** @param {App} app */
+function content(app) {
+  if (app.isClusterShown) return clusterView(app);
+  if (!app.room) return welcomeView(app);
+  // Keyed, so that no field or scroll position passes from one channel to the next.
+  return repeat(
+    [app.room],
+    (room) => room,
+    (room) => chatView(app, room),
+  );
+}
+
+/** @param {App} app */
+function top({ session, room, directory, isClusterShown }) {
+  const { node } = session.client.state;
+  const connection = node
+    ? html`<span class="badge dot good">Connected to node ${node.id}</span>`
+    : html`<span class="badge warn">Connecting…</span>`;
+  if (isClusterShown || !room) return bar(isClusterShown ? "Cluster" : "Chat", connection);
+  const details = html`
+    <button class="quiet square opens-details" popovertarget="details" aria-label="Details">${icon("panel")}</button>`;
+  const title = html`# <bdi>${directory.nameOf(room.channel.id)}</bdi> <small>${directory.serverName}</small>`;
+  return bar(title, [connection, details]);
+}
+
+/** @param {App} app */
+function outage({ session: { client } }) {
+  const { node, previous, reason } = client.state;
+  if (node || !reason) return nothing;
+  const cause = previous ? `Lost node ${previous.id}` : "No WebSocket yet";
+  return html`
+    <p class="notice warn">
+      <span class="grow">${cause}: ${reason}. Your messages wait here until a node answers.</span>
+      <button class="small" @click=${() => client.retryNow()}>Try now</button>
+    </p>`;
+}
+
+/** @param {App} app */
+function error({ session }) {
+  if (!session.error) return nothing;
+  return html`
+    <p class="notice bad">
+      <span class="grow">${session.error}</span>${iconButton("close", "Dismiss", () => session.showError(""))}
+    </p>`;
+}

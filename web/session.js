@@ -1,0 +1,105 @@
+// One user's connection, and what the page has to tell that user about it.
+
+import { Accord, AccordError } from "../accord.js";
+import { redraw } from "./ui/draw.js";
+import { duration, reason } from "./ui/format.js";
+import { storage } from "./ui/storage.js";
+
+/** @typedef {{username?: string, token?: string, cookie?: boolean}} Identity */
+
+const GOING_AWAY = 1001;
+const TIMEOUT_MS = 8_000;
+
+export class Session {
+  /** The text of the page's one live region. */
+  announcement = "";
+  /** Why the user's last action failed. */
+  error = "";
+  /** What happened when the connection last moved. */
+  failover = "";
+  onFailover = () => {};
+  #lostAt = 0;
+
+  /**
+   * @param {import("./site.js").Site} site
+   * @param {Identity} identity
+   */
+  constructor(site, identity) {
+    this.site = site;
+    this.identity = identity;
+    // Unshuffled: a window that is opened at node 2 talks to node 2.
+    this.client = new Accord([...site.urls.values()], { ...identity, storage, shuffle: false });
+    this.client.on("state", (state) => this.#changed(state));
+    site.onNode = () => this.client.setNodes([this.url, ...site.urls.values()]);
+  }
+
+  get url() {
+    return this.client.state.node?.url ?? location.origin;
+  }
+
+  get username() {
+    return this.client.state.username ?? "";
+  }
+
+  get isReadOnly() {
+    return Boolean(this.identity.username) && this.site.settings.anonymous === "read";
+  }
+
+  /** @param {string} text */
+  announce(text) {
+    this.announcement = text;
+    redraw();
+  }
+
+  /** @param {unknown} error */
+  showError(error) {
+    this.error = reason(error);
+    redraw();
+  }
+
+  /**
+   * Runs an action of the user's, and shows why if it fails.
+   * @param {() => Promise<unknown>} action
+   */
+  attempt(action) {
+    this.showError("");
+    return action().then(redraw, (error) => this.showError(error));
+  }
+
+  /**
+   * Repeats a task until the session ends.
+   * @param {number} intervalMs
+   * @param {() => unknown} task
+   */
+  every(intervalMs, task) {
+    const timer = setInterval(() => {
+      if (this.client.state.status === "closed") clearInterval(timer);
+      else task();
+    }, intervalMs);
+  }
+
+  /**
+   * Asks one node once, whereas the client's requests fail over.
+   * @param {string} url
+   */
+  async fetch(url, method = "GET") {
+    const { token } = this.identity;
+    const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
+    const response = await fetch(url, { method, headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (response.ok) return response;
+    const problem = await response.json().catch(() => ({}));
+    throw new AccordError(problem.message ?? `The node answered ${response.status}.`, response.status);
+  }
+
+  /** @param {import("../accord.js").ConnectionState} state */
+  #changed({ node, previous, code }) {
+    redraw();
+    if (!node) this.#lostAt = performance.now();
+    if (!node || !previous) return;
+    const cause = code === GOING_AWAY ? `Node ${previous.id} shut down` : `Lost node ${previous.id}`;
+    const verb = node.id === previous.id ? "Reconnected" : "Moved";
+    this.failover = `${cause}. ${verb} to node ${node.id} in ${duration(performance.now() - this.#lostAt)}.`;
+    this.announce(this.failover);
+    this.onFailover();
+  }
+}

@@ -1,0 +1,53 @@
+// Views are functions of the state. Code that changes the state calls `redraw`.
+
+import { render } from "../vendor/lit-html/lit-html.js";
+
+export { repeat } from "../vendor/lit-html/directives/repeat.js";
+export { html, nothing, render, svg } from "../vendor/lit-html/lit-html.js";
+
+let draw = () => {};
+let isDue = false;
+
+/**
+ * Makes `view` the content of the page.
+ * @param {() => unknown} view
+ * @param {(update: () => void) => void} [around] Wraps each update of the document.
+ */
+export function mount(view, around = (update) => update()) {
+  draw = () => around(() => render(view(), document.body));
+  draw();
+}
+
+/** Draws once for all changes before the next frame. */
+export function redraw() {
+  if (isDue) return;
+  isDue = true;
+  requestAnimationFrame(() => {
+    isDue = false;
+    draw();
+  });
+}
+
+/** Draws at once, for a caller that goes on to use the elements. */
+export function drawNow() {
+  draw();
+}
+
+/**
+ * The text in the field that an event comes from.
+ * @param {Event} event
+ */
+export function typed(event) {
+  return /** @type {HTMLInputElement} */ (event.target).value;
+}
+
+/**
+ * A listener for `submit` that stays on the page.
+ * @param {(fields: FormData) => unknown} action
+ */
+export function submitted(action) {
+  return (/** @type {SubmitEvent} */ event) => {
+    event.preventDefault();
+    action(new FormData(/** @type {HTMLFormElement} */ (event.target)));
+  };
+}

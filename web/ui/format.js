@@ -1,0 +1,51 @@
+// Numbers, times and errors as people read them.
+
+const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
+const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
+const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+export const time = TIME.format;
+export const moment = MOMENT.format;
+
+/**
+ * @param {number} one
+ * @param {number} other
+ */
+export function isSameDay(one, other) {
+  return new Date(one).toDateString() === new Date(other).toDateString();
+}
+
+/** @param {number} timestamp */
+export function day(timestamp) {
+  return isSameDay(timestamp, Date.now()) ? "Today" : DAY.format(timestamp);
+}
+
+/** @param {number} value */
+export function number(value) {
+  return Number(value < 10 ? value.toPrecision(2) : value.toFixed()).toLocaleString();
+}
+
+/** @param {number} count */
+export function bytes(count) {
+  const power = Math.min(Math.floor(Math.log2(count || 1) / 10), BYTE_UNITS.length - 1);
+  return `${number(count / 1024 ** power)} ${BYTE_UNITS[power]}`;
+}
+
+/** @param {number} ms */
+export function duration(ms) {
+  return ms < 1000 ? `${number(ms)}\u00a0ms` : `${number(ms / 1000)}\u00a0s`;
+}
+
+/**
+ * @param {number} count
+ * @param {string} noun
+ */
+export function counted(count, noun) {
+  return `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+}
+
+/** @param {unknown} error */
+export function reason(error) {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,29 @@
+// Line icons on a grid of 24. They are decoration: a text or a label stands beside each.
+
+import { html } from "./draw.js";
+
+const CIRCLE = "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0";
+const PATHS = {
+  alert: `${CIRCLE}M12 7.5v5.5M12 16.4v.1`,
+  chat: "M7 4h10a3 3 0 0 1 3 3v7a3 3 0 0 1-3 3H9l-5 4V7a3 3 0 0 1 3-3z",
+  check: "M5 13l4.5 4.5L19 7",
+  clock: `${CIRCLE}M12 7v5l3 2`,
+  close: "M6 6l12 12M18 6L6 18",
+  cluster: "M4 4h16v6H4zM4 14h16v6H4zM7.5 7h.1M7.5 17h.1",
+  code: "M8 7l-5 5 5 5M16 7l5 5-5 5M13 6l-2 12",
+  edit: "M4 20l1-5L16 4l4 4L9 19zM13 7l4 4",
+  hash: "M10 4L8 20M16 4l-2 16M5 9h15M4 15h15",
+  leave: "M10 4H5v16h5M10 12h10M16 8l4 4-4 4",
+  menu: "M4 7h16M4 12h16M4 17h16",
+  panel: "M4 5h16v14H4zM14 5v14",
+  plus: "M12 5v14M5 12h14",
+  send: "M12 19V5M6 11l6-6 6 6",
+  swap: "M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4",
+};
+
+/** @typedef {keyof typeof PATHS} IconName */
+
+/** @param {IconName} name */
+export function icon(name) {
+  return html`<svg class="icon" viewBox="0 0 24 24" aria-hidden="true"><path d=${PATHS[name]} /></svg>`;
+}

@@ -1,0 +1,89 @@
+// Small pieces of view that several views use.
+
+import { html, nothing } from "./draw.js";
+import { icon } from "./icons.js";
+
+/** The classes `hue-…` of controls.css. */
+const HUES = 7;
+
+/**
+ * @param {import("./icons.js").IconName} name
+ * @param {string} label
+ * @param {() => unknown} action
+ */
+export function iconButton(name, label, action) {
+  return html`
+    <button type="button" class="quiet square" aria-label=${label} title=${label} @click=${action}>
+      ${icon(name)}
+    </button>`;
+}
+
+/**
+ * A name has the same colour in every window.
+ * @param {string} name
+ */
+export function avatar(name) {
+  const letters = [...name];
+  const hue = letters.reduce((hash, letter) => (hash * 31 + letter.charCodeAt(0)) % HUES, 0);
+  return html`<span class="avatar hue-${hue}" aria-hidden="true">${letters[0]?.toUpperCase()}</span>`;
+}
+
+/** @param {string} text Nothing is shown for an empty one. */
+export function failure(text) {
+  if (!text) return nothing;
+  return html`<p class="notice bad" role="alert">${icon("alert")}<span class="grow">${text}</span></p>`;
+}
+
+/**
+ * The sidebar and the sheet.
+ * @param {string} tag Beside the logo.
+ * @param {unknown} sidebar
+ * @param {unknown} main
+ */
+export function shell(tag, sidebar, main) {
+  return html`
+    <div class="shell">
+      <nav id="sidebar" class="sidebar drawer" popover aria-label="Main" @click=${closeAfterLink}>
+        <button class="skip" @click=${focusMain}>Skip to content</button>
+        <div class="brand row">
+          <img src="/web/icon.svg" alt="" width="26" height="26">
+          <strong>Accord</strong><small class="clip">${tag}</small>
+        </div>
+        ${sidebar}
+      </nav>
+      <main tabindex="-1">${main}</main>
+    </div>`;
+}
+
+/**
+ * The top of the sheet.
+ * @param {unknown} title
+ * @param {unknown} [tools]
+ */
+export function bar(title, tools) {
+  return html`
+    <header class="bar">
+      <button class="quiet square opens-sidebar" popovertarget="sidebar" aria-label="Menu">${icon("menu")}</button>
+      <h1 class="grow clip">${title}</h1>
+      ${tools}
+    </header>`;
+}
+
+/**
+ * @param {string} href
+ * @param {boolean} isCurrent
+ * @param {unknown} content
+ */
+export function navLink(href, isCurrent, content) {
+  return html`<li><a href=${href} aria-current=${isCurrent ? "page" : nothing}>${content}</a></li>`;
+}
+
+export function focusMain() {
+  document.getElementById("sidebar")?.togglePopover(false);
+  document.querySelector("main")?.focus();
+}
+
+/** @param {Event} event */
+function closeAfterLink({ target }) {
+  if (target instanceof Element && target.closest("a")) focusMain();
+}

@@ -1,0 +1,29 @@
+// What a tab remembers over reloads. It is kept by tab, so two windows can be two users.
+
+/** @typedef {"name" | "token"} Key */
+
+/** @type {Map<Key, string>} */
+const memory = new Map();
+
+/** Undefined in a browser that blocks storage; the pages then forget on reload. */
+export const storage = (() => {
+  try {
+    return sessionStorage;
+  } catch {
+    return undefined;
+  }
+})();
+
+/** @param {Key} key */
+export function recall(key) {
+  return memory.get(key) ?? storage?.getItem(`accord.page.${key}`) ?? "";
+}
+
+/**
+ * @param {Key} key
+ * @param {string} value
+ */
+export function remember(key, value) {
+  memory.set(key, value);
+  storage?.setItem(`accord.page.${key}`, value);
+}
