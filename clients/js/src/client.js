@@ -32,10 +32,7 @@ export class Accord extends Emitter {
     const username = options.username || undefined;
     // A node refuses these before the upgrade, which a browser cannot tell from a dead node.
     checkArgument(username || token || cookie, "A username, a token or a cookie is needed.");
-    checkArgument(
-      !username || (username.trim() && /^[^\p{Cc}\p{Cs}]{1,64}$/u.test(username)),
-      "A username has 1 to 64 printable characters.",
-    );
+    checkArgument(!username || /^\P{Surrogate}{1,64}$/u.test(username), "A username has 1 to 64 characters.");
     checkIntegers({ pingMs, timeoutMs }, 1, TIMING_MS_MAX);
     this.#settings = {
       ...options,

@@ -1,0 +1,128 @@
+// Close codes, back-off, tokens and requests, against scripted nodes and a mock clock.
+
+import assert from "node:assert/strict";
+import { it } from "node:test";
+import { Accord, AccordError } from "../accord.js";
+import { ID, scripted, URLS } from "./support/scripted.js";
+
+const FINAL = [4400, 4401, 4403, 4404];
+for (const code of [1000, 1001, 1006, 1008, 1013, 4429, ...FINAL]) {
+  const isFinal = FINAL.includes(code);
+  it(`close code ${code} ${isFinal ? "is final" : "leads to the next node"}`, async (t) => {
+    const { accord, hello, close, tick, sockets } = await scripted(t);
+    await hello();
+    close(code);
+    await tick(2000);
+    assert.equal(accord.state.status, isFinal ? "closed" : "connecting");
+    assert.equal(sockets[1]?.host, isFinal ? undefined : "two.invalid");
+  });
+}
+
+it("the back-off doubles each round up to a bound, and `online` ends it", async (t) => {
+  const { close, tick, sockets, network } = await scripted(t);
+  for (const waitMs of [125, 250, 500, 1000, 2000, 4000, 7500, 7500].flatMap((ms) => [ms, ms])) {
+    const count = sockets.length;
+    close(1006);
+    await tick(waitMs - 1);
+    assert.equal(sockets.length, count);
+    await tick(1);
+    assert.equal(sockets.length, count + 1);
+  }
+  const last = sockets.at(-1);
+  close(1006);
+  network.dispatchEvent(new Event("online"));
+  await tick(0);
+  assert.notEqual(sockets.at(-1), last);
+});
+
+it("a node that answers pings is kept, and a silent one is left", async (t) => {
+  const { accord, hello, tick, sent, receive } = await scripted(t);
+  await hello();
+  await tick(10_000);
+  await receive("pong");
+  await tick(10_000);
+  assert.deepEqual([sent("ping").length, accord.state.status], [2, "connected"]);
+  await tick(5_000);
+  assert.equal(accord.state.reason, "the node does not answer");
+});
+
+it("a closed client connects no more", async (t) => {
+  const { accord, close, tick, sockets } = await scripted(t);
+  close(1006);
+  accord.close();
+  accord.retryNow();
+  await tick(60_000);
+  assert.equal(sockets.length, 1);
+  await assert.rejects(accord.channel(ID, ID).send("late"), { problem: "/problems/closed" });
+});
+
+it("three refused tokens close the client", async (t) => {
+  let calls = 0;
+  const { accord, close, tick } = await scripted(t, { token: () => `token${++calls}` });
+  for (let round = 0; round < 3; round++) {
+    close(4401);
+    await tick(1000);
+  }
+  assert.deepEqual([calls, accord.state.status], [3, "closed"]);
+});
+
+it("a token function is asked again after a failure, until it signs out", async (t) => {
+  const results = [
+    new Error("away"),
+    "old",
+    new Error("away"),
+    "old",
+    "new",
+    new AccordError("Signed out", 401),
+  ];
+  const token = async () => (results[0] instanceof Error ? Promise.reject(results.shift()) : results.shift());
+  const { accord, hello, receive, tick, sent } = await scripted(t, { token });
+  await tick(1000);
+  await hello();
+  await receive("expiring", { in_ms: 2000 });
+  for (let round = 0; round < 3; round++) await tick(1000);
+  assert.deepEqual(sent("auth"), [{ type: "auth", token: "new" }]);
+  await receive("expiring", { in_ms: 2000 });
+  await tick(1000);
+  assert.deepEqual([accord.state.status, accord.state.reason], ["closed", "Signed out"]);
+});
+
+it("a request renews its token, obeys Retry-After, fails over, and stops at a refusal", async (t) => {
+  let calls = 0;
+  const { accord, answers, fetches, tick } = await scripted(t, { token: () => `token${++calls}` });
+  for (const status of [401, 429, 503, 403])
+    answers.push(Response.json({ message: "No." }, { status, headers: { "Retry-After": "2" } }));
+  const refused = assert.rejects(accord.request("/"), { status: 403, message: "No." });
+  await tick(1999);
+  assert.deepEqual([calls, fetches().length], [2, 2]);
+  await tick(1000);
+  await refused;
+  assert.deepEqual(
+    fetches(),
+    [0, 0, 0, 1].map((index) => `${URLS[index]}/`),
+  );
+});
+
+it("a request gives up after three rounds, or when it is aborted", async (t) => {
+  const { accord, fetches, tick } = await scripted(t);
+  const failed = assert.rejects(accord.servers(), { problem: "/problems/unreachable" });
+  await tick(1000);
+  await tick(1000);
+  await failed;
+  await assert.rejects(accord.request("/", { signal: AbortSignal.abort() }), { name: "AbortError" });
+  assert.equal(fetches().length, 6);
+});
+
+it("bad arguments are named", async (t) => {
+  const { accord } = await scripted(t);
+  assert.throws(() => new Accord(URLS), /username, a token/);
+  assert.throws(() => new Accord(URLS, { username: "x".repeat(65) }), /1 to 64/);
+  assert.throws(() => accord.setNodes([]), /one node/);
+  assert.throws(() => accord.setNodes("one.invalid:8081"), /http:\/\//);
+  assert.throws(() => accord.channel(ID, "general"), /not an id/);
+  assert.throws(() => accord.channel(ID, ID, { history: 1001 }), /history must/);
+  await assert.rejects(accord.request("api"), /begin with/);
+  await assert.rejects(accord.channel(ID, ID).send("\ud83d"), /well-formed/);
+  await assert.rejects(accord.channel(ID, ID).schedule("later", new Date("soon")), /at must/);
+  assert.throws(() => accord.channel(ID, ID, { after: 1 }), /open already/);
+});
