@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::http::{Http, HttpError, Response};
-use super::socket::{ConnectError, ConnectOptions, Socket};
+use super::socket::{ConnectError, ConnectOptions, MULTIPLEXED_PATH, RICH, Socket};
 use super::wire::{Channel, ChannelRef, ChannelView, ClusterView, Message, Problem, Server};
 use crate::wait::{TimedOut, wait_until};
 
@@ -312,6 +312,12 @@ impl Api {
     ) -> Result<Socket, ConnectError> {
         self.connect_raw(&options.target(channel), options.headers())
             .await
+    }
+
+    /// A socket for many channels. Its first frame is `hello`.
+    pub async fn connect_many(&self, username: &str) -> Result<Socket, ConnectError> {
+        let target = format!("{MULTIPLEXED_PATH}?username={}", percent_encode(username));
+        self.connect_raw(&target, RICH).await
     }
 
     /// Any upgrade; `target` is path and query.

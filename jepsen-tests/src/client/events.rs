@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
+use super::answers::{self, Carrier};
 use super::wire::{ChannelRef, Frame, Kind, Message};
 
 const EVENT_MAX: Duration = Duration::from_secs(20);
@@ -99,6 +100,7 @@ impl Events {
                 data.push_str(value);
             } else if line.is_empty() && !data.is_empty() {
                 let frame = Frame::parse(&data)?;
+                answers::note_frame(Carrier::EventStream, &frame.raw);
                 return Ok(SseEvent { id, frame });
             }
         }

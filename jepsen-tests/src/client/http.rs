@@ -14,6 +14,7 @@ use hyper_util::rt::TokioExecutor;
 use serde::de::DeserializeOwned;
 
 use super::access::Access;
+use super::answers;
 
 /// The product answers or refuses within 5 s; this leaves room for a slow
 /// machine and still ends a test that waits for a dead node.
@@ -58,6 +59,18 @@ pub struct Response {
 }
 
 impl Response {
+    pub(super) fn of(head: &hyper::http::response::Parts, body: Bytes) -> Self {
+        let headers = head.headers.iter().map(|(name, value)| {
+            let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
+            (name.as_str().to_owned(), value)
+        });
+        Self {
+            status: head.status.as_u16(),
+            headers: headers.collect(),
+            body,
+        }
+    }
+
     /// The first header of this name (given in lower case).
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
@@ -125,6 +138,7 @@ impl Http {
         body: impl Into<Bytes>,
     ) -> Result<Response, HttpError> {
         let request = build(method, url, &self.access.headers(headers), body.into())?;
+        let path = request.uri().path().to_owned();
         let exchange = Box::pin(async {
             let answer = self
                 .client
@@ -137,18 +151,9 @@ impl Http {
                 .await
                 .map_err(|error| connection_error(method, url, &error, true))?
                 .to_bytes();
-            Ok(Response {
-                status: head.status.as_u16(),
-                headers: head
-                    .headers
-                    .iter()
-                    .map(|(name, value)| {
-                        let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
-                        (name.as_str().to_owned(), value)
-                    })
-                    .collect(),
-                body,
-            })
+            let response = Response::of(&head, body);
+            answers::note_response(method, &path, &response);
+            Ok(response)
         });
         tokio::time::timeout(REQUEST_MAX, exchange)
             .await

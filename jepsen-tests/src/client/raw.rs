@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::answers;
 use super::http::Response;
 
 /// A bound on waiting for an answer or for the end of a connection.
@@ -53,7 +54,9 @@ pub async fn exchange_half_closed(address: SocketAddr, request: &[u8]) -> io::Re
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(request).await?;
         stream.shutdown().await?;
-        read_response(&mut stream).await
+        read_response(&mut stream)
+            .await
+            .inspect(|response| answers::note_exchange(request, response))
     };
     tokio::time::timeout(READ_MAX, work)
         .await
@@ -68,7 +71,9 @@ pub async fn exchange(address: SocketAddr, request: &[u8]) -> io::Result<Respons
         stream.set_nodelay(true)?;
         // The server may refuse and close before it has read everything.
         let _ = stream.write_all(request).await;
-        read_response(&mut stream).await
+        read_response(&mut stream)
+            .await
+            .inspect(|response| answers::note_exchange(request, response))
     };
     tokio::time::timeout(READ_MAX, work)
         .await

@@ -18,11 +18,15 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error as WsError, Message as WsMessage};
 
 use super::access::{Access, Stream};
+use super::answers::{self, Carrier};
 use super::api::percent_encode;
+use super::http::Response;
 use super::wire::{ChannelRef, Frame, Kind, Message, Problem};
 
+/// Where a socket for many channels is opened.
+pub(super) const MULTIPLEXED_PATH: &str = "/api/connect";
 /// The header that asks for the rich protocol.
-const RICH: &[(&str, &str)] = &[("sec-websocket-protocol", "accord.v1")];
+pub(super) const RICH: &[(&str, &str)] = &[("sec-websocket-protocol", "accord.v1")];
 /// A node acknowledges or refuses within 5 s; this leaves room for a slow
 /// machine and an election.
 const FRAME_MAX: Duration = Duration::from_secs(20);
@@ -144,6 +148,7 @@ pub enum Event {
 
 pub struct Socket {
     stream: WebSocketStream<Box<dyn Stream>>,
+    carrier: Carrier,
     /// Frames that were read while looking for another one.
     waiting: VecDeque<Frame>,
 }
@@ -182,15 +187,18 @@ impl Socket {
                 .await
                 .map_err(|error| connection(error.to_string()))?;
             match tokio_tungstenite::client_async(request, stream).await {
-                Ok((stream, _)) => Ok(Self {
+                Ok((stream, answer)) => Ok(Self {
                     stream,
+                    carrier: carrier(target, &noted(target, &answer)),
                     waiting: VecDeque::new(),
                 }),
-                Err(WsError::Http(answer)) => Err(ConnectError::Refused {
-                    status: answer.status().as_u16(),
-                    body: String::from_utf8_lossy(answer.body().as_deref().unwrap_or_default())
-                        .into_owned(),
-                }),
+                Err(WsError::Http(answer)) => {
+                    let response = noted(target, &answer);
+                    Err(ConnectError::Refused {
+                        status: response.status,
+                        body: response.text(),
+                    })
+                }
                 Err(error) => Err(connection(error.to_string())),
             }
         });
@@ -373,9 +381,13 @@ impl Socket {
             match self.stream.next().await {
                 Some(Ok(WsMessage::Text(text))) => {
                     let frame = Frame::parse(text.as_str()).map_err(SocketError::Foreign)?;
+                    answers::note_frame(self.carrier, &frame.raw);
                     return Ok(Event::Frame(Box::new(frame)));
                 }
                 Some(Ok(WsMessage::Close(frame))) => {
+                    if let Some(frame) = &frame {
+                        answers::note_close(u16::from(frame.code));
+                    }
                     return Ok(Event::Closed(Close {
                         code: frame.as_ref().map(|frame| u16::from(frame.code)),
                         reason: frame
@@ -390,6 +402,24 @@ impl Socket {
                 None => return Ok(ended("the connection ended")),
             }
         }
+    }
+}
+
+/// The answer to an upgrade, kept as a sample like any other.
+fn noted(target: &str, answer: &hyper::Response<Option<Vec<u8>>>) -> Response {
+    let (head, body) = answer.clone().into_parts();
+    let response = Response::of(&head, Bytes::from(body.unwrap_or_default()));
+    answers::note_response("GET", target, &response);
+    response
+}
+
+fn carrier(target: &str, accepted: &Response) -> Carrier {
+    if target.starts_with(MULTIPLEXED_PATH) {
+        Carrier::MultiplexedSocket
+    } else if accepted.header("sec-websocket-protocol").is_some() {
+        Carrier::RichSocket
+    } else {
+        Carrier::PlainSocket
     }
 }
 

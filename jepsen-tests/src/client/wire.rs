@@ -176,7 +176,7 @@ pub enum Kind {
     Authenticated {
         until: Option<u64>,
     },
-    /// Any other type, by its name.
+    /// Any other type, by its name. So is the `hello` of `/api/connect`, which has no `seq`.
     Other(String),
 }
 
@@ -206,7 +206,7 @@ fn kind(raw: &Value) -> Result<Kind, serde_json::Error> {
                 nonce: nonce(),
                 problem: Problem::deserialize(raw)?,
             },
-            "hello" => Kind::Hello {
+            "hello" if raw.get("seq").is_some() => Kind::Hello {
                 seq: Hello::deserialize(raw)?.seq,
             },
             "presence" => Kind::Presence,
