@@ -36,7 +36,7 @@ help: ## List the targets and variables
 	@echo "Variables, also from the environment:"
 	@echo "  ARGS              more arguments: of accord dev (run), of cargo install (install), of cargo test"
 	@echo "                    (test), of accord bench (bench), of criterion (bench-micro), of accord-jepsen"
-	@echo "                    (jepsen), of accord-load (bench-channels, -gap, -timers), of benches/peers (bench-peers)"
+	@echo "                    (jepsen), of accord-load (bench-channels, -gap, -timers, -users), of benches/peers (bench-peers)"
 	@echo "  CASES, ROUNDS     what to measure, and how often [all, 3] (bench, bench-peers)"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
 	@echo "                    of jepsen [chosen, all, 60s, 3, best]; SEED also of bench-channels"
@@ -134,10 +134,11 @@ bench-channels: setup ## Measure what many channels cost: make bench-channels N=
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" channels $(if $(SEED),--seed $(SEED)) \
 		--channels $(N) --json $(JSON) $(ARGS)
 
-.PHONY: bench-gap bench-timers
+.PHONY: bench-gap bench-timers bench-users
 bench-gap: ## Measure how long channels cannot be written to after their leader was lost
 bench-timers: ## Measure how punctual scheduled messages are
-bench-gap bench-timers: bench-%: setup
+bench-users: ## Measure what connected users cost, with one channel on a socket and with many
+bench-gap bench-timers bench-users: bench-%: setup
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" $* $(ARGS)
 

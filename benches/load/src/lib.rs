@@ -1,7 +1,7 @@
 //! The load programs. They measure a cluster from outside, through its sockets, and link none of the
 //! crates that they measure.
 //!
-//! `bench` is `accord bench`. `channels`, `gap` and `timers` are the scenarios of the program
+//! `bench` is `accord bench`. `channels`, `gap`, `timers` and `users` are the scenarios of the program
 //! `accord-load`. The other modules serve both.
 
 pub mod bench;
@@ -16,3 +16,5 @@ pub mod percentiles;
 #[cfg(feature = "scenarios")]
 pub mod timers;
 pub mod tls;
+#[cfg(feature = "scenarios")]
+pub mod users;

@@ -6,6 +6,7 @@ mod cli {
     pub mod channels;
     pub mod gap;
     pub mod timers;
+    pub mod users;
 }
 
 use std::process::ExitCode;
@@ -17,6 +18,7 @@ use clap::Parser;
 use cli::channels::Channels;
 use cli::gap::Gap;
 use cli::timers::Timers;
+use cli::users::Users;
 
 /// Measures real Accord clusters; for throughput and latency there is `accord bench`
 #[derive(Debug, Parser)]
@@ -28,6 +30,8 @@ enum Command {
     Channels(Box<Channels>),
     /// Measure how punctual scheduled messages are over many sleeping channels
     Timers(Timers),
+    /// Measure what connected users cost, with one channel on a socket and with many
+    Users(Users),
 }
 
 fn main() -> ExitCode {
@@ -39,6 +43,7 @@ async fn perform(command: Command) -> Result<Verdict, String> {
         Command::Gap(gap) => cli::gap::perform(gap).await,
         Command::Channels(channels) => cli::channels::perform(*channels).await,
         Command::Timers(timers) => cli::timers::perform(timers).await,
+        Command::Users(users) => cli::users::perform(users).await,
     }
 }
 

@@ -18,7 +18,7 @@ mod prepare;
 mod schedule;
 mod sockets;
 pub mod table;
-mod usage;
+pub(crate) mod usage;
 mod wake;
 
 use std::fmt;
