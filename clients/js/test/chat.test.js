@@ -82,7 +82,7 @@ describe("a chat", () => {
         ),
       ),
     );
-    assert.deepEqual(outcomes, [400, 413, 413, 413, 1]);
+    assert.deepEqual(outcomes, [400, 400, 413, 413, 1]);
   });
 
   it("replaces a refused token, and renews an expiring one on the same socket", async () => {

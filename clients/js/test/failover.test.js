@@ -34,6 +34,11 @@ describe("three nodes", () => {
     const [, example] = read("README.md").match(/```js\n(.*?)\n```/s);
     assert.equal(example.split("\n").length, 10);
     const content = example.replace(/http:\/\/127\.0\.0\.1:808(\d)/g, (_, id) => world.cluster.node(id).url);
+    assert.equal(
+      (await fetch(`${world.cluster.urls[0]}/accord.js`)).status,
+      200,
+      "the node serves the client",
+    );
     const expected = [];
     for (const seq of [1, 2]) {
       const page = await world.tab();
