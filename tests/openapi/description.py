@@ -1,0 +1,75 @@
+"""Reads docs/openapi.json, and judges values by its schemas."""
+
+import json
+import re
+from pathlib import Path
+
+from jsonschema import Draft202012Validator, FormatChecker
+
+ROOT = Path(__file__).resolve().parents[2]
+FILE = ROOT / "docs/openapi.json"
+DOCUMENT = json.loads(FILE.read_text("utf-8"))
+SCHEMAS = DOCUMENT["components"]["schemas"]
+OPERATIONS = {
+    (method.upper(), path): operation
+    for path, item in DOCUMENT["paths"].items()
+    for method, operation in item.items()
+    if method != "parameters"
+}
+PROTOCOL = (ROOT / "docs/protocol.md").read_text("utf-8")
+CLOSE_CODES = {int(code) for code in re.findall(r"^\| (\d{4}) \|", PROTOCOL, re.MULTILINE)}
+
+
+def resolve(node):
+    while "$ref" in node:
+        _, _, section, name = node["$ref"].split("/")
+        node = DOCUMENT["components"][section][name]
+    return node
+
+
+def objects(node):
+    """Every JSON object in a tree."""
+    if isinstance(node, dict):
+        yield node
+        node = list(node.values())
+    if isinstance(node, list):
+        for child in node:
+            yield from objects(child)
+
+
+def closed(schema):
+    """The schema, refusing fields that it does not describe.
+
+    The published schemas stay open, since clients must accept the fields of later versions.
+    """
+    return {**closed_inside(schema), "unevaluatedProperties": False}
+
+
+def closed_inside(schema):
+    """Closes fields and items, but not the schema itself: another may extend it."""
+    schema = dict(schema)
+    if "properties" in schema:
+        schema["properties"] = {name: closed(field) for name, field in schema["properties"].items()}
+    if "items" in schema:
+        schema["items"] = closed(schema["items"])
+    return schema
+
+
+COMPONENTS = {"schemas": {name: closed_inside(schema) for name, schema in SCHEMAS.items()}}
+
+
+def misfits(value, schema):
+    """What is wrong with the value, as sentences."""
+    root = {**closed(schema), "components": COMPONENTS}
+    errors = Draft202012Validator(root, format_checker=FormatChecker()).iter_errors(value)
+    return [f"{error.json_path}: {error.message:.300}" for error in errors]
+
+
+def frames_of(union):
+    """The alternatives of a schema such as RichSocketFrame, by their `type`."""
+    return {resolve(choice)["properties"]["type"]["const"]: choice for choice in SCHEMAS[union]["oneOf"]}
+
+
+def frame_misfits(frame, union):
+    schema = frames_of(union).get(frame.get("type"))
+    return misfits(frame, schema) if schema else [f"{union} has no such type"]

@@ -1,0 +1,57 @@
+"""Requests generated from the description, valid and invalid, find no fault in a real cluster."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import requests
+
+import cluster
+from description import FILE, OPERATIONS
+
+HERE = Path(__file__).parent
+RUN_S_MAX = 900
+DAY_MS = 86_400_000
+# Only their refusals are tried: the sockets need an upgrade, the others `accord dev`.
+NEVER_SUCCEED = {"connect", "connectChannel", "killNode", "startNode"}
+
+
+def test_schemathesis_finds_nothing(tmp_path):
+    seed = os.environ.get("SEED") or "1"
+    with cluster.running(tmp_path) as url:
+        (tmp_path / "ids.json").write_text(json.dumps(populate(url)))
+        program = Path(sys.executable).with_name("schemathesis")
+        command = [program, "--config-file", HERE / "schemathesis.toml", "run", FILE]
+        command += ["--url", url, "--seed", seed, "--header", f"Authorization: Bearer {cluster.KEY}"]
+        environment = os.environ | {"PYTHONPATH": str(HERE), "SCHEMATHESIS_HOOKS": "hooks"}
+        status = subprocess.call(command, cwd=tmp_path, env=environment, timeout=RUN_S_MAX)
+    assert status == 0, f"again: SEED={seed} tests/openapi/check -k schemathesis"
+
+    # A run that met only 401 or 404 would find nothing either.
+    succeeded = set((tmp_path / "succeeded.txt").read_text().splitlines())
+    others = {it["operationId"] for route, it in OPERATIONS.items() if " ".join(route) not in succeeded}
+    assert others == NEVER_SUCCEED
+
+
+def populate(url):
+    """Creates one of everything. Gives their ids by the word before them in a path."""
+
+    def create(path, **body):
+        headers = {"Authorization": f"Bearer {cluster.KEY}"}
+        response = requests.post(url + path, json=body, headers=headers, timeout=60)
+        assert response.ok, response.text
+        return response.json()["id"]
+
+    server = create("/api/servers", name="Sample server")
+    channel = create(f"/api/servers/{server}/channels", name="general")
+    messages = f"/api/servers/{server}/channels/{channel}/messages"
+    tomorrow = int(time.time() * 1000) + DAY_MS
+    return {
+        "servers": server,
+        "channels": channel,
+        "jobs": create(messages, username="ada", message="/away hello"),
+        "scheduled": create(messages, username="ada", message="Good morning", deliver_at=tomorrow),
+    }
