@@ -10,10 +10,13 @@ use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
 use crate::access::Access;
+use crate::access::origin::Siblings;
 use crate::agents::Agents;
 use crate::agents::Executor;
 use crate::config::Limits;
 use crate::config::node::NodeConfig;
+use crate::config::supervisor::Supervisor;
+use crate::config::web::WebConfig;
 use crate::counters::Counters;
 use crate::delivery::History;
 use crate::delivery::Hub;
@@ -32,6 +35,13 @@ pub struct App {
     pub limits: Limits,
     /// All nodes as the configuration names them, for showing.
     pub nodes: Vec<NodeConfig>,
+    pub cluster: String,
+    pub replication: usize,
+    pub web: WebConfig,
+    /// Empty while the page is switched off.
+    pub siblings: Siblings,
+    /// Under `accord dev` only.
+    pub supervisor: Option<Supervisor>,
     /// Memory for what clients have asked for and not read yet.
     pub answers: Arc<Budget>,
     pub sockets: Slots,

@@ -15,6 +15,8 @@ mod mistakes;
 pub mod node;
 mod overrides;
 pub mod path;
+pub mod supervisor;
+pub mod web;
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,6 +38,7 @@ use error::ConfigError;
 use error::Location;
 use file::File;
 use node::NodeConfig;
+use web::WebConfig;
 
 /// Most nodes of a cluster: each pair keeps a connection, and the directory group has them all.
 pub const NODES_MAX: usize = 64;
@@ -57,6 +60,7 @@ pub struct Config {
     pub agents: Vec<AgentConfig>,
     pub access: AccessConfig,
     pub tls: TlsConfig,
+    pub web: WebConfig,
     pub limits: Limits,
     pub election_timeout: Duration,
     pub heartbeat: Duration,

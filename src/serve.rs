@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use crate::access::Access;
 use crate::access::AccessFiles;
+use crate::access::origin::Siblings;
 use crate::agents::AgentError;
 use crate::agents::Agents;
 use crate::agents::Executor;
@@ -38,6 +39,7 @@ use crate::config::Config;
 use crate::config::Limits;
 use crate::config::error::ConfigError;
 use crate::config::node::NodeConfig;
+use crate::config::supervisor::Supervisor;
 use crate::counters::Counters;
 use crate::delivery::History;
 use crate::delivery::Hub;
@@ -160,6 +162,11 @@ pub async fn serve(
     };
     executor.started(node.clone());
     let answers = Budget::new(memory.answers);
+    let with_page = config.nodes.iter().filter(|_| config.web.page);
+    let siblings = Siblings::new(
+        config.tls.scheme(),
+        with_page.map(|node| (node.id, node.api.as_str())),
+    );
     let app = Arc::new(App {
         node: node.clone(),
         access: Access::new(config.access.clone(), access_files, node.clone()),
@@ -176,6 +183,11 @@ pub async fn serve(
         counters,
         limits: config.limits,
         nodes: config.nodes,
+        cluster: config.cluster,
+        replication: config.replication,
+        web: config.web,
+        siblings,
+        supervisor: Supervisor::of_this_process().filter(|_| exit_with_parent),
         answers,
         sockets: Slots::new(sockets_max),
         joins: Arc::new(Semaphore::new(memory.joins)),

@@ -8,6 +8,7 @@ use axum::http::HeaderName;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ipnet::IpNet;
 use serde::Deserialize;
+use serde::Serialize;
 
 use super::address::Proxies;
 use super::origin::Origins;
@@ -53,7 +54,7 @@ pub struct Auth {
     pub public_metrics: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     None,

@@ -1,7 +1,10 @@
 //! Which pages may have a browser ask. Pure.
 
+use std::net::IpAddr;
+
 use axum::http::HeaderMap;
 use axum::http::header;
+use serde::Serialize;
 
 use crate::config::error::ConfigError;
 use crate::config::error::invalid;
@@ -17,7 +20,7 @@ pub enum Origin {
     Absent,
     /// The node's own host, or one that is listed: the browser's cookie counts.
     Trusted,
-    /// Allowed by `*` alone.
+    /// Allowed without its cookie: by `*`, or as the page of another node.
     Any,
     Foreign,
 }
@@ -33,24 +36,108 @@ impl Origins {
         origins.collect::<Result<_, _>>().map(Origins)
     }
 
-    /// A page that came in the clear is not the own one of a node that `has_tls`.
     pub fn judge(&self, headers: &HeaderMap, has_tls: bool) -> Origin {
         let Some(origin) = headers.get(header::ORIGIN).map(|origin| origin.as_bytes()) else {
             return Origin::Absent;
         };
-        let clear = origin.strip_prefix(b"http://").filter(|_| !has_tls);
-        let hosts = origin
-            .strip_prefix(b"https://")
-            .or(clear)
-            .zip(headers.get(header::HOST));
-        let is_own = hosts.is_some_and(|(page, node)| page.eq_ignore_ascii_case(node.as_bytes()));
         let lists = |origin: &[u8]| self.0.iter().any(|listed| listed.as_bytes() == origin);
-        match (is_own || lists(origin), lists(b"*")) {
+        match (is_same(headers, has_tls) || lists(origin), lists(b"*")) {
             (true, _) => Origin::Trusted,
             (false, true) => Origin::Any,
             (false, false) => Origin::Foreign,
         }
     }
+}
+
+/// The origins at which the nodes serve the page. A page of one node may use all of them.
+#[derive(Debug)]
+pub struct Siblings {
+    scheme: &'static str,
+    nodes: Vec<Sibling>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Sibling {
+    pub id: u64,
+    /// The first one is the one to connect to.
+    pub origins: Vec<String>,
+}
+
+impl Siblings {
+    /// Of each node's id and `api` address.
+    pub fn new<'a>(scheme: &'static str, nodes: impl Iterator<Item = (u64, &'a str)>) -> Siblings {
+        let nodes = nodes.map(|(id, api)| Sibling {
+            id,
+            origins: origins_of(scheme, api),
+        });
+        Siblings {
+            scheme,
+            nodes: nodes.collect(),
+        }
+    }
+
+    /// All nodes for a request to a node's own address, and none for one to another name: the addresses behind a
+    /// proxy are not for its clients to know.
+    pub fn known_to(&self, headers: &HeaderMap) -> &[Sibling] {
+        let own = host(headers).and_then(|host| normal(&format!("{}://{host}", self.scheme)));
+        match own.is_some_and(|own| self.include(own.as_bytes())) {
+            true => &self.nodes,
+            false => &[],
+        }
+    }
+
+    pub fn served_page_of(&self, headers: &HeaderMap) -> bool {
+        let page = headers.get(header::ORIGIN);
+        page.is_some_and(|page| self.include(page.as_bytes())) && !self.known_to(headers).is_empty()
+    }
+
+    fn include(&self, origin: &[u8]) -> bool {
+        let mut origins = self.nodes.iter().flat_map(|node| &node.origins);
+        origins.any(|known| known.as_bytes() == origin)
+    }
+}
+
+/// Whether the page is of the host that it asks. One that came in the clear is not, if the node `has_tls`.
+pub fn is_same(headers: &HeaderMap, has_tls: bool) -> bool {
+    let page = headers.get(header::ORIGIN).and_then(|origin| {
+        let origin = origin.as_bytes();
+        let clear = origin.strip_prefix(b"http://").filter(|_| !has_tls);
+        origin.strip_prefix(b"https://").or(clear)
+    });
+    page.zip(host(headers))
+        .is_some_and(|(page, node)| page.eq_ignore_ascii_case(node.as_bytes()))
+}
+
+/// Whether the client has addressed its own machine, as it does through a port-forward.
+pub fn is_for_loopback(headers: &HeaderMap) -> bool {
+    let address = host(headers).unwrap_or_default();
+    let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
+    name == "localhost"
+        || name
+            .trim_matches(['[', ']'])
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+fn host(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::HOST)?.to_str().ok()
+}
+
+fn origins_of(scheme: &str, api: &str) -> Vec<String> {
+    let (host, port) = api.rsplit_once(':').unwrap_or_default();
+    let hosts: &[&str] = match host {
+        "127.0.0.1" => &[host, "localhost"],
+        "localhost" => &[host, "127.0.0.1"],
+        "[::1]" => &["localhost"],
+        "0.0.0.0" => &[],
+        // A content security policy cannot name an IPv6 address, or a host with an underscore.
+        _ if host.contains([':', '_']) => &[],
+        _ => &[host],
+    };
+    hosts
+        .iter()
+        .filter_map(|host| normal(&format!("{scheme}://{host}:{port}")))
+        .collect()
 }
 
 /// People copy an origin from the address bar, with a slash, and browsers leave the usual port out.

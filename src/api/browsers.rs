@@ -45,7 +45,7 @@ pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> 
         // A shared cache does not know that a cookie is a credential.
         fill(headers, header::CACHE_CONTROL, "no-store");
     }
-    if app.access.config.origins.is_some() {
+    if app.access.config.origins.is_some() || page.is_some() {
         fill(headers, header::VARY, "Origin");
     }
     if let (Some(page), Origin::Trusted | Origin::Any) = (page, origin) {
@@ -58,12 +58,16 @@ pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> 
     response
 }
 
-/// Where origins are not looked at it is as if there were none.
+/// Where origins are not looked at it is as if there were none, but for the nodes' own pages, which need CORS.
 pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
     let origins = app.access.config.origins.as_ref();
-    origins.map_or(Origin::Absent, |origins| {
+    let listed = origins.map_or(Origin::Absent, |origins| {
         origins.judge(headers, app.tls.clients.is_some())
-    })
+    });
+    match listed {
+        Origin::Absent | Origin::Foreign if app.siblings.served_page_of(headers) => Origin::Any,
+        listed => listed,
+    }
 }
 
 fn preflight(asked: &HeaderMap) -> Response {

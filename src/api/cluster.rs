@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use accord_raft::GroupStatus;
+use accord_raft::Metrics;
 use axum::extract::RawQuery;
 use axum::extract::State;
 use axum::response::Response;
@@ -28,6 +29,40 @@ struct Overview<'a> {
     feature_level: u32,
     /// What an operator should mend; empty if all is well.
     problems: Vec<String>,
+    version: &'static str,
+    timestamp: u64,
+    replication: usize,
+    /// Copies of channels on nodes that are down or still recover.
+    replicas_missing: u64,
+    usage: Usage,
+    /// The last ones that this node saw, oldest first.
+    leader_changes: Vec<LeaderChangeView<'a>>,
+}
+
+/// The page's share of `/metrics`, which does not say which node behind a balancer has answered.
+#[derive(Debug, Serialize)]
+struct Usage {
+    sockets: usize,
+    disk_bytes: u64,
+    free_bytes: u64,
+    messages_in: u64,
+    fsyncs: u64,
+    fsync_seconds: f64,
+}
+
+#[derive(Debug, Serialize)]
+struct LeaderChangeView<'a> {
+    timestamp: u64,
+    group: u64,
+    /// Null for the directory.
+    channel: Option<NamedChannel<'a>>,
+    leader: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct NamedChannel<'a> {
+    id: Uuid,
+    name: &'a str,
 }
 
 #[derive(Debug, Serialize)]
@@ -89,6 +124,17 @@ pub async fn overview(State(app): State<Arc<App>>) -> Response {
         last: _,
         last_term: _,
     } = status.directory;
+    let metrics = app.node.metrics();
+    let changes = app.node.leader_changes();
+    let changes = changes.iter().map(|change| LeaderChangeView {
+        timestamp: change.at_ms,
+        group: change.group,
+        channel: change.channel.as_ref().map(|channel| NamedChannel {
+            id: Uuid::from_bytes(channel.id),
+            name: channel.name.as_str(),
+        }),
+        leader: change.leader,
+    });
     json_of(&Overview {
         cluster: &status.cluster,
         node: status.node,
@@ -104,7 +150,30 @@ pub async fn overview(State(app): State<Arc<App>>) -> Response {
         },
         feature_level: app.node.feature_level(),
         problems: [status.problems, app.tls.problems()].concat(),
+        version: env!("ACCORD_VERSION"),
+        timestamp: app.node.now_ms(),
+        replication: app.replication,
+        replicas_missing: gauge(&metrics, "channel_replicas_missing"),
+        usage: usage(&app, &metrics),
+        leader_changes: changes.collect(),
     })
+}
+
+fn usage(app: &App, metrics: &Metrics) -> Usage {
+    let (buckets, fsync_seconds) = &metrics.fsync_seconds;
+    Usage {
+        sockets: app.sockets.taken(),
+        disk_bytes: gauge(metrics, "storage_disk_bytes"),
+        free_bytes: gauge(metrics, "storage_free_bytes"),
+        messages_in: app.counters.messages_in.get(),
+        fsyncs: buckets.last().map_or(0, |(_, count)| *count),
+        fsync_seconds: *fsync_seconds,
+    }
+}
+
+fn gauge(metrics: &Metrics, name: &str) -> u64 {
+    let found = metrics.values.iter().find(|(known, ..)| *known == name);
+    found.map_or(0, |(.., value)| *value as u64)
 }
 
 #[derive(Debug, Serialize)]

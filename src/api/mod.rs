@@ -24,6 +24,7 @@ mod routes;
 mod rules;
 mod scheduled;
 mod servers;
+mod web;
 
 use std::sync::Arc;
 

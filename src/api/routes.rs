@@ -23,6 +23,7 @@ use super::presence;
 use super::rules;
 use super::scheduled;
 use super::servers;
+use super::web;
 use crate::app::App;
 use crate::socket;
 
@@ -31,6 +32,13 @@ use crate::socket;
 pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
     Routes(app, Router::new())
         .add(Method::GET, "/api", Need::Nothing, super::root)
+        .add(Method::GET, "/", Need::Nothing, web::page)
+        .add(Method::GET, "/docs", Need::Nothing, web::docs)
+        .add(Method::GET, "/web/{*file}", Need::Nothing, web::asset)
+        .add(Method::GET, "/openapi.json", Need::Nothing, web::openapi)
+        .add(Method::GET, "/accord.js", Need::Nothing, web::client)
+        .add(Method::GET, "/accord.d.ts", Need::Nothing, web::client_types)
+        .add(Method::GET, "/api/web", Need::Nothing, web::site::show)
         .add(Method::GET, "/livez", Need::Nothing, health::live)
         .add(Method::GET, "/readyz", Need::Nothing, health::ready)
         .add(Method::GET, "/metrics", Need::Monitor, metrics::show)
@@ -38,6 +46,8 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
         .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::end_upgrade)
         .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
+        .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
+        .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)
         .add(Method::GET, "/api/agents", Need::List, agents::list)
         .add(Method::GET, "/api/servers", Need::List, servers::list)
         .add(Method::POST, "/api/servers", Need::Operate, servers::create)

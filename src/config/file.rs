@@ -22,6 +22,7 @@ use super::node::is_everywhere;
 use super::path;
 use super::path::CONFIG_DIR;
 use super::path::NODE;
+use super::web::WebSection;
 use crate::access::config::AccessConfig;
 use crate::access::config::ApiKeySection;
 use crate::access::config::AuditSection;
@@ -49,6 +50,8 @@ pub struct File {
     pub audit: AuditSection,
     #[serde(default)]
     pub tls: TlsConfig,
+    #[serde(default)]
+    pub web: WebSection,
     #[serde(default)]
     pub limits: LimitsSection,
     #[serde(default)]
@@ -194,7 +197,7 @@ impl Default for StorageSection {
 }
 
 /// Every key of the file but `node.id`, which `--node` selects instead of replacing, and those of
-/// `[[agent]]`: which of several agents would a flag be about? Nor those of access and TLS, which no stray
+/// `[[agent]]`: which of several agents would a flag be about? Nor those of access, TLS and `[web]`, which no stray
 /// variable is to loosen.
 #[cfg(test)]
 pub const KEYS: [&str; 24] = [
@@ -296,6 +299,7 @@ impl File {
         if let Some(auth) = &mut self.auth {
             expand_some("auth.public_key_file", &mut auth.public_key_file)?;
         }
+        expand_some("web.dir", &mut self.web.dir)?;
         expand_some("audit.file", &mut self.audit.file)?;
         expand_some("tls.cert_file", &mut self.tls.cert_file)?;
         expand_some("tls.key_file", &mut self.tls.key_file)?;
@@ -394,6 +398,7 @@ impl File {
             agents: check_agents(self.agent)?,
             access: AccessConfig::check(self.auth, self.api_key, self.rates, self.audit)?,
             tls: self.tls.check()?,
+            web: self.web.check()?,
             limits,
             election_timeout: Duration::from_millis(timing.election_timeout_ms),
             heartbeat: Duration::from_millis(timing.heartbeat_ms),

@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 
 use super::Event;
 use crate::config::node::NodeConfig;
+use crate::config::supervisor;
+use crate::config::supervisor::Order;
 use crate::serve::READY;
 
 /// Keys of a single node that would otherwise be replaced for all of them alike.
@@ -31,7 +33,7 @@ const NOT_INHERITED: [&str; 6] = [
 #[derive(Debug)]
 pub struct Child {
     pid: u32,
-    orders: mpsc::Sender<Signal>,
+    signals: mpsc::Sender<Signal>,
 }
 
 impl Child {
@@ -40,6 +42,16 @@ impl Child {
         config_path: &Path,
         node: &NodeConfig,
         events: mpsc::Sender<Event>,
+    ) -> io::Result<Child> {
+        Child::start_with_orders(config_path, node, events, None)
+    }
+
+    /// The same. With `orders`, the node's page has buttons that kill and start nodes.
+    pub fn start_with_orders(
+        config_path: &Path,
+        node: &NodeConfig,
+        events: mpsc::Sender<Event>,
+        orders: Option<mpsc::Sender<Order>>,
     ) -> io::Result<Child> {
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -57,14 +69,17 @@ impl Child {
         for name in NOT_INHERITED {
             command.env_remove(name);
         }
+        if orders.is_some() {
+            command.env(supervisor::VARIABLE, std::process::id().to_string());
+        }
         let child = command.spawn()?;
         let pid = child
             .id()
             .ok_or_else(|| io::Error::other("it ended at once"))?;
-        // One order to kill is as good as many.
-        let (orders, ordered) = mpsc::channel(4);
-        tokio::spawn(watch(child, pid, node.id, ordered, events));
-        Ok(Child { pid, orders })
+        // One signal to kill is as good as many.
+        let (signals, signalled) = mpsc::channel(4);
+        tokio::spawn(watch(child, pid, node.id, signalled, events, orders));
+        Ok(Child { pid, signals })
     }
 
     pub fn pid(&self) -> u32 {
@@ -73,12 +88,12 @@ impl Child {
 
     /// At once, as a crash would.
     pub fn kill(&self) {
-        let _ = self.orders.try_send(Signal::KILL);
+        let _ = self.signals.try_send(Signal::KILL);
     }
 
     /// Please.
     pub fn terminate(&self) {
-        let _ = self.orders.try_send(Signal::TERM);
+        let _ = self.signals.try_send(Signal::TERM);
     }
 }
 
@@ -86,17 +101,25 @@ async fn watch(
     mut child: tokio::process::Child,
     pid: u32,
     node: u64,
-    mut ordered: mpsc::Receiver<Signal>,
+    mut signalled: mpsc::Receiver<Signal>,
     events: mpsc::Sender<Event>,
+    orders: Option<mpsc::Sender<Order>>,
 ) {
     // Held open: its end is how the child learns that the supervisor has gone.
     let _stdin = child.stdin.take();
-    let out = child.stdout.take().map(|out| pass_on(node, out, &events));
-    let err = child.stderr.take().map(|err| pass_on(node, err, &events));
+    let out = child
+        .stdout
+        .take()
+        .map(|out| pass_on(node, out, &events, orders));
+    // The log may quote a client, so no line of it is an order.
+    let err = child
+        .stderr
+        .take()
+        .map(|err| pass_on(node, err, &events, None));
     let status = loop {
         tokio::select! {
             status = child.wait() => break status.ok(),
-            Some(signal) = ordered.recv() => send(pid, signal),
+            Some(signal) = signalled.recv() => send(pid, signal),
         }
     };
     // What it said last should be shown before it is said to have ended.
@@ -119,11 +142,17 @@ fn pass_on(
     node: u64,
     stream: impl AsyncRead + Unpin + Send + 'static,
     events: &mpsc::Sender<Event>,
+    orders: Option<mpsc::Sender<Order>>,
 ) -> tokio::task::JoinHandle<()> {
     let events = events.clone();
     tokio::spawn(async move {
         let mut lines = BufReader::new(stream).lines();
         while let Ok(Some(text)) = lines.next_line().await {
+            if let Some((orders, order)) = orders.as_ref().zip(Order::parse(&text)) {
+                // Dropped if too many wait: the node must never block on its pipe.
+                let _ = orders.try_send(order);
+                continue;
+            }
             let event = match text.as_str() {
                 READY => Event::Ready { node },
                 _ => Event::Line { node, text },

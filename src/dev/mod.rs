@@ -2,7 +2,7 @@
 //!
 //! The supervisor starts one `accord serve` per node, passes on what they log, and says what becomes
 //! of them. It restarts nothing by itself: a node that dies is a thing to look at. On a terminal,
-//! keys kill and start nodes.
+//! keys kill and start nodes; so do the buttons of the page.
 //!
 //! Invariant: no child outlives the supervisor. Each holds a pipe from it as standard input and stops
 //! when that ends, however the supervisor ended; on the orderly way each is asked first and killed
@@ -29,9 +29,13 @@ use layout::Layout;
 use show::say;
 
 use crate::config::path;
+use crate::config::supervisor::Order;
+use crate::config::supervisor::running_min;
 
 /// Events that may wait for the supervisor; beyond that the children's logging waits.
 const EVENTS_MAX: usize = 1_024;
+/// Presses of the page's buttons that may wait; far more than a person makes.
+const ORDERS_MAX: usize = 32;
 /// How long the nodes may take to stop; each gives itself five seconds.
 const STOP_MAX: Duration = Duration::from_secs(6);
 
@@ -95,8 +99,9 @@ pub async fn run(options: Options) -> Result<(), DevError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(DevError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(DevError::Signals)?;
     let (events, mut heard) = mpsc::channel(EVENTS_MAX);
+    let (orders, mut ordered) = mpsc::channel(ORDERS_MAX);
     let keys = Keys::take(&events);
-    let mut supervisor = Supervisor::new(layout, events, keys.is_some());
+    let mut supervisor = Supervisor::new(layout, events, orders, keys.is_some());
     supervisor.start_all()?;
     let result = loop {
         let event = tokio::select! {
@@ -104,6 +109,10 @@ pub async fn run(options: Options) -> Result<(), DevError> {
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
             event = heard.recv() => event,
+            Some(order) = ordered.recv() => {
+                supervisor.obey(order);
+                continue;
+            }
         };
         match event {
             Some(Event::Key('q' | 'Q')) | None => break Ok(()),
@@ -122,6 +131,7 @@ struct Supervisor {
     layout: Layout,
     nodes: Vec<Node>,
     events: mpsc::Sender<Event>,
+    orders: mpsc::Sender<Order>,
     has_keys: bool,
     welcomed: bool,
 }
@@ -135,7 +145,12 @@ struct Node {
 }
 
 impl Supervisor {
-    fn new(layout: Layout, events: mpsc::Sender<Event>, has_keys: bool) -> Supervisor {
+    fn new(
+        layout: Layout,
+        events: mpsc::Sender<Event>,
+        orders: mpsc::Sender<Order>,
+        has_keys: bool,
+    ) -> Supervisor {
         let nodes = layout.config.nodes.iter().map(|_| Node {
             child: None,
             ready: false,
@@ -145,6 +160,7 @@ impl Supervisor {
             nodes: nodes.collect(),
             layout,
             events,
+            orders,
             has_keys,
             welcomed: false,
         }
@@ -162,7 +178,8 @@ impl Supervisor {
 
     fn start(&mut self, index: usize) -> std::io::Result<()> {
         let config = &self.layout.config.nodes[index];
-        let child = Child::start(&self.layout.path, config, self.events.clone())?;
+        let (events, orders) = (self.events.clone(), self.orders.clone());
+        let child = Child::start_with_orders(&self.layout.path, config, events, Some(orders))?;
         self.nodes[index] = Node {
             child: Some(child),
             ready: false,
@@ -223,6 +240,31 @@ impl Supervisor {
         let Some(index) = node.and_then(|node| self.index(node)) else {
             return;
         };
+        self.kill_or_start(index);
+    }
+
+    fn obey(&mut self, order: Order) {
+        let (Order::Kill(node) | Order::Start(node)) = order;
+        let Some(index) = self.index(node) else {
+            return;
+        };
+        // The node has counted too, but two windows may each kill the other's last node at the same moment.
+        let running = self
+            .nodes
+            .iter()
+            .filter(|node| node.child.is_some() && !node.expected_to_end);
+        let has_spare =
+            running.count() > running_min(self.nodes.len(), self.layout.config.access.is_open());
+        match (order, self.nodes[index].child.is_some()) {
+            (Order::Kill(_), true) if !has_spare => {
+                say(&format!("accord | node {node} stays up: the page needs it"))
+            }
+            (Order::Kill(_), true) | (Order::Start(_), false) => self.kill_or_start(index),
+            (Order::Kill(_), false) | (Order::Start(_), true) => {}
+        }
+    }
+
+    fn kill_or_start(&mut self, index: usize) {
         let node = self.layout.config.nodes[index].id;
         if let Some(child) = &self.nodes[index].child {
             say(&format!("accord | killing node {node} (SIGKILL)"));

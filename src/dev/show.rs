@@ -42,6 +42,14 @@ pub fn welcome(layout: &Layout, has_keys: bool) -> String {
         text.push_str(&line);
         text.push('\n');
     }
+    if layout.config.web.page {
+        let url = url(layout, &layout.config.nodes[0]);
+        writeln!(
+            text,
+            "\nOpen {url}/ to chat, watch the cluster, and kill a node."
+        )
+        .expect("a String takes any text");
+    }
     if has_keys {
         let count = layout.config.nodes.len();
         let range = if count == 1 {

@@ -6,7 +6,7 @@ use accord_jepsen::{Api, Cluster, Http, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempDir};
 
-use crate::support::{SOON, options, own_cluster, run};
+use crate::support::{SOON, assert_problem, options, own_cluster, run};
 
 /// A supervisor and what it says; its nodes end with it.
 struct Dev {
@@ -114,6 +114,49 @@ fn a_node_speaks_for_itself() {
         dev.wait_for("waiting").await;
         dev.stop();
         assert!(!dev.said().contains("is ready"), "{}", dev.said());
+    });
+}
+
+#[test]
+fn only_the_clusters_own_page_kills_and_starts_nodes() {
+    run(180, async {
+        let free = Cluster::prepare(options(2)).unwrap();
+        let home = tempfile::tempdir().unwrap();
+        let node = |id: u64| {
+            let (api, peer) = (free.api_addr(id), free.peer_addr(id));
+            format!("[[node]]\nid = {id}\napi = '{api}'\npeer = '{peer}'\ndata_dir = '~/{id}'\n")
+        };
+        let text = node(1) + &node(2) + "[auth]\nanonymous = 'write'\nallowed_origins = ['*']\n";
+        std::fs::write(home.path().join("cluster.toml"), text).unwrap();
+        let dev = Dev::start(&home, "", &[]);
+        dev.wait_for(&format!("Open http://{}/ ", free.api_addr(1)))
+            .await;
+        let api = Api::new(Http::new(), 1, free.api_addr(1));
+        let press = async |button: &str, headers: &[(&str, &str)]| {
+            let path = format!("/api/dev/nodes/{button}");
+            api.send("POST", &path, headers, "").await.unwrap()
+        };
+
+        let (foreign, rebound) = (
+            ("origin", "http://elsewhere.test"),
+            ("host", "elsewhere.test"),
+        );
+        assert_problem(&press("2/kill", &[foreign]).await, 403);
+        assert_problem(&press("2/kill", &[foreign, rebound]).await, 403);
+        assert_problem(&press("7/kill", &[]).await, 400);
+        let settings = api.send("GET", "/api/web", &[rebound], "").await.unwrap();
+        assert!(!settings.text().contains("127.0.0.1"));
+
+        let page = format!("http://localhost:{}", free.api_addr(2).port());
+        assert_eq!(press("2/kill", &[("origin", &page)]).await.status, 202);
+        dev.wait_for("node 2 is down").await;
+        // The node refuses once it has seen the other one die; until then the supervisor does.
+        if press("1/kill", &[]).await.status != 403 {
+            dev.wait_for("node 1 stays up").await;
+        }
+        assert_eq!(press("2/start", &[]).await.status, 202);
+        dev.wait_for("starting node 2").await;
+        assert!(!dev.said().contains("killing node 1"));
     });
 }
 

@@ -6,11 +6,22 @@ use serde_json::{Value, json};
 use super::{Guarded, JSON, NO_RATES, close_code, now, say};
 use crate::support::{NOBODY, assert_problem, run};
 
+const FOR_BROWSERS: [&str; 7] = [
+    "/",
+    "/docs",
+    "/web/{*file}",
+    "/openapi.json",
+    "/accord.js",
+    "/accord.d.ts",
+    "/api/web",
+];
+
 /// By the contract and the manual, not by the table that is tested.
 fn needed(method: &str, path: &str) -> Option<&'static str> {
     let has = |word| path.contains(word);
     Some(match method {
         _ if ["/api", "/livez", "/readyz"].contains(&path) => return None,
+        "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
         "GET" => "read",
         _ if has("{channel}") => "write",
@@ -42,6 +53,8 @@ fn no_route_answers_without_its_right() {
                 .replace("{channel}", &it.channel.channel);
             let target = target
                 .replace("{job}", NOBODY)
+                .replace("{*file}", "main.js")
+                .replace("{node}", "1")
                 .replace("{scheduled}", NOBODY)
                 .replace("{user}", "events");
             // Beyond the head, so that a stream ends.

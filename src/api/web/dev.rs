@@ -1,0 +1,80 @@
+//! `/api/dev`: the page's buttons that kill and start nodes. They work under `accord dev` only.
+
+use std::sync::Arc;
+
+use axum::extract::Path;
+use axum::extract::State;
+use axum::extract::rejection::PathRejection;
+use axum::http::HeaderMap;
+use axum::http::StatusCode;
+use axum::http::header;
+use axum::response::IntoResponse as _;
+
+use super::Answer;
+use crate::access::origin;
+use crate::api::problem::Kind;
+use crate::api::problem::Problem;
+use crate::app::App;
+use crate::config::supervisor::Order;
+use crate::config::supervisor::Supervisor;
+use crate::config::supervisor::running_min;
+
+type NodeInPath = Result<Path<u64>, PathRejection>;
+
+/// A node that is asked to kill itself may die before its answer has left.
+pub async fn kill(State(app): State<Arc<App>>, node: NodeInPath, request: HeaderMap) -> Answer {
+    let (supervisor, node) = admit(&app, node, &request)?;
+    let members = app.node.status().members;
+    let others = members
+        .iter()
+        .filter(|other| other.up && other.member.node != node);
+    if others.count() < running_min(members.len(), app.access.config.is_open()) {
+        let detail =
+            format!("Node {node} stays up: without it the page could not start any node again.");
+        return Err(Problem::new(Kind::Forbidden, detail));
+    }
+    send(supervisor, Order::Kill(node))
+}
+
+pub async fn start(State(app): State<Arc<App>>, node: NodeInPath, request: HeaderMap) -> Answer {
+    let (supervisor, node) = admit(&app, node, &request)?;
+    send(supervisor, Order::Start(node))
+}
+
+/// Whether a page of this cluster asks, or no page at all. `allowed_origins` does not count here. `Host` does,
+/// because a foreign site can have its own name resolve to 127.0.0.1.
+pub fn is_own_page(app: &App, request: &HeaderMap) -> bool {
+    let is_known_host =
+        !app.siblings.known_to(request).is_empty() || origin::is_for_loopback(request);
+    is_known_host
+        && (!request.contains_key(header::ORIGIN)
+            || origin::is_same(request, app.tls.clients.is_some())
+            || app.siblings.served_page_of(request))
+}
+
+fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor, u64), Problem> {
+    let Some(supervisor) = app.supervisor else {
+        return Err(Problem::new(
+            Kind::UnknownPath,
+            "This path exists under `accord dev` only.",
+        ));
+    };
+    if !is_own_page(app, request) {
+        return Err(Problem::new(
+            Kind::Forbidden,
+            "Only the cluster's own page may kill and start nodes.",
+        ));
+    }
+    match node {
+        Ok(Path(id)) if app.nodes.iter().any(|node| node.id == id) => Ok((supervisor, id)),
+        _ => Err(Problem::bad_request(
+            "The cluster has no node with this id.",
+        )),
+    }
+}
+
+fn send(supervisor: Supervisor, order: Order) -> Answer {
+    // The pipe breaks only with the supervisor's end, on which this node stops.
+    supervisor.send(order).map_err(|_| Problem::stopping())?;
+    Ok(StatusCode::ACCEPTED.into_response())
+}

@@ -1,0 +1,105 @@
+//! What a node serves to browsers: the page, `/docs`, the description of the API, and the JavaScript client.
+//!
+//! None of it needs a token, and none of it holds data of users.
+
+pub mod dev;
+mod files;
+pub mod site;
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::http::HeaderValue;
+use axum::http::Uri;
+use axum::http::header;
+use axum::response::Response;
+
+use crate::api::problem::Kind;
+use crate::api::problem::Problem;
+use crate::app::App;
+use files::File;
+
+/// No inline script or style, and no text becomes markup but the templates of lit-html.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types lit-html; connect-src 'self'";
+
+type Answer = Result<Response, Problem>;
+
+/// The page may connect to the other nodes, so that it outlives this one.
+pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+    let mut response = file(&app, app.web.page, "web/index.html", &request).await?;
+    let mut policy = POLICY.to_owned();
+    for origin in app
+        .siblings
+        .known_to(&request)
+        .iter()
+        .flat_map(|node| &node.origins)
+    {
+        policy.extend([" ", origin, " ", &origin.replacen("http", "ws", 1)]);
+    }
+    let policy = HeaderValue::try_from(policy).expect("origins are visible ASCII");
+    response
+        .headers_mut()
+        .insert(header::CONTENT_SECURITY_POLICY, policy);
+    Ok(response)
+}
+
+pub async fn docs(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+    let mut response = file(&app, app.web.docs, "web/docs/index.html", &request).await?;
+    let policy = HeaderValue::from_static(POLICY);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_SECURITY_POLICY, policy);
+    Ok(response)
+}
+
+/// Scripts, styles and pictures of both pages.
+pub async fn asset(State(app): State<Arc<App>>, uri: Uri, request: HeaderMap) -> Answer {
+    let is_on = app.web.page || app.web.docs;
+    file(&app, is_on, uri.path().trim_start_matches('/'), &request).await
+}
+
+pub async fn openapi(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+    public_file(&app, app.web.openapi, "docs/openapi.json", &request).await
+}
+
+pub async fn client(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+    let mut response = public_file(&app, app.web.client, "clients/js/accord.js", &request).await?;
+    // Deno finds the types of a module by this header.
+    let types = HeaderValue::from_static("./accord.d.ts");
+    response.headers_mut().insert("x-typescript-types", types);
+    Ok(response)
+}
+
+pub async fn client_types(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+    public_file(&app, app.web.client, "clients/js/accord.d.ts", &request).await
+}
+
+/// A file that is the same in every cluster, which a page of any origin may therefore load.
+async fn public_file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer {
+    let mut response = file(app, is_on, path, request).await?;
+    let any = HeaderValue::from_static("*");
+    response
+        .headers_mut()
+        .insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, any);
+    Ok(response)
+}
+
+async fn file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer {
+    if !is_on {
+        return Err(switched_off());
+    }
+    match File::find(path, app.web.dir.as_deref()).await {
+        Some(file) => Ok(file.answer(request)),
+        None => Err(Problem::new(Kind::UnknownPath, "There is no such file.")),
+    }
+}
+
+fn switched_off() -> Problem {
+    Problem::new(
+        Kind::UnknownPath,
+        "This path is switched off in the section [web] of the configuration.",
+    )
+}

@@ -1,0 +1,67 @@
+//! `/api/web`: what the page must know before its user has signed in.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use serde::Serialize;
+
+use super::Answer;
+use super::dev;
+use super::switched_off;
+use crate::access::config::Level;
+use crate::access::config::Source;
+use crate::access::credential;
+use crate::access::origin::Sibling;
+use crate::api::json_of;
+use crate::app::App;
+use crate::listen::Remote;
+
+#[derive(Debug, Serialize)]
+struct Site<'a> {
+    cluster: &'a str,
+    node: u64,
+    nodes: &'a [Sibling],
+    /// What this caller may do without a token.
+    anonymous: Level,
+    /// Whether there are tokens or keys to sign in with, and whether this request has one, as a page's has in a cookie.
+    tokens: bool,
+    cookie: bool,
+    docs: bool,
+    /// Whether nodes can be killed and started from the page.
+    dev: bool,
+}
+
+pub async fn show(
+    State(app): State<Arc<App>>,
+    Extension(Remote(remote)): Extension<Remote>,
+    request: HeaderMap,
+) -> Answer {
+    if !app.web.page {
+        return Err(switched_off());
+    }
+    let config = &app.access.config;
+    let proxies = config.proxies.as_ref();
+    let address = proxies.map_or(remote, |proxies| proxies.client(remote, &request));
+    let anonymous = match &config.auth {
+        None => Level::Write,
+        Some(auth) if auth.anonymous_from == Source::Loopback && !address.is_loopback() => {
+            Level::None
+        }
+        Some(auth) => auth.anonymous,
+    };
+    Ok(json_of(&Site {
+        cluster: &app.cluster,
+        node: app.node.id(),
+        nodes: app.siblings.known_to(&request),
+        anonymous,
+        tokens: config.has_credentials(),
+        cookie: config
+            .auth
+            .as_ref()
+            .is_some_and(|auth| credential::find(&request, None, auth.cookie.as_deref()).is_some()),
+        docs: app.web.docs,
+        dev: app.supervisor.is_some() && dev::is_own_page(&app, &request),
+    }))
+}
