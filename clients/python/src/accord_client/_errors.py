@@ -1,0 +1,81 @@
+"""The errors, and the one place where statuses and close codes become them."""
+
+import json
+
+from ._models import Json
+
+# How much is kept of an error page that is not Accord's.
+_EXCERPT_BYTES_MAX = 200
+# The client broke the protocol, and would do so again on a new socket.
+_FINAL_CLOSE_CODES = {1002, 1003, 1007, 1009}
+
+
+class AccordError(Exception):
+    """A failure. `status` is its HTTP status and `problem` its type, if a node gave them."""
+
+    def __init__(self, detail: str, status: int | None = None, problem: str | None = None) -> None:
+        super().__init__(detail)
+        self.status = status
+        self.problem = problem
+
+
+class UnauthenticatedError(AccordError):
+    """There is no token, or even a fresh one was refused."""
+
+
+class ForbiddenError(AccordError):
+    """A right is missing, or the user is banned."""
+
+
+class NotFoundError(AccordError):
+    """There is no such server or channel."""
+
+
+class GoneError(AccordError):
+    """The next message is no longer kept."""
+
+
+class ClosedError(AccordError):
+    """The client or the subscription was closed."""
+
+
+class UnavailableError(AccordError):
+    """No node served the request in time. A send may have happened: repeat it with `key`."""
+
+    key: str | None = None
+    retry_after: float = 1.0
+
+
+_BY_STATUS: dict[int, type[AccordError]] = {
+    401: UnauthenticatedError,
+    403: ForbiddenError,
+    404: NotFoundError,
+    410: GoneError,
+    **dict.fromkeys((408, 429, 500, 502, 503, 504), UnavailableError),
+}
+
+
+def from_frame(frame: Json) -> AccordError:
+    return _from_status(frame["status"], frame["detail"], frame.get("problem"))
+
+
+def from_response(status: int, body: bytes, retry_after: str | None) -> AccordError:
+    try:
+        problem = json.loads(body)
+        error = _from_status(status, problem["detail"], problem["type"])
+    except (ValueError, KeyError, TypeError):
+        error = _from_status(status, f"HTTP {status}: {body[:_EXCERPT_BYTES_MAX]!r}")
+    if isinstance(error, UnavailableError) and retry_after and retry_after.isdecimal():
+        error.retry_after = float(retry_after)
+    return error
+
+
+def from_close(code: int, reason: str) -> AccordError:
+    detail = f"the socket was closed ({code}): {reason}"
+    if 4400 <= code < 4600:
+        return _from_status(code - 4000, detail)
+    return AccordError(detail) if code in _FINAL_CLOSE_CODES else UnavailableError(detail)
+
+
+def _from_status(status: int, detail: str, problem: str | None = None) -> AccordError:
+    return _BY_STATUS.get(status, AccordError)(detail, status, problem)

@@ -1,0 +1,25 @@
+import re
+import subprocess
+import sys
+from importlib import metadata, resources
+from pathlib import Path
+
+
+def test_the_examples_run_as_printed(cluster):
+    readme = (Path(__file__).parent.parent / "README.md").read_text()
+    readme = re.sub(r"http://127.0.0.1:808(\d)", lambda url: cluster.urls[int(url[1]) - 1], readme)
+    script, bot, events = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+
+    def run(code):
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
+        assert (done.returncode, done.stderr) == (0, "")
+        return done.stdout
+
+    assert run(script) == "1 sample-script ping\n2 sample-script bye\n"
+    assert run(bot) == run(bot) == "answered with message 3\n"
+    assert run(events).startswith("on node 1\naccord says ")
+
+
+def test_the_package_is_typed_and_has_the_version_of_the_server(cluster):
+    assert resources.files("accord_client").joinpath("py.typed").is_file()
+    assert metadata.version("accord-client") == cluster.command("--version").split()[1]
