@@ -256,9 +256,23 @@ impl Caller {
             .try_for_each(|party| count(access, act, party))
     }
 
+    /// Counts a socket or an event stream while the answer lives, unless it is one too many.
+    pub fn open_stream(&self, access: &Access) -> Result<Vec<Counted>, Refusal> {
+        let Some(rates) = &access.rates else {
+            return Ok(Vec::new());
+        };
+        let open = |party: Party| {
+            let kind = party.kind();
+            rates
+                .open_stream(party)
+                .map_err(|most| Refusal::TooMany(kind, most))
+        };
+        self.parties().map(open).collect()
+    }
+
     /// For whom the caller's acts count. The user comes first, so that one who is refused uses up nothing of the
     /// others at that address. A backend speaks for many, and has no limit.
-    pub(super) fn parties(&self) -> impl Iterator<Item = Party> + use<> {
+    fn parties(&self) -> impl Iterator<Item = Party> + use<> {
         let address = Some(Party::at(self.address));
         let parties = match &self.identity {
             Identity::Anonymous => [None, address],
@@ -285,14 +299,14 @@ impl Caller {
         }
     }
 
-    fn rules(&self, access: &Access) -> Result<Vec<Rule>, ReadError> {
+    pub(super) fn rules(&self, access: &Access) -> Result<Vec<Rule>, ReadError> {
         match &self.identity {
             Identity::User(user) => access.node.rules(user),
             Identity::Anonymous | Identity::Key(_) => Ok(Vec::new()),
         }
     }
 
-    fn judge(&self, rules: &[Rule], right: Right, scope: Scope) -> Result<(), Refusal> {
+    pub(super) fn judge(&self, rules: &[Rule], right: Right, scope: Scope) -> Result<(), Refusal> {
         match rights::held(&self.grants, rules, scope) {
             Some(rights) if rights.allow(right) => Ok(()),
             Some(_) if self.identity == Identity::Anonymous => Err(Refusal::NoToken(right)),

@@ -49,7 +49,7 @@ impl Permit {
     ) -> Result<Permit, Refusal> {
         caller.count(access, Act::Connection)?;
         let mut permit = Permit::uncounted(access, caller, name, scope, needs).await?;
-        permit.count(access)?;
+        permit.counted = permit.caller.open_stream(access)?;
         Ok(permit)
     }
 
@@ -62,7 +62,7 @@ impl Permit {
             Permit::uncounted(access, caller, self.name.clone(), self.scope, self.needs).await?;
         match next.caller.identity == self.caller.identity {
             true => next.counted = std::mem::take(&mut self.counted),
-            false => next.count(access)?,
+            false => next.counted = next.caller.open_stream(access)?,
         }
         // A client that answers each warning with the same token would be warned without end.
         next.is_warned = self.is_warned && next.caller.until_ms <= self.caller.until_ms;
@@ -105,13 +105,18 @@ impl Permit {
         self.may_write
     }
 
-    /// Refuses a channel inside its scope that may not be read. Answers whether it may be written to.
-    pub fn check_channel(&self, access: &Access, channel: Scope) -> Result<bool, Refusal> {
-        self.caller.check(access, Right::Read, channel)?;
-        if let Some(name) = &self.name {
-            self.caller.check_name(access, name, channel)?;
+    /// Judges channels inside its scope by the rules of this moment, which are read once: refuses one that may not
+    /// be read, and answers whether it may be written to.
+    pub fn channel_judge(&self, access: &Access) -> impl Fn(Scope) -> Result<bool, Refusal> {
+        let rules = self.caller.rules(access);
+        move |channel| {
+            let rules = rules.as_ref().map_err(Clone::clone)?;
+            self.caller.judge(rules, Right::Read, channel)?;
+            if let Some(name) = &self.name {
+                self.caller.check_name(access, name, channel)?;
+            }
+            Ok(self.caller.judge(rules, Right::Write, channel).is_ok())
         }
-        Ok(self.caller.check(access, Right::Write, channel).is_ok())
     }
 
     /// Whether others may be shown the name: a reader without a token can have chosen any.
@@ -160,21 +165,6 @@ impl Permit {
         };
         permit.check(access, access.node.now_ms())?;
         Ok(permit)
-    }
-
-    fn count(&mut self, access: &Access) -> Result<(), Refusal> {
-        let Some(rates) = &access.rates else {
-            return Ok(());
-        };
-        for party in self.caller.parties() {
-            let kind = party.kind();
-            self.counted.push(
-                rates
-                    .open_stream(party)
-                    .map_err(|most| Refusal::TooMany(kind, most))?,
-            );
-        }
-        Ok(())
     }
 
     fn check(&mut self, access: &Access, now_ms: u64) -> Result<(), Refusal> {

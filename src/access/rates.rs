@@ -18,6 +18,8 @@ const BURST_SECONDS: u32 = 3;
 /// Buckets of one limit in one generation, a megabyte or two. A bucket is forgotten, and so full again, only after
 /// as many others were used since its last use.
 const GENERATION_MAX: usize = 14_000;
+/// Joins that are allowed for each new connection: by default a user may fill one socket at once.
+const JOINS_PER_CONNECTION: u32 = 20;
 
 /// What is counted.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +32,8 @@ pub enum Act {
     Connection,
     /// Of TLS. It comes before any request, and costs more than most.
     Handshake,
+    /// A socket of many channels asks for one.
+    Join,
 }
 
 /// For whom.
@@ -60,7 +64,7 @@ impl Party {
 pub struct Rates {
     limits: RatesSection,
     /// By [`Act`].
-    buckets: [Mutex<Buckets>; 5],
+    buckets: [Mutex<Buckets>; 6],
     /// Sockets and event streams.
     streams: Counts,
     /// Connections that are no sockets: of an address those that are open, of a user those with a request.
@@ -103,6 +107,12 @@ impl Rates {
                 limits.address_requests_per_second.saturating_mul(2)
             }
             (Party::Address(_), Act::Connection) => limits.address_connections_per_second,
+            (Party::User(_), Act::Join) => limits
+                .user_connections_per_second
+                .saturating_mul(JOINS_PER_CONNECTION),
+            (Party::Address(_), Act::Join) => limits
+                .address_connections_per_second
+                .saturating_mul(JOINS_PER_CONNECTION),
         };
         if rate == 0 {
             return Ok(());

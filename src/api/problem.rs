@@ -631,6 +631,7 @@ impl From<Refusal> for Problem {
                 let acts = match act {
                     Act::Message | Act::Typing => "messages",
                     Act::Request => "requests",
+                    Act::Join => "joins",
                     Act::Connection | Act::Handshake => "new connections",
                 };
                 Problem::new(

@@ -3,6 +3,7 @@
 //! A user is a member of a channel while any node has a socket of theirs in it, and for [`LINGER`] afterwards. So a
 //! reconnect changes nothing, and a channel of at most [`NAMES_MAX`] has at most twice as many notices in that time.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::collections::HashSet;
 use std::collections::VecDeque;
@@ -47,8 +48,8 @@ pub struct Roster {
 #[derive(Debug, Default)]
 struct Members {
     by_name: HashMap<Name, Member>,
-    /// Sockets lack the names, until they get all of them anew.
-    is_crowd: bool,
+    /// While they are a crowd: the names that sockets were given before.
+    crowd: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -169,12 +170,11 @@ impl Roster {
             let Some(members) = self.channels.get_mut(channel) else {
                 return false;
             };
-            if members.is_crowd {
+            if members.crowd.is_some() {
                 if !counts {
                     return true;
                 }
-                members.is_crowd = members.by_name.len() > NAMES_MAX;
-                *waiting = [Notice::Occupancy(members.occupancy())].into();
+                *waiting = members.count();
             }
             let due = waiting.drain(..waiting.len().min(NOTICES_MAX));
             notices.extend(due.map(|notice| (*channel, notice)));
@@ -193,10 +193,12 @@ impl Roster {
             let name = self.name(user);
             *self.names.entry(Arc::clone(&name)).or_default() += 1;
             let members = self.channels.entry(channel).or_default();
+            let waiting = self.unreported.entry(channel).or_default();
+            if members.crowd.is_none() && members.by_name.len() == NAMES_MAX {
+                members.become_crowd(std::mem::take(waiting));
+            }
             members.by_name.insert(name, Member::default());
-            members.is_crowd |= members.by_name.len() > NAMES_MAX;
-            let notice = members.notice(user, Movement::Join);
-            self.unreported.entry(channel).or_default().extend(notice);
+            waiting.extend(members.notice(user, Movement::Join));
         }
         self.channels.get_mut(&channel)?.by_name.get_mut(user)
     }
@@ -232,8 +234,50 @@ impl Roster {
 }
 
 impl Members {
+    fn become_crowd(&mut self, unsent: VecDeque<Notice>) {
+        let mut given = self.names();
+        for notice in unsent.into_iter().rev() {
+            match notice {
+                Notice::Presence {
+                    username,
+                    event: Movement::Join,
+                } => drop(given.remove(&username)),
+                Notice::Presence {
+                    username,
+                    event: Movement::Leave,
+                } => drop(given.insert(username)),
+                Notice::Occupancy(_) => {}
+            }
+        }
+        self.crowd = Some(given);
+    }
+
+    /// The size of a crowd. If it is none any more, also who has come and gone meanwhile: sockets of one channel
+    /// get no occupancy.
+    fn count(&mut self) -> VecDeque<Notice> {
+        let mut notices = VecDeque::from([Notice::Occupancy(self.occupancy())]);
+        if let Some(given) = self.crowd.take_if(|_| self.by_name.len() <= NAMES_MAX) {
+            let here = self.names();
+            for (names, event) in [
+                (&given - &here, Movement::Leave),
+                (&here - &given, Movement::Join),
+            ] {
+                notices.extend(
+                    names
+                        .into_iter()
+                        .map(|username| Notice::Presence { username, event }),
+                );
+            }
+        }
+        notices
+    }
+
+    fn names(&self) -> BTreeSet<String> {
+        self.sample().users.into_iter().flatten().collect()
+    }
+
     fn notice(&self, user: &Username, event: Movement) -> Option<Notice> {
-        (!self.is_crowd).then(|| Notice::Presence {
+        self.crowd.is_none().then(|| Notice::Presence {
             username: user.as_str().to_owned(),
             event,
         })
@@ -312,6 +356,8 @@ pub(super) mod tests {
     #[test]
     fn a_crowd_is_counted_once_a_second_and_its_reconnects_are_no_news() {
         let mut roster = Roster::new(10_000);
+        roster.enter_at(0, CHANNEL, &user(9));
+        assert_eq!(during(&mut roster, 0..1), [moved(9, Movement::Join)]);
         let mut notices = Vec::new();
         for now in 0..20 {
             (0..150)
@@ -340,7 +386,14 @@ pub(super) mod tests {
             count: 1,
             users: Some(vec!["u5".to_owned()]),
         };
-        assert_eq!(during(&mut roster, 500..700), [Notice::Occupancy(rest)]);
+        assert_eq!(
+            during(&mut roster, 500..700),
+            [
+                Notice::Occupancy(rest),
+                moved(9, Movement::Leave),
+                moved(5, Movement::Join)
+            ]
+        );
         roster.enter(CHANNEL, &user(6));
         assert_eq!(during(&mut roster, 700..701), [moved(6, Movement::Join)]);
     }

@@ -382,6 +382,7 @@ fn flush_end(frames: &[Bytes], from: usize) -> usize {
 mod tests {
     use super::*;
     use crate::delivery::Connection;
+    use crate::delivery::Outlet;
     use crate::socket::single::Single;
     use proptest::prelude::*;
 
@@ -402,6 +403,8 @@ mod tests {
             bytes <= IDLE_BYTES_MAX,
             "{bytes} bytes, {run} of them the loop"
         );
+        let apart = size_of::<Sender>() + size_of::<Single>() + size_of::<Outlet>();
+        assert!(apart <= IDLE_BYTES_MAX / 3, "{apart} bytes beside the task");
     }
 
     proptest! {

@@ -22,6 +22,8 @@ use crate::api::problem::Repeat;
 #[derive(Debug)]
 pub struct Unacked<P> {
     sends: VecDeque<Unanswered<P>>,
+    /// Of their texts.
+    bytes: usize,
 }
 
 #[derive(Debug)]
@@ -57,6 +59,7 @@ where
     pub fn new() -> Unacked<P> {
         Unacked {
             sends: VecDeque::new(),
+            bytes: 0,
         }
     }
 
@@ -64,11 +67,16 @@ where
         self.sends.len()
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sends.is_empty()
     }
 
     pub fn waiting(&mut self, nonce: Option<String>, sent: Sent, pending: P) {
+        self.bytes += sent.message.as_str().len();
         self.sends.push_back(Unanswered {
             nonce,
             state: Progress::Waiting { sent, pending },
@@ -110,6 +118,9 @@ where
         let Some(Unanswered { nonce, state }) = self.sends.pop_front() else {
             return Poll::Pending;
         };
+        if let Progress::Waiting { sent, .. } = &state {
+            self.bytes -= sent.message.as_str().len();
+        }
         let outcome = match (state, result) {
             (Progress::Refused(problem), _) => Err(problem),
             (Progress::Waiting { sent, .. }, Some(Ok(position))) => Ok((position, sent)),

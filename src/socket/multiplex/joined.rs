@@ -3,7 +3,6 @@
 //! A channel is live or behind. A live one has lent its cursor to the outlet, which says when it is due; one that is
 //! behind reads pages of history, in turns with others that are.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Context;
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
+use super::behind::Behind;
 use crate::api::problem::Problem;
 use crate::api::problem::Subject;
 use crate::app::App;
@@ -33,9 +33,6 @@ use crate::socket::sender::Target;
 use crate::socket::sender::scope_of;
 use crate::socket::wire::FLUSH_BYTES_MAX;
 
-/// Pages that one socket reads at once. A client that stops reading holds their memory.
-const PAGES_MAX: usize = 4;
-
 pub type Page = Result<Vec<Message>, ReadError>;
 
 /// See the module.
@@ -43,8 +40,7 @@ pub struct Joined {
     pub outlet: Arc<Outlet>,
     /// Sorted by id.
     channels: Vec<Entry>,
-    /// The first [`PAGES_MAX`] are reading.
-    behind: VecDeque<(Uuid, CatchUp)>,
+    behind: Behind,
     last_gathered: Uuid,
 }
 
@@ -60,7 +56,7 @@ impl Joined {
         Joined {
             outlet: Outlet::new(None, Framing::Named),
             channels: Vec::new(),
-            behind: VecDeque::new(),
+            behind: Behind::default(),
             last_gathered: Uuid::nil(),
         }
     }
@@ -87,7 +83,7 @@ impl Joined {
     ) -> Result<(), Problem> {
         let (id, scope) = (subscription.id(), scope_of(subscription.channel()));
         // Once more: a review may have passed while the join was under way.
-        let may_write = sender.permit.check_channel(&sender.app.access, scope);
+        let may_write = sender.permit.channel_judge(&sender.app.access)(scope);
         let may_write = may_write.map_err(|refusal| sender.refuse("join", scope, refusal))?;
         subscription.seat(Arc::clone(&self.outlet));
         // Before the users are listed, so that no change falls between.
@@ -115,17 +111,18 @@ impl Joined {
         if let Some(index) = index(&self.channels, channel) {
             self.channels.remove(index);
             self.channels.shrink_to(2 * self.channels.len());
-            self.behind.retain(|(id, _)| *id != channel);
+            self.behind.remove(channel);
             out.push(named(&frames::left(problem), channel));
         }
     }
 
     /// Removes the channels that are no longer allowed.
     pub fn review(&mut self, sender: &Sender, out: &mut Out) {
+        let judge = sender.permit.channel_judge(&sender.app.access);
         let mut refused = Vec::new();
         for entry in &mut self.channels {
             let scope = scope_of(entry.subscription.channel());
-            match sender.permit.check_channel(&sender.app.access, scope) {
+            match judge(scope) {
                 Ok(may_write) => {
                     entry.may_write = may_write;
                     sender.show(&mut entry.subscription);
@@ -154,7 +151,7 @@ impl Joined {
             self.read(app, channel, out);
             bytes += out[before..].iter().map(Bytes::len).sum::<usize>();
         }
-        for (channel, catch_up) in self.behind.iter_mut().take(PAGES_MAX) {
+        for (channel, catch_up) in self.behind.reading() {
             if let Some(index) = index(&self.channels, *channel).filter(|_| !catch_up.is_reading())
             {
                 let subscription = &self.channels[index].subscription;
@@ -165,7 +162,7 @@ impl Joined {
     }
 
     pub fn poll_page(&mut self, context: &mut Context<'_>) -> Option<(Uuid, Page)> {
-        let mut reading = self.behind.iter_mut().take(PAGES_MAX);
+        let mut reading = self.behind.reading();
         reading.find_map(
             |(channel, catch_up)| match pin!(catch_up.page()).poll(context) {
                 Poll::Ready(page) => Some((*channel, page)),
@@ -176,10 +173,8 @@ impl Joined {
 
     /// The channel goes to the end of those that are behind, or becomes live.
     pub fn take_page(&mut self, app: &App, channel: Uuid, page: Page, out: &mut Out) {
-        let position = self.behind.iter().position(|(id, _)| *id == channel);
-        let reading = position.and_then(|position| self.behind.remove(position));
-        let (Some((_, mut catch_up)), Some(index)) = (reading, index(&self.channels, channel))
-        else {
+        let reading = self.behind.remove(channel);
+        let (Some(mut catch_up), Some(index)) = (reading, index(&self.channels, channel)) else {
             return;
         };
         let entry = &mut self.channels[index];
@@ -191,14 +186,14 @@ impl Joined {
             Err(problem) => return self.remove(channel, Some(&problem), out),
         };
         app.counters.messages_out.add(frames.len() as u64);
+        let is_stalled = frames.is_empty();
         out.extend(frames);
         catch_up.taken();
         entry.is_behind = entry.subscription.is_behind();
         match entry.is_behind {
-            true => self.behind.push_back((channel, catch_up)),
+            true => self.behind.push(channel, catch_up, is_stalled),
             false => self.outlet.cursors(|cursors| cursors.set_due(channel)),
         }
-        self.behind.shrink_to(2 * self.behind.len());
     }
 
     fn read(&mut self, app: &App, channel: Uuid, out: &mut Out) {
@@ -224,7 +219,7 @@ impl Joined {
         match subscription.read(FLUSH_BYTES_MAX, out) {
             Reading::Behind => {
                 *is_behind = true;
-                return self.behind.push_back((channel, CatchUp::default()));
+                return self.behind.push(channel, CatchUp::default(), false);
             }
             Reading::Advanced(to) if to < subscription.head() => {
                 self.outlet.cursors(|cursors| cursors.set_due(channel))

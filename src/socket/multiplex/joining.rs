@@ -4,25 +4,28 @@
 //! on while its own session waits for a client that does not read.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
+use std::time::Duration;
 
 use accord_raft::Hold;
+use accord_raft::ReadError;
 use accord_raft::memory_of;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::Username;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::CHANNELS_MAX;
 use super::too_many_sends;
 use crate::access::Caller;
 use crate::access::Refusal;
-use crate::access::rates::Bucket;
+use crate::access::rates::Act;
+use crate::access::rates::Counted;
 use crate::access::rights::Right;
 use crate::access::rights::Scope;
 use crate::api::problem::Kind;
@@ -35,17 +38,30 @@ use crate::socket::request::Request;
 use crate::socket::sender::Sender;
 use crate::socket::subscribe::subscribe;
 
-/// Where there are rates: joins of one socket in a second, after as many at once as it may have channels.
-const JOINS_PER_SECOND: u32 = 50;
 /// Joins of all sockets that ask other nodes at once. Each takes some kilobytes meanwhile, and one that waits far less.
 static RUNNING: Semaphore = Semaphore::const_new(1_024);
+/// A join that takes longer waits for a leader: it goes on, but no longer in the way of others.
+const TURN_MAX: Duration = Duration::from_millis(500);
+const JOIN_MAX: Duration = Duration::from_secs(15);
+/// Memory for the deferred frames of one socket.
+const DEFERRED_BYTES_MAX: usize = 2 << 20;
+/// Where there are rates, so many channels of a socket count as one more connection of its user and its address.
+const CHANNELS_PER_CONNECTION: usize = 50;
 
 /// See the module.
 pub struct Joining {
     tasks: JoinSet<Attempt>,
     /// For each of their channels, the frames that came meanwhile.
-    deferred: BTreeMap<Uuid, Vec<(Parsed, Hold)>>,
-    rate: Bucket,
+    deferred: BTreeMap<Uuid, Vec<Deferred>>,
+    deferred_bytes: usize,
+    /// For the most channels that the socket has had.
+    connections: Vec<Vec<Counted>>,
+}
+
+struct Deferred {
+    frame: Parsed,
+    bytes: usize,
+    _memory: Hold,
 }
 
 /// What a client asked for.
@@ -75,7 +91,8 @@ impl Joining {
         Joining {
             tasks: JoinSet::new(),
             deferred: BTreeMap::new(),
-            rate: Bucket::new(JOINS_PER_SECOND, CHANNELS_MAX as u32, Instant::now()),
+            deferred_bytes: 0,
+            connections: Vec::new(),
         }
     }
 
@@ -87,28 +104,31 @@ impl Joining {
         self.deferred.contains_key(&channel)
     }
 
-    pub fn begin(&mut self, sender: &Sender, join: Join) -> Result<(), Problem> {
+    /// The socket has `channels` already.
+    pub fn begin(&mut self, sender: &Sender, join: Join, channels: usize) -> Result<(), Problem> {
         // It is kept until the join ends, so it has the bound of any other nonce.
         join.nonce
             .as_deref()
             .map(IdempotencyKey::parse)
             .transpose()?;
         let app = Arc::clone(&sender.app);
-        if app.access.config.rates.is_some() && !self.rate.allows(Instant::now()) {
-            let detail =
-                format!("The limit for joins of one socket is {JOINS_PER_SECOND} a second.");
-            return Err(Problem::new(Kind::TooFast, detail));
+        let caller = sender.permit.caller().clone();
+        let refused = |refusal| sender.refuse("join", join.scope(), refusal);
+        caller.count(&app.access, Act::Join).map_err(refused)?;
+        if channels / CHANNELS_PER_CONNECTION > self.connections.len() {
+            self.connections
+                .push(caller.open_stream(&app.access).map_err(refused)?);
         }
         let place = Arc::clone(&app.joins).try_acquire_owned().map_err(|_| {
             let detail =
                 "This node's sockets have as many channels as its memory holds. Try another node.";
             Problem::new(Kind::Overloaded, detail)
         })?;
-        let (caller, username) = (sender.permit.caller().clone(), sender.username.clone());
+        let username = sender.username.clone();
         self.deferred.insert(join.channel, Vec::new());
         self.tasks.spawn(async move {
-            let _turn = RUNNING.acquire().await;
-            let outcome = Box::pin(join.run(&app, &caller, &username)).await;
+            let turn = RUNNING.acquire().await;
+            let outcome = Box::pin(in_time(turn, join.run(&app, &caller, &username))).await;
             Attempt {
                 join,
                 outcome,
@@ -134,10 +154,12 @@ impl Joining {
             Request::Send { message, .. } => message.len(),
             _ => 0,
         };
-        let memory = app
-            .node
-            .commands()
-            .try_hold(memory_of(text_bytes + nonce.map_or(0, str::len)));
+        let (bytes, commands) = (
+            memory_of(text_bytes + nonce.map_or(0, str::len)),
+            app.node.commands(),
+        );
+        let fits = self.deferred_bytes < DEFERRED_BYTES_MAX && !commands.is_tight();
+        let memory = fits.then(|| commands.try_hold(bytes)).flatten();
         let detail =
             "Too many writes are waiting; nothing was done. Try again when the channel is joined.";
         let memory = memory.ok_or_else(|| Problem::new(Kind::Overloaded, detail))?;
@@ -146,7 +168,12 @@ impl Joining {
             channel: Some(channel),
             request: Ok(request),
         };
-        waiting.push((frame, memory));
+        self.deferred_bytes += bytes;
+        waiting.push(Deferred {
+            frame,
+            bytes,
+            _memory: memory,
+        });
         Ok(())
     }
 
@@ -169,7 +196,8 @@ impl Joining {
             // An empty map keeps a node, which is more than three channels take.
             self.deferred.clear();
         }
-        frames.into_iter().map(|(frame, _memory)| frame)
+        self.deferred_bytes -= frames.iter().map(|it| it.bytes).sum::<usize>();
+        frames.into_iter().map(|it| it.frame)
     }
 }
 
@@ -200,5 +228,33 @@ impl Join {
         subscribe(app, &channel, self.after)
             .await
             .map_err(Failure::Other)
+    }
+}
+
+async fn in_time<T>(
+    turn: impl Sized,
+    join: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut join = pin!(join);
+    if let Ok(outcome) = timeout(TURN_MAX, &mut join).await {
+        return outcome;
+    }
+    drop(turn);
+    let late = |_| Failure::Other(Problem::of_read(ReadError::NoLeader, Subject::Channel));
+    timeout(JOIN_MAX, join).await.map_err(late)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_join_that_hangs_gives_up_its_turn_and_then_fails() {
+        let turns = Arc::new(Semaphore::new(1));
+        let turn = Arc::clone(&turns).acquire_owned().await;
+        let hanging = tokio::spawn(in_time::<()>(turn, std::future::pending()));
+        let _next = turns.acquire().await;
+        assert!(!hanging.is_finished());
+        assert!(matches!(hanging.await, Ok(Err(Failure::Other(problem))) if problem.passes()));
     }
 }

@@ -3,6 +3,7 @@
 //! Invariants: the frames of one channel are carried out in the order in which they came, and its acks leave in that
 //! order; what one channel waits for or is refused neither ends the socket nor stops its reading.
 
+mod behind;
 mod joined;
 mod joining;
 
@@ -14,6 +15,8 @@ use std::task::Poll;
 use std::task::Waker;
 
 use accord_raft::Pending;
+use futures_util::FutureExt as _;
+use tokio::task::unconstrained;
 use uuid::Uuid;
 
 use super::channels::Channels;
@@ -26,7 +29,6 @@ use super::request::Request;
 use super::sender::Sender;
 use super::unacked::Receipt;
 use super::unacked::Unacked;
-use super::wire::FLUSH_BYTES_MAX;
 use crate::api::problem::Kind;
 use crate::api::problem::Problem;
 use crate::app::App;
@@ -44,6 +46,10 @@ use joining::Joining;
 const CHANNELS_MAX: usize = 1_000;
 /// Joins that are answered in one turn: each may list a hundred users.
 const TURN_JOINS_MAX: usize = 16;
+/// With so many unanswered sends in all, or so much text in them, the socket is not read on. That is several times
+/// what one channel can have by default.
+const UNACKED_MAX: usize = 10_000;
+const UNACKED_BYTES_MAX: usize = 6 << 20;
 
 /// See the module.
 pub struct Multiplex {
@@ -82,14 +88,13 @@ impl Multiplex {
                 .joining
                 .defer(&sender.app, channel, nonce.as_deref(), request);
         }
+        let channels = self.joining.count() + self.joined.count();
         match (request, self.joined.target(channel)) {
             (Request::Join { .. }, Some(_)) => Err(Problem::new(
                 Kind::AlreadyJoined,
                 "This socket has joined the channel already.",
             )),
-            (Request::Join { .. }, None)
-                if self.joining.count() + self.joined.count() >= CHANNELS_MAX =>
-            {
+            (Request::Join { .. }, None) if channels >= CHANNELS_MAX => {
                 let detail = format!(
                     "A socket has at most {CHANNELS_MAX} channels. Leave one, or open another socket."
                 );
@@ -103,6 +108,7 @@ impl Multiplex {
                     after,
                     nonce: nonce.clone(),
                 },
+                channels,
             ),
             (_, None) => Err(Problem::new(
                 Kind::NotJoined,
@@ -148,7 +154,52 @@ impl Multiplex {
             out.push(named(&error, join.channel));
         }
         for frame in self.joining.end(join.channel) {
-            self.take(sender, frame, out);
+            // No refusal counts against the client, which could not know how the join would end.
+            self.answer(sender, frame, out);
+        }
+    }
+
+    /// Carries a frame out or refuses it. True if that was the client's fault.
+    fn answer(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) -> bool {
+        let Parsed {
+            mut nonce,
+            channel,
+            request,
+        } = frame;
+        let done = match (request, channel) {
+            (Ok(request), Some(channel)) => {
+                self.carry_out(sender, channel, &mut nonce, request, out)
+            }
+            (Ok(_), None) => Err(FrameError::BadId("channel").into()),
+            (Err(error), _) => Err(error.into()),
+        };
+        done.is_err_and(|problem| {
+            let is_at_fault = problem.status().is_client_error();
+            let error = sender.error(channel, nonce.as_deref(), problem);
+            out.push(
+                channel
+                    .map(|channel| named(&error, channel))
+                    .unwrap_or(error),
+            );
+            is_at_fault
+        })
+    }
+
+    fn take_ready(&mut self, sender: &mut Sender, out: &mut Out) {
+        for _ in 0..TURN_JOINS_MAX {
+            match self.joining.poll(&mut Context::from_waker(Waker::noop())) {
+                Some(attempt) => self.end_join(sender, attempt, out),
+                None => break,
+            }
+        }
+        self.unacked.retain_mut(|(channel, unacked)| {
+            while let Some(receipt) = unacked.try_next() {
+                out.push(named(&sender.answer(*channel, receipt, true), *channel));
+            }
+            !unacked.is_empty()
+        });
+        if self.unacked.is_empty() {
+            self.unacked = Vec::new();
         }
     }
 
@@ -191,9 +242,12 @@ impl Channels for Multiplex {
         self.unacked.is_empty()
     }
 
-    /// Only the whole node's lack of memory holds a client back.
     fn may_send(&self, app: &App) -> bool {
-        self.is_answered() || !app.node.commands().is_tight()
+        let sum = |of: fn(&Unacked<Pending>) -> usize| {
+            self.unacked.iter().map(|(_, it)| of(it)).sum::<usize>()
+        };
+        let fits = sum(Unacked::len) < UNACKED_MAX && sum(Unacked::bytes) < UNACKED_BYTES_MAX;
+        self.is_answered() || fits && !app.node.commands().is_tight()
     }
 
     fn delegate(&self) {
@@ -235,24 +289,8 @@ impl Channels for Multiplex {
     }
 
     fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
-        let Parsed {
-            mut nonce,
-            channel,
-            request,
-        } = frame;
-        let Some(channel) = channel else {
-            let error = request.err().unwrap_or(FrameError::BadId("channel"));
-            return self.refuse(sender, nonce, error.into(), out);
-        };
-        let request = request.map_err(Problem::from);
-        if let Err(problem) =
-            request.and_then(|request| self.carry_out(sender, channel, &mut nonce, request, out))
-        {
+        if self.answer(sender, frame, out) {
             sender.count_idle_frame();
-            out.push(named(
-                &sender.error(Some(channel), nonce.as_deref(), problem),
-                channel,
-            ));
         }
     }
 
@@ -268,28 +306,8 @@ impl Channels for Multiplex {
     }
 
     fn drain(&mut self, sender: &mut Sender, out: &mut Out) {
-        for _ in 0..TURN_JOINS_MAX {
-            match self.joining.poll(&mut Context::from_waker(Waker::noop())) {
-                Some(attempt) => self.end_join(sender, attempt, out),
-                None => break,
-            }
-        }
-        let mut bytes = 0;
-        self.unacked.retain_mut(|(channel, unacked)| {
-            while bytes < FLUSH_BYTES_MAX
-                && let Some(receipt) = unacked.try_next()
-            {
-                let frame = named(&sender.answer(*channel, receipt, true), *channel);
-                bytes += frame.len();
-                out.push(frame);
-            }
-            !unacked.is_empty()
-        });
-        match self.unacked.is_empty() {
-            true => self.unacked = Vec::new(),
-            // The next turn begins with another channel.
-            false => self.unacked.rotate_left(1),
-        }
+        // Reading may have used up the task's budget, and tokio would then hide what is ready.
+        unconstrained(async { self.take_ready(sender, out) }).now_or_never();
     }
 }
 

@@ -60,3 +60,23 @@ fn each_channel_has_its_own_rights_and_is_left_when_they_end() {
         assert_eq!(close_code(ada).await, 4403);
     });
 }
+
+#[test]
+fn many_channels_count_as_more_connections() {
+    run(120, async {
+        let it = Guarded::start(1, "[rates]\nuser_connections_max = 1\n").await;
+        let mut ada = it
+            .user(1, "ada --allow read")
+            .connect_many("ada")
+            .await
+            .unwrap();
+        for _ in 0..50 {
+            join(&mut ada, &it.admin.new_channel().await.unwrap()).await;
+        }
+        ask(&mut ada, "join", &it.channel, json!({})).await;
+        assert_eq!(
+            next(&mut ada, "error", &it.channel).await["problem"],
+            "/problems/too-many-connections"
+        );
+    });
+}

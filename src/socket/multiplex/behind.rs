@@ -1,0 +1,59 @@
+//! Which of a socket's channels read their next page of history.
+
+use std::collections::VecDeque;
+
+use uuid::Uuid;
+
+use crate::delivery::CatchUp;
+
+/// Pages that one socket reads at once. A client that stops reading holds their memory.
+const PAGES_MAX: usize = 4;
+
+/// The channels that are behind, in the order of their turns.
+#[derive(Default)]
+pub struct Behind {
+    moving: VecDeque<(Uuid, CatchUp)>,
+    /// Their last page could not be read. They try again one at a time, beside the others.
+    stalled: VecDeque<(Uuid, CatchUp)>,
+}
+
+impl Behind {
+    pub fn push(&mut self, channel: Uuid, catch_up: CatchUp, is_stalled: bool) {
+        match is_stalled {
+            true => self.stalled.push_back((channel, catch_up)),
+            false => self.moving.push_back((channel, catch_up)),
+        }
+    }
+
+    pub fn reading(&mut self) -> impl Iterator<Item = &mut (Uuid, CatchUp)> {
+        let moving = self.moving.iter_mut().take(PAGES_MAX);
+        self.stalled.front_mut().into_iter().chain(moving)
+    }
+
+    pub fn remove(&mut self, channel: Uuid) -> Option<CatchUp> {
+        [&mut self.moving, &mut self.stalled]
+            .into_iter()
+            .find_map(|queue| {
+                let (_, catch_up) =
+                    queue.remove(queue.iter().position(|(id, _)| *id == channel)?)?;
+                queue.shrink_to(2 * queue.len());
+                Some(catch_up)
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn channels_that_cannot_be_read_take_no_turn_of_the_others() {
+        let mut behind = Behind::default();
+        for id in 0..20 {
+            behind.push(Uuid::from_u128(id), CatchUp::default(), id < 10);
+        }
+        assert!(behind.remove(Uuid::from_u128(11)).is_some());
+        let reading: Vec<_> = behind.reading().map(|(id, _)| id.as_u128()).collect();
+        assert_eq!(reading, [0, 10, 12, 13, 14]);
+    }
+}
