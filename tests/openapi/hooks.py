@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import schemathesis
-from schemathesis.openapi.checks import RejectedPositiveData
+from schemathesis.openapi.checks import EnsureResourceAvailability, RejectedPositiveData, UseAfterFree
 
 IDS = json.loads(Path("ids.json").read_text())
 UUID = "[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
@@ -71,6 +71,10 @@ def after_call(context, case, response):
 
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
+    """True keeps the failure."""
+    if isinstance(failure, EnsureResourceAvailability | UseAfterFree):
+        # A stale read may miss the write before it.
+        return "consistency=stale" not in response.request.url
     if not isinstance(failure, RejectedPositiveData) or not response.content:
         return True
     detail = response.json()["detail"]
