@@ -1,7 +1,8 @@
 //! `accord`: one node of a replicated message store, or a local cluster of them.
 //!
 //! This file is the command line; `serve` is a node's life, `dev` the supervisor of a local
-//! cluster, `bench` what measures one. The modules below them, from the outside in: `listen`
+//! cluster, `bench` what measures one, `client` the commands that use one.
+//! The modules below them, from the outside in: `listen`
 //! and `tls` (connections), `api` (requests), `access` (who may),
 //! `socket` (WebSockets), `delivery` (committed messages on their way
 //! to sockets), `agents` (commands and those who answer them). Consensus and
@@ -12,6 +13,7 @@ mod agents;
 mod api;
 mod app;
 mod bench;
+mod client;
 mod config;
 mod counters;
 mod credentials;
@@ -88,6 +90,8 @@ enum Command {
     /// Data and the generated configuration stay in the data directory over restarts. On a terminal
     /// the keys 1, 2, 3 … kill a node (SIGKILL) or start it again, s shows the state, q quits.
     Dev(dev::Options),
+    #[command(flatten)]
+    Client(client::Command),
     /// Measure a cluster from outside: throughput, latency, what a message costs.
     ///
     /// Opens plain WebSockets on all nodes, sends, and checks on each socket that nothing is missing,
@@ -132,6 +136,7 @@ fn main() -> ExitCode {
         Command::Rejoin(options) => rejoin::run(&options),
         Command::Recover(options) => recover::run(&options),
         Command::Dev(options) => run_dev(options),
+        Command::Client(command) => return client::run(command),
         Command::Bench(options) => run_bench(*options),
         Command::Init(options) => init::run(&options).map_err(Into::into),
         Command::Token(options) => credentials::token::run(options),

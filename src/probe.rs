@@ -13,8 +13,7 @@ use crate::outbound::Connector;
 use crate::outbound::Endpoint;
 use crate::tls;
 
-/// Holds a token or key that may manage, where the configuration has no secret to sign one with. It is no flag:
-/// those can be read by everybody on the machine.
+/// Holds the token or key that commands send. It has no flag, because every user of the machine can read flags.
 pub const TOKEN_VARIABLE: &str = "ACCORD_TOKEN";
 /// A node answers at once or is not there.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -22,6 +21,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const TRIES_MAX: usize = 5;
 /// Longer than any command asks.
 const TOKEN_VALID: Duration = Duration::from_secs(3_600);
+
+/// Without the line break that a secret's file tends to end with.
+pub fn token_from_environment() -> Option<String> {
+    let token = std::env::var(TOKEN_VARIABLE).ok()?;
+    Some(token.trim().to_owned()).filter(|token| !token.is_empty())
+}
 
 pub struct Probe {
     connector: Connector,
@@ -32,9 +37,6 @@ pub struct Probe {
 impl Probe {
     /// What cannot be read is left out, and shows when a node refuses.
     pub fn new(config: &Config) -> Probe {
-        let given = std::env::var(TOKEN_VARIABLE)
-            .ok()
-            .filter(|token| !token.is_empty());
         let signed = || {
             let grant = serde_json::json!({ "server": "*", "allow": [Right::Manage] });
             token::sign(config.access.auth.as_ref()?, "accord", grant, TOKEN_VALID).ok()
@@ -47,7 +49,7 @@ impl Probe {
         Probe {
             connector: Connector::new(authorities.unwrap_or_default()),
             scheme: config.tls.scheme(),
-            token: given.or_else(signed),
+            token: token_from_environment().or_else(signed),
         }
     }
 

@@ -1,0 +1,172 @@
+//! `accord servers` and `accord channels`, and how a name becomes an id.
+
+use accord_raft::names::ServerName;
+use hyper::header::HeaderMap;
+use hyper::header::LINK;
+use serde::Deserialize;
+use serde::Serialize;
+use serde_json::json;
+use uuid::Uuid;
+
+use super::error::Error;
+use super::http::Call;
+use super::nodes::Nodes;
+use super::output::Output;
+use super::output::table;
+
+/// The most that a node gives.
+pub const PAGE_ITEMS: usize = 1_000;
+/// How many ids an error offers for an ambiguous name.
+const CANDIDATES_MAX: usize = 5;
+
+#[derive(Debug, clap::Args)]
+pub struct ServersOptions {
+    /// Create a server of this name unless there is one, and show it alone
+    #[arg(long, value_name = "NAME")]
+    create: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ChannelsOptions {
+    /// The server's name or id
+    server: String,
+    /// Create a channel of this name unless there is one, and show it alone
+    #[arg(long, value_name = "NAME")]
+    create: Option<String>,
+}
+
+pub async fn servers(nodes: &Nodes, output: Output, options: ServersOptions) -> Result<(), Error> {
+    List::Servers.show(nodes, output, options.create).await
+}
+
+pub async fn channels(
+    nodes: &Nodes,
+    output: Output,
+    options: ChannelsOptions,
+) -> Result<(), Error> {
+    let server = List::Servers.resolve(nodes, &options.server).await?;
+    List::Channels(server)
+        .show(nodes, output, options.create)
+        .await
+}
+
+#[derive(Clone, Copy)]
+pub enum List {
+    Servers,
+    Channels(Uuid),
+}
+
+#[derive(Deserialize, Serialize)]
+struct Entry {
+    id: Uuid,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server_id: Option<Uuid>,
+}
+
+impl List {
+    /// An id is not looked up: a caller may have the right to write without that to list.
+    pub async fn resolve(self, nodes: &Nodes, name_or_id: &str) -> Result<Uuid, Error> {
+        if let Ok(id) = name_or_id.parse::<uuid::fmt::Hyphenated>() {
+            return Ok(id.into_uuid());
+        }
+        let noun = self.noun();
+        match self.find(nodes, name_or_id).await? {
+            Some(entry) => Ok(entry.id),
+            None => Err(Error::NotFound(format!(
+                "there is no {noun} \"{name_or_id}\"; `accord {noun}s` lists and creates them"
+            ))),
+        }
+    }
+
+    async fn show(
+        self,
+        nodes: &Nodes,
+        output: Output,
+        create: Option<String>,
+    ) -> Result<(), Error> {
+        let Some(name) = create else {
+            let entries = self.read(nodes, |_| true).await?;
+            return output.print(&entries, || entry_table(&entries));
+        };
+        let entry = match self.find(nodes, &name).await? {
+            Some(entry) => entry,
+            None => {
+                let call = Call::post(
+                    self.path(),
+                    &Uuid::now_v7().to_string(),
+                    &json!({ "name": name }),
+                );
+                nodes.fetch(&call).await?.into_body()
+            }
+        };
+        output.print(&entry, || entry_table(std::slice::from_ref(&entry)))
+    }
+
+    async fn find(self, nodes: &Nodes, name: &str) -> Result<Option<Entry>, Error> {
+        // Both kinds of name are stored trimmed and composed.
+        let Ok(name) = ServerName::parse(name) else {
+            return Ok(None);
+        };
+        let mut found = self
+            .read(nodes, |entry| entry.name == name.as_str())
+            .await?;
+        if found.len() <= 1 {
+            return Ok(found.pop());
+        }
+        let ids: Vec<_> = found
+            .iter()
+            .take(CANDIDATES_MAX)
+            .map(|entry| entry.id.to_string())
+            .collect();
+        let (count, noun, ids) = (found.len(), self.noun(), ids.join(", "));
+        Err(Error::Input(format!(
+            "{count} {noun}s are called \"{name}\"; use an id: {ids}"
+        )))
+    }
+
+    async fn read(
+        self,
+        nodes: &Nodes,
+        is_wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<Vec<Entry>, Error> {
+        let mut entries = Vec::new();
+        let mut next = Some(format!("limit={PAGE_ITEMS}"));
+        while let Some(query) = next {
+            let call = Call::get(format!("{}?{query}", self.path()));
+            let page = nodes.fetch::<Vec<Entry>>(&call).await?;
+            next = next_query(page.headers());
+            entries.extend(page.into_body().into_iter().filter(&is_wanted));
+        }
+        Ok(entries)
+    }
+
+    pub fn path(self) -> String {
+        match self {
+            List::Servers => "api/servers".to_owned(),
+            List::Channels(server) => format!("api/servers/{server}/channels"),
+        }
+    }
+
+    fn noun(self) -> &'static str {
+        match self {
+            List::Servers => "server",
+            List::Channels(_) => "channel",
+        }
+    }
+}
+
+/// The query of `Link: <PATH?QUERY>; rel="next"`. Its path lacks the prefix of a proxy.
+fn next_query(headers: &HeaderMap) -> Option<String> {
+    let (target, _) = headers.get(LINK)?.to_str().ok()?.split_once('>')?;
+    Some(target.split_once('?')?.1.to_owned())
+}
+
+fn entry_table(entries: &[Entry]) -> String {
+    table(
+        ["ID", "NAME"],
+        entries
+            .iter()
+            .map(|entry| [entry.id.to_string(), entry.name.clone()]),
+    )
+}

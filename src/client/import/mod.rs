@@ -1,0 +1,144 @@
+//! `accord import`: read and check a file, find what the channel has of it already, and post the rest.
+//!
+//! The channel itself is the record of progress. So an import can be continued from any machine, also after
+//! the cluster has forgotten the idempotency keys.
+
+mod csv;
+mod file;
+mod json;
+mod pipeline;
+mod plan;
+mod record;
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::channel::Channel;
+use super::channel::ChannelName;
+use super::channel::Message;
+use super::error::Error;
+use super::http::Call;
+use super::nodes::Nodes;
+use super::output::Output;
+use super::output::note;
+use crate::agents::command;
+use plan::Plan;
+use record::Record;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    channel: ChannelName,
+    /// JSON lines, a JSON array or CSV, with "username" and "message"; - is standard input
+    file: PathBuf,
+    /// The author of messages that name none
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Add to a channel that is in use, after this message; posts one message at a time
+    #[arg(long, value_name = "SEQ")]
+    after: Option<u64>,
+    /// Check everything, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Serialize)]
+struct Summary {
+    imported: usize,
+    already_present: usize,
+    without_text: usize,
+    dry_run: bool,
+}
+
+pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
+    let contents = file::read(&options.file, options.user.as_deref());
+    let mut contents =
+        contents.map_err(|error| error.context(options.file.display().to_string()))?;
+    let channel = options.channel.resolve(nodes).await?;
+    escape_commands(nodes, &mut contents.records).await?;
+    let plan = Plan::new(&channel, &contents.records, options.after).await?;
+    preflight(&channel, &plan).await?;
+    let summary = Summary {
+        imported: plan.pending.len(),
+        already_present: contents.records.len() - plan.pending.len(),
+        without_text: contents.without_text,
+        dry_run: options.dry_run,
+    };
+    if !options.dry_run {
+        pipeline::write(&channel, plan).await?;
+    }
+    output.print(&summary, || summary.to_text())
+}
+
+/// An old `/ask` must not call its agent again; behind a space it is ordinary text.
+async fn escape_commands(nodes: &Nodes, records: &mut [Record]) -> Result<(), Error> {
+    #[derive(Deserialize)]
+    struct Agent {
+        commands: Vec<String>,
+    }
+    let agents: Vec<Agent> = nodes.fetch(&Call::get("api/agents")).await?.into_body();
+    let is_known = |word: &str| {
+        let mut commands = agents.iter().flat_map(|agent| &agent.commands);
+        commands.any(|command| command.trim_start_matches('/').eq_ignore_ascii_case(word))
+    };
+    let mut count = 0;
+    for record in records {
+        if command::spoken(&record.message).is_some_and(|spoken| is_known(spoken.word)) {
+            record.message.insert(0, ' ');
+            count += 1;
+        }
+    }
+    if count > 0 {
+        note(&format!(
+            "commands to agents get a leading space, so that they do not run again ({count} in the file)"
+        ));
+    }
+    Ok(())
+}
+
+/// Has the cluster judge what only it can: its size limit, and the right to write under several names.
+async fn preflight(channel: &Channel<'_>, plan: &Plan<'_>) -> Result<(), Error> {
+    let mut pending = plan.pending.iter().map(|index| &plan.records[*index]);
+    let Some(longest) = pending.clone().max_by_key(|record| record.message.len()) else {
+        return Ok(());
+    };
+    let other_author = pending.find(|record| record.username != longest.username);
+    for record in std::iter::once(longest).chain(other_author) {
+        // No channel has this head: a valid post is answered 412, and is not written.
+        let call = channel
+            .post_call(&Uuid::now_v7().to_string(), &record.post(None))
+            .header("if-match", format!("\"{}\"", u64::MAX));
+        match channel.nodes.fetch::<Message>(&call).await {
+            Err(error) if error.status() == Some(412) => {}
+            Err(error) => return Err(error.context(record.place.to_string())),
+            Ok(_) => return Err(Error::Protocol("If-Match was ignored".to_owned())),
+        }
+    }
+    Ok(())
+}
+
+impl Summary {
+    fn to_text(&self) -> String {
+        let verb = if self.dry_run {
+            "Would import"
+        } else {
+            "Imported"
+        };
+        let noun = if self.imported == 1 {
+            "message"
+        } else {
+            "messages"
+        };
+        let mut text = format!("{verb} {} {noun}", self.imported);
+        if self.already_present > 0 {
+            text += &format!("; {} already in the channel", self.already_present);
+        }
+        if self.without_text > 0 {
+            text += &format!("; {} without text left out", self.without_text);
+        }
+        text + "."
+    }
+}

@@ -1,0 +1,112 @@
+//! The commands that use a running cluster as any client does, over its public HTTP API.
+//!
+//! Invariants: standard output carries results only, so that it can be piped; text from a node or a file
+//! reaches a terminal without control characters; every write has an idempotency key, so that it can be
+//! repeated on another node.
+
+mod channel;
+mod directory;
+mod error;
+mod http;
+mod import;
+mod nodes;
+mod output;
+mod progress;
+mod send;
+mod status;
+mod tail;
+
+use std::process::ExitCode;
+
+use error::Error;
+use nodes::Nodes;
+use output::Output;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Show a cluster's nodes and what needs mending.
+    Status(Common),
+    /// List the servers, or create one.
+    Servers(Arguments<directory::ServersOptions>),
+    /// List the channels of a server, or create one.
+    Channels(Arguments<directory::ChannelsOptions>),
+    /// Print a channel's last messages, and then each new one.
+    ///
+    /// When a node fails, another one continues without a gap. To export a channel:
+    /// accord tail SERVER CHANNEL --after 0 --no-follow --json
+    Tail(Arguments<tail::Options>),
+    /// Post a message, exactly once.
+    Send(Arguments<send::Options>),
+    /// Post the messages of a JSON or CSV file, exactly once and in order.
+    ///
+    /// The whole file is checked before anything is written. Run the command again to continue an
+    /// interrupted import. The messages get new ids, and the time of the import as their timestamp.
+    Import(Arguments<import::Options>),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments<T: clap::Args> {
+    #[command(flatten)]
+    own: T,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "A token or API key is read from ACCORD_TOKEN.\n\
+    Exit codes: 0 done, 1 other failure, 2 bad input, 3 unavailable, 4 not allowed, 5 not found, 6 degraded.")]
+pub struct Common {
+    /// Print JSON, for programs
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: nodes::ConnectionOptions,
+}
+
+pub fn run(command: Command) -> ExitCode {
+    let result = match command {
+        Command::Status(common) => execute(common, status::run),
+        Command::Servers(arguments) => arguments.execute(directory::servers),
+        Command::Channels(arguments) => arguments.execute(directory::channels),
+        Command::Tail(arguments) => arguments.execute(tail::run),
+        Command::Send(arguments) => arguments.execute(send::run),
+        Command::Import(arguments) => arguments.execute(import::run),
+    };
+    match result {
+        Ok(()) | Err(Error::OutputClosed) => ExitCode::SUCCESS,
+        Err(error) => {
+            output::note(&error.to_string());
+            ExitCode::from(error.exit_code())
+        }
+    }
+}
+
+impl<T: clap::Args> Arguments<T> {
+    fn execute(
+        self,
+        command: impl AsyncFnOnce(&Nodes, Output, T) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        execute(self.common, async |nodes, output| {
+            command(nodes, output, self.own).await
+        })
+    }
+}
+
+fn execute(
+    common: Common,
+    command: impl AsyncFnOnce(&Nodes, Output) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let nodes = Nodes::new(common.connection)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(command(
+        &nodes,
+        Output {
+            is_json: common.json,
+        },
+    ));
+    // A name lookup that hangs must not hold the process.
+    runtime.shutdown_background();
+    result
+}

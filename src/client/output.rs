@@ -1,0 +1,92 @@
+//! What the commands print. Text from outside is escaped here, so that it cannot steer a terminal.
+
+use std::io;
+use std::io::IsTerminal as _;
+use std::io::Write as _;
+
+use rustix::event::PollFd;
+use rustix::event::PollFlags;
+use rustix::event::Timespec;
+use rustix::event::poll;
+use serde::Serialize;
+
+use super::error::Error;
+
+/// Back to the start of the line, and erase it.
+pub const CLEAR_LINE: &str = "\r\x1b[K";
+
+#[derive(Clone, Copy)]
+pub struct Output {
+    pub is_json: bool,
+}
+
+impl Output {
+    /// Prints a result as one line of JSON, or as `text`, which the caller has made [`printable`].
+    pub fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Error> {
+        let line = match self.is_json {
+            // JSON allows DEL and the C1 controls unescaped.
+            true => printable(&serde_json::to_string(value)?),
+            false => text(),
+        };
+        writeln!(io::stdout(), "{line}").map_err(|error| match error.kind() {
+            io::ErrorKind::BrokenPipe => Error::OutputClosed,
+            _ => Error::Io(error).context("cannot write the output"),
+        })
+    }
+
+    /// Notices a closed pipe without writing to it.
+    pub fn check_open(self) -> Result<(), Error> {
+        let stdout = io::stdout();
+        // Errors and hang-ups are reported without being asked for.
+        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+        match poll(&mut watched, Some(&Timespec::default())) {
+            Ok(1) => Err(Error::OutputClosed),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A line on standard error, in place of a progress line if one is shown.
+pub fn note(text: &str) {
+    let clear = if can_redraw() { CLEAR_LINE } else { "" };
+    // There is no other place to report this failure.
+    let _ = writeln!(io::stderr(), "{clear}accord: {}", printable(text));
+}
+
+pub fn can_redraw() -> bool {
+    io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
+}
+
+/// Writes control characters, line separators and overrides of the text direction as JSON escapes.
+pub fn printable(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for char in text.chars() {
+        if char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            safe.push_str(&format!("\\u{:04x}", u32::from(char)));
+        } else {
+            safe.push(char);
+        }
+    }
+    safe
+}
+
+/// Aligned columns. Free text belongs in the last one, where wide characters shift nothing.
+pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let mut lines = vec![header.map(str::to_owned)];
+    lines.extend(rows.map(|row| row.map(|cell| printable(&cell))));
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        lines
+            .iter()
+            .map(|line| line[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    });
+    let align = |line: &[String; N]| {
+        let cells = line
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    lines.iter().map(align).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,70 @@
+//! How far long work is, on standard error: one line that is redrawn on a terminal, a line now and then in a log.
+
+use std::io;
+use std::io::Write as _;
+use std::time::Duration;
+use std::time::Instant;
+
+use super::output::CLEAR_LINE;
+use super::output::can_redraw;
+use super::output::note;
+
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+pub struct Progress {
+    verb: &'static str,
+    total: u64,
+    began: Instant,
+    shown: Instant,
+    redraws: bool,
+}
+
+impl Progress {
+    pub fn new(verb: &'static str, total: u64) -> Progress {
+        let now = Instant::now();
+        Progress {
+            verb,
+            total,
+            began: now,
+            shown: now,
+            redraws: can_redraw(),
+        }
+    }
+
+    pub fn update(&mut self, done: u64) {
+        let interval = if self.redraws {
+            REDRAW_INTERVAL
+        } else {
+            LOG_INTERVAL
+        };
+        if done == 0 || self.shown.elapsed() < interval {
+            return;
+        }
+        self.shown = Instant::now();
+        let rate = done as f64 / self.began.elapsed().as_secs_f64();
+        let left_s = (self.total.saturating_sub(done) as f64 / rate).ceil();
+        let left = humantime::format_duration(Duration::from_secs(left_s as u64));
+        let line = format!(
+            "{} {done} of {} messages, {rate:.0}/s, {left} left",
+            self.verb, self.total
+        );
+        match self.redraws {
+            true => redraw(&line),
+            false => note(&line),
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.redraws {
+            redraw("");
+        }
+    }
+}
+
+fn redraw(line: &str) {
+    // The work goes on without a terminal.
+    let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
+}

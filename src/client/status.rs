@@ -1,0 +1,188 @@
+//! `accord status`: what each of the named nodes says of the cluster, in one table.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde::Serialize;
+use serde::de::IgnoredAny;
+
+use super::error::Error;
+use super::http::Call;
+use super::http::Node;
+use super::nodes::Nodes;
+use super::nodes::none_reachable;
+use super::output::Output;
+use super::output::note;
+use super::output::printable;
+use super::output::table;
+
+/// `GET /api/cluster`, and the node's readiness.
+#[derive(Deserialize)]
+struct View {
+    cluster: String,
+    node: u64,
+    nodes: Vec<Member>,
+    groups: Groups,
+    directory: Directory,
+    problems: Vec<String>,
+    #[serde(skip)]
+    is_ready: bool,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+struct Member {
+    id: u64,
+    api: Option<String>,
+    zone: Option<String>,
+    up: bool,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+struct Groups {
+    open: u64,
+    leading: u64,
+}
+
+#[derive(Deserialize)]
+struct Directory {
+    leader: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    cluster: &'a str,
+    health: &'static str,
+    directory_leader: Option<u64>,
+    nodes: Vec<Row<'a>>,
+    problems: BTreeSet<&'a String>,
+}
+
+/// `ready` and `groups` are known only of nodes that were asked.
+#[derive(Serialize)]
+struct Row<'a> {
+    #[serde(flatten)]
+    member: &'a Member,
+    ready: Option<bool>,
+    groups: Option<Groups>,
+}
+
+pub async fn run(nodes: &Nodes, output: Output) -> Result<(), Error> {
+    let views = ask_all(nodes).await?;
+    // A node that is cut off takes all others for dead.
+    let best = views.iter().find(|view| view.is_ready).unwrap_or(&views[0]);
+    let problems: BTreeSet<_> = views.iter().flat_map(|view| &view.problems).collect();
+    let (health, verdict) = if !best.is_ready {
+        (
+            "unavailable",
+            Err(Error::Unavailable("no node is ready".to_owned())),
+        )
+    } else if problems.is_empty() && best.nodes.iter().all(|member| member.up) {
+        ("healthy", Ok(()))
+    } else {
+        ("degraded", Err(Error::Degraded))
+    };
+    let rows = best.nodes.iter().map(|member| {
+        let own = views.iter().find(|view| view.node == member.id);
+        Row {
+            member,
+            ready: own.map(|view| view.is_ready),
+            groups: own.map(|view| view.groups),
+        }
+    });
+    let report = Report {
+        cluster: &best.cluster,
+        health,
+        directory_leader: best.directory.leader,
+        nodes: rows.collect(),
+        problems,
+    };
+    let printed = output.print(&report, || report.to_text());
+    verdict.and(printed)
+}
+
+/// At least one view. Nothing is retried: the question is how things are now.
+async fn ask_all(nodes: &Nodes) -> Result<Vec<View>, Error> {
+    let answers = join_all(nodes.all().iter().map(ask)).await;
+    let mut views = Vec::new();
+    let mut failure = none_reachable();
+    for (node, answer) in nodes.all().iter().zip(answers) {
+        match answer {
+            Ok(view) => views.push(view),
+            Err(error) if matches!(error.status(), Some(401 | 403)) => return Err(error),
+            Err(error) => {
+                note(&format!("{}: {error}", node.url));
+                if !matches!(error, Error::Unreachable(_)) {
+                    failure = Error::Unavailable("no node reported its status".to_owned());
+                }
+            }
+        }
+    }
+    if views.is_empty() {
+        Err(failure)
+    } else {
+        Ok(views)
+    }
+}
+
+async fn ask(node: &Node) -> Result<View, Error> {
+    let mut view: View = node.fetch(&Call::get("api/cluster")).await?.into_body();
+    match node.fetch::<IgnoredAny>(&Call::get("readyz")).await {
+        Ok(_) => view.is_ready = true,
+        Err(error) => view
+            .problems
+            .push(format!("node {} is not ready: {error}", view.node)),
+    }
+    Ok(view)
+}
+
+impl Report<'_> {
+    fn to_text(&self) -> String {
+        let header = [
+            "NODE",
+            "STATE",
+            "ADDRESS",
+            "GROUPS AWAKE",
+            "LEADING",
+            "ZONE",
+        ];
+        let nodes = table(header, self.nodes.iter().map(Row::cells));
+        let mut text = format!(
+            "Cluster \"{}\" is {}.\n\n{nodes}",
+            printable(self.cluster),
+            self.health
+        );
+        if !self.problems.is_empty() {
+            text.push_str("\n\nProblems:");
+            text.extend(
+                self.problems
+                    .iter()
+                    .map(|problem| format!("\n- {}", printable(problem))),
+            );
+        }
+        text
+    }
+}
+
+impl Row<'_> {
+    fn cells(&self) -> [String; 6] {
+        let state = match (self.ready, self.member.up) {
+            (Some(true), _) => "ready",
+            (Some(false), _) => "not ready",
+            (None, true) => "up",
+            (None, false) => "down",
+        };
+        [
+            self.member.id.to_string(),
+            state.to_owned(),
+            or_dash(self.member.api.as_ref()),
+            or_dash(self.groups.map(|groups| groups.open)),
+            or_dash(self.groups.map(|groups| groups.leading)),
+            or_dash(self.member.zone.as_ref()),
+        ]
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

@@ -1,0 +1,181 @@
+//! `accord tail`: history by pages, then a node's event stream.
+//!
+//! Invariant: each message that is printed has the seq after the one before it, whichever node it came from.
+
+use std::convert::Infallible;
+use std::io;
+use std::io::IsTerminal as _;
+use std::time::Duration;
+use std::time::Instant;
+
+use bytes::Bytes;
+use bytes::BytesMut;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use tokio::time::timeout;
+
+use super::channel::Channel;
+use super::channel::ChannelName;
+use super::channel::Message;
+use super::error::Error;
+use super::error::Problem;
+use super::http::BODY_BYTES_MAX;
+use super::http::Call;
+use super::nodes::Nodes;
+use super::nodes::Retry;
+use super::output::Output;
+use super::output::note;
+use super::progress::Progress;
+
+/// How often a silent stream looks whether its output still has a reader.
+const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A node that is frozen or cut off from the others keeps its streams open, so its readiness is checked when no
+/// message has come for this long.
+const READY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Two of the node's keep-alive comments are missing.
+const SILENCE_MAX: Duration = Duration::from_secs(35);
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    channel: ChannelName,
+    /// Begin with this many earlier messages
+    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 10)]
+    last: u64,
+    /// Begin after this message; 0 is the whole history
+    #[arg(long, value_name = "SEQ", conflicts_with = "last")]
+    after: Option<u64>,
+    /// End at the newest message
+    #[arg(long)]
+    no_follow: bool,
+    /// Wait for new messages (the default)
+    #[arg(short, long, conflicts_with = "no_follow")]
+    follow: bool,
+}
+
+pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
+    let channel = options.channel.resolve(nodes).await?;
+    let head = channel.head().await?;
+    let after = options.after.unwrap_or(head.saturating_sub(options.last));
+    let is_export = options.no_follow && !io::stdout().is_terminal();
+    let mut progress = is_export.then(|| Progress::new("read", head.saturating_sub(after)));
+    let print = |message: &Message| {
+        if let Some(progress) = &mut progress {
+            progress.update(message.seq.saturating_sub(after));
+        }
+        output.print(message, || message.to_text())
+    };
+    channel.read(after, head, print).await?;
+    if options.no_follow {
+        return Ok(());
+    }
+    let mut follower = Follower {
+        channel,
+        output,
+        cursor: head,
+        retry: nodes.endless_retry(),
+        checked: Instant::now(),
+        was_interrupted: false,
+    };
+    loop {
+        let Err(error) = follower.stream().await;
+        follower.was_interrupted = true;
+        output.check_open()?;
+        follower.retry.after(error).await?;
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Event {
+    Hello {
+        node: u64,
+    },
+    Message(Message),
+    Error(Problem),
+    #[serde(other)]
+    Other,
+}
+
+struct Follower<'a> {
+    channel: Channel<'a>,
+    output: Output,
+    /// The seq of the last message that was printed.
+    cursor: u64,
+    retry: Retry<'a>,
+    /// When the node last proved to be working.
+    checked: Instant,
+    was_interrupted: bool,
+}
+
+impl Follower<'_> {
+    /// Prints the current node's stream until it fails.
+    async fn stream(&mut self) -> Result<Infallible, Error> {
+        let call = self.channel.events_call(self.cursor);
+        let (_link, mut response) = self.channel.nodes.current().open(&call).await?;
+        let mut buffer = BytesMut::new();
+        while buffer.len() <= BODY_BYTES_MAX {
+            buffer.extend_from_slice(&self.next_chunk(response.body_mut()).await?);
+            // A node writes each event's data on one line.
+            while let Some(end) = memchr::memchr(b'\n', &buffer) {
+                if let Some(data) = buffer.split_to(end + 1).strip_prefix(b"data:") {
+                    self.handle(serde_json::from_slice(data)?)?;
+                }
+            }
+        }
+        Err(Error::Protocol("an event has no end".to_owned()))
+    }
+
+    async fn next_chunk(&mut self, body: &mut Incoming) -> Result<Bytes, Error> {
+        let began = Instant::now();
+        while began.elapsed() < SILENCE_MAX {
+            match timeout(OUTPUT_CHECK_INTERVAL, body.frame()).await {
+                Ok(Some(frame)) => return Ok(frame?.into_data().unwrap_or_default()),
+                Ok(None) => break,
+                Err(_) => self.output.check_open()?,
+            }
+            if self.checked.elapsed() >= READY_CHECK_INTERVAL {
+                let node = self.channel.nodes.current();
+                match node.fetch::<IgnoredAny>(&Call::get("readyz")).await {
+                    Err(error) if error.is_transient() => return Err(error),
+                    // A proxy may keep this path to itself.
+                    Ok(_) | Err(_) => self.mark_working(),
+                }
+            }
+        }
+        Err(Error::Unavailable("the stream ended".to_owned()))
+    }
+
+    fn handle(&mut self, event: Event) -> Result<(), Error> {
+        match event {
+            Event::Hello { node } if self.was_interrupted => {
+                self.checked = Instant::now();
+                note(&format!(
+                    "continuing on node {node} after message {}",
+                    self.cursor
+                ));
+            }
+            Event::Message(message) if message.seq == self.cursor + 1 => {
+                self.output.print(&message, || message.to_text())?;
+                self.cursor = message.seq;
+                self.mark_working();
+            }
+            Event::Message(message) => {
+                return Err(Error::Unavailable(format!(
+                    "message {} came after {}",
+                    message.seq, self.cursor
+                )));
+            }
+            Event::Error(problem) => return Err(Error::Refused(problem)),
+            Event::Hello { .. } | Event::Other => {}
+        }
+        Ok(())
+    }
+
+    fn mark_working(&mut self) {
+        self.checked = Instant::now();
+        self.retry = self.channel.nodes.endless_retry();
+    }
+}
