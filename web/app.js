@@ -1,5 +1,6 @@
 // All state of a signed-in page, and what the address selects: `#/cluster`, or `#/chat/SERVER/CHANNEL`.
 
+import { offerFocus } from "./chat/composer.js";
 import { Directory } from "./chat/directory.js";
 import { Room } from "./chat/room.js";
 import { Monitor } from "./cluster/monitor.js";
@@ -42,7 +43,7 @@ export class App {
 
   /** Makes the state follow the address. What the address leaves out stays as it is, or is the first of its list. */
   navigate() {
-    const { directory } = this;
+    const { directory, room: before } = this;
     const [server = directory.server ?? directory.servers?.[0]?.id, named] = location.hash.match(ID) ?? [];
     directory.select(server);
     if (this.isClusterShown) {
@@ -57,6 +58,7 @@ export class App {
     const place = this.isClusterShown ? "Cluster" : this.room && `#${directory.nameOf(this.room.channel.id)}`;
     document.title = place ? `${place} · Accord` : "Accord";
     redraw();
+    if (this.room !== before) requestAnimationFrame(offerFocus);
   }
 
   close() {

@@ -56,9 +56,9 @@ function top({ session, room, directory, isClusterShown }) {
 }
 
 /** @param {App} app */
-function outage({ session: { client } }) {
-  const { node, previous, reason } = client.state;
-  if (node || !reason) return nothing;
+function outage({ session: { client, hasOutage } }) {
+  const { previous, reason } = client.state;
+  if (!hasOutage) return nothing;
   const cause = previous ? `Lost node ${previous.id}` : "No WebSocket yet";
   return html`
     <p class="notice warn">

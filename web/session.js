@@ -8,6 +8,8 @@ import { storage } from "./ui/storage.js";
 /** @typedef {{username?: string, token?: string, cookie?: boolean}} Identity */
 
 const GOING_AWAY = 1001;
+/** A failover is over sooner, and should not flash a warning. */
+const OUTAGE_MS = 1_500;
 const TIMEOUT_MS = 8_000;
 
 export class Session {
@@ -18,7 +20,8 @@ export class Session {
   /** What happened when the connection last moved. */
   failover = "";
   onFailover = () => {};
-  #lostAt = 0;
+  /** @type {number | undefined} */
+  #lostAt;
 
   /**
    * @param {import("./site.js").Site} site
@@ -39,6 +42,10 @@ export class Session {
 
   get username() {
     return this.client.state.username ?? "";
+  }
+
+  get hasOutage() {
+    return this.#lostAt !== undefined && performance.now() - this.#lostAt >= OUTAGE_MS;
   }
 
   get isReadOnly() {
@@ -92,13 +99,21 @@ export class Session {
   }
 
   /** @param {import("../accord.js").ConnectionState} state */
-  #changed({ node, previous, code }) {
+  #changed({ node, previous, code, reason }) {
     redraw();
-    if (!node) this.#lostAt = performance.now();
-    if (!node || !previous) return;
-    const cause = code === GOING_AWAY ? `Node ${previous.id} shut down` : `Lost node ${previous.id}`;
-    const verb = node.id === previous.id ? "Reconnected" : "Moved";
-    this.failover = `${cause}. ${verb} to node ${node.id} in ${duration(performance.now() - this.#lostAt)}.`;
+    if (!node) {
+      this.#lostAt ??= performance.now();
+      setTimeout(redraw, OUTAGE_MS);
+      return;
+    }
+    const took = duration(performance.now() - (this.#lostAt ?? 0));
+    this.#lostAt = undefined;
+    // Without a majority the client tries all nodes again and again, and comes back to the same one.
+    if (!previous || previous.id === node.id) return;
+    let cause = `Lost node ${previous.id}`;
+    if (code === GOING_AWAY) cause = `Node ${previous.id} shut down`;
+    else if (reason?.includes("cannot serve")) cause = `Node ${previous.id} could not serve`;
+    this.failover = `${cause}. Moved to node ${node.id} in ${took}.`;
     this.announce(this.failover);
     this.onFailover();
   }

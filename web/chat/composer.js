@@ -1,7 +1,7 @@
 // Writing: Enter sends, Shift+Enter breaks the line, a slash offers the agents' commands.
 
 import { drawNow, html, nothing, submitted, typed } from "../ui/draw.js";
-import { moment } from "../ui/format.js";
+import { minute } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { failure } from "../ui/parts.js";
 import { prompt } from "../ui/prompt.js";
@@ -13,16 +13,22 @@ const MINUTE_MS = 60_000;
 const TYPISTS_NAMED_MAX = 3;
 
 /**
+ * @param {import("../app.js").App} app
  * @param {Room} room
- * @param {string} name The channel's.
- * @param {string[]} commands
  */
-export function composerView(room, name, commands) {
+export function composerView({ directory, monitor }, room) {
   const { status, typing, error } = room.channel.state;
   const toNewest = html`<button class="small to-newest" @click=${scrollToEnd}>Jump to newest</button>`;
-  const stalled = html`<p class="notice warn commands" role="status">Still trying. ${error?.message}</p>`;
+  const obstacle = monitor.lacksMajority
+    ? "No majority of the nodes is up. Your messages wait here, and are sent when it is back."
+    : error && `Still trying. ${error.message}`;
+  const stalled = html`<p class="notice warn commands" role="status">${icon("clock")}${obstacle}</p>`;
   /** @type {unknown} */
-  let body = [error && stalled, suggestions(room, commands), editor(room, name)];
+  let body = [
+    obstacle && stalled,
+    suggestions(room, directory.commands ?? []),
+    editor(room, directory.nameOf(room.channel.id)),
+  ];
   if (room.session.isReadOnly) body = html`<p class="notice info">Guests can read here, but not write.</p>`;
   if (status === "closed") body = failure(error?.message ?? "");
   return html`
@@ -31,6 +37,12 @@ export function composerView(room, name, commands) {
       <small class="typing clip">${typists(typing)}</small>
       ${body}
     </div>`;
+}
+
+/** Not on a touch screen, where the keyboard would cover the channel, and not out of another control. */
+export function offerFocus() {
+  const isFree = document.activeElement?.matches("body, main");
+  if (isFree && !matchMedia("(pointer: coarse)").matches) document.querySelector("textarea")?.focus();
 }
 
 /**
@@ -112,7 +124,7 @@ function sendLater(room) {
     const at = new Date(when);
     if (!(Number(at) > Date.now())) throw new Error("Choose a time in the future.");
     await room.schedule(room.draft.trimEnd(), at);
-    const done = `Scheduled for ${moment(at)}.`;
+    const done = `Scheduled for ${minute(at)}.`;
     room.note("clock", done);
     room.session.announce(done);
     setDraft(room, "");

@@ -46,7 +46,9 @@ function committed(room, message, before, byId) {
   const isNewDay = !before || !isSameDay(before.timestamp, message.timestamp);
   const ms = room.timings.get(message.id);
   const state =
-    ms === undefined ? nothing : html`<span class="state">${icon("check")}On a majority · ${duration(ms)}</span>`;
+    ms === undefined
+      ? nothing
+      : html`<span class="state" title="Acknowledged in ${duration(ms)}">${icon("check")}On a majority</span>`;
   const quoted = message.reply_to === before?.id ? undefined : byId.get(message.reply_to ?? "");
   return [
     isNewDay ? html`<p class="day caption">${day(message.timestamp)}</p>` : nothing,

@@ -98,7 +98,9 @@ export class Room {
    */
   note(icon, text) {
     const after = this.channel.state.messages.at(-1)?.seq ?? 0;
-    this.notes = [...this.notes, { after, icon, text }].slice(-KEPT_MAX);
+    // The newer of two alike replaces the older, so a quiet channel does not fill with notes.
+    const others = this.notes.filter((note) => note.after !== after || note.icon !== icon);
+    this.notes = [...others, { after, icon, text }].slice(-KEPT_MAX);
   }
 
   async loadOlder() {

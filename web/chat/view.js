@@ -3,8 +3,8 @@
 import { mapView } from "../cluster/map.js";
 import { nodeList } from "../cluster/nodes.js";
 import { html, nothing, redraw, repeat } from "../ui/draw.js";
-import { moment, number } from "../ui/format.js";
-import { avatar, failure, iconButton } from "../ui/parts.js";
+import { minute, number } from "../ui/format.js";
+import { avatar, closeDrawer, failure, iconButton } from "../ui/parts.js";
 import { composerView } from "./composer.js";
 import { messagesView } from "./messages.js";
 import { isAtEnd } from "./scroll.js";
@@ -37,10 +37,10 @@ export function chatView(app, room) {
           <div class="log-start stack">${start(app, room, name)}</div>
           <div>${messagesView(room)}</div>
         </div>
-        ${composerView(room, name, app.directory.commands ?? [])}
+        ${composerView(app, room)}
       </div>
       <section id="details" class="details drawer" popover aria-label="About this channel" tabindex="0">
-        ${nodes(app)}${presence(room)}${scheduled(room)}
+        ${closeDrawer("details")}${nodes(app)}${presence(room)}${scheduled(room)}
       </section>
     </div>`;
 }
@@ -102,7 +102,7 @@ function scheduled(room) {
     <li class="row">
       <div class="grow">
         <p class="clip" title=${message}>${message}</p>
-        <small><bdi>${username}</bdi> · ${moment(deliver_at)}</small>
+        <small><bdi>${username}</bdi> · ${minute(deliver_at)}</small>
       </div>
       ${iconButton("close", "Cancel scheduled message", () => room.session.attempt(() => room.unschedule(id)))}
     </li>`;

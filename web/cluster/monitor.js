@@ -59,6 +59,12 @@ export class Monitor {
     return reports.find(({ node }) => node === this.session.client.state.node?.id) ?? reports.at(0);
   }
 
+  /** Whether no node that answers reaches a majority. */
+  get lacksMajority() {
+    const isMinority = (/** @type {Report} */ { nodes }) => 2 * nodes.filter(({ up }) => up).length <= nodes.length;
+    return this.reports.length > 0 && this.reports.every(isMinority);
+  }
+
   /**
    * The address of a node that answers, other than this one.
    * @param {number} [id]

@@ -12,7 +12,7 @@ import { nodeCard } from "./nodes.js";
 
 const FIGURES = /** @type {const} */ ([
   { key: "rate", title: "Message rate", unit: "per second", about: "Sent to the nodes that this page reaches" },
-  { key: "latencyMs", title: "Message latency", unit: "ms", about: "From this window to a majority and back" },
+  { key: "latencyMs", title: "Message latency", unit: "ms", about: "The slowest of this window's own messages" },
   { key: "flushMs", title: "Disk flush", unit: "ms", about: "Mean of the slowest node" },
 ]);
 
@@ -33,8 +33,8 @@ export function clusterView(app) {
   return html`
     <div class="scroll" tabindex="0" role="region" aria-label="Cluster"><div class="sheet stack">
       ${health(app, overview)}
-      ${notices(monitor, overview)}
       <div class="cards">${monitor.nodes.map((node) => nodeCard(monitor, node))}</div>
+      ${notices(monitor, overview)}
       <div class="cards">${FIGURES.map((figure) => chartView(monitor.history.samples, figure))}</div>
       ${leaderLog(monitor.reports, overview)}
     </div></div>`;

@@ -39,8 +39,9 @@ function view(spec) {
 function content(spec) {
   if (trial) {
     const { operation } = trial;
+    const segments = operation.path.split(/(?=\/)/).map((segment) => html`${segment}<wbr>`);
     const body = html`
-      <p class="row">${methodTag(operation.method)}<span class="path">${operation.path}</span></p>
+      <p class="row">${methodTag(operation.method)}<span class="path">${segments}</span></p>
       <div class="columns">${referenceView(spec, operation)}${trialView(trial)}</div>`;
     return { title: operation.summary, body };
   }

@@ -1,6 +1,6 @@
 // The form that tries an operation, and its answer.
 
-import { html, nothing, redraw, submitted, typed } from "../ui/draw.js";
+import { drawNow, html, nothing, redraw, submitted, typed } from "../ui/draw.js";
 import { failure } from "../ui/parts.js";
 import { recall, remember } from "../ui/storage.js";
 import { statusBadge } from "./reference.js";
@@ -17,12 +17,12 @@ export function trialView(trial) {
   return html`
     <section class="trial card stack" aria-label="Try it">
       <div><h2>Try it</h2><small>A real request to this cluster. Ids from answers fill the next form.</small></div>
-      <form class="stack" @submit=${submitted(() => trial.start())}>
+      <form class="stack" @submit=${submitted(() => start(trial))}>
         ${trial.parameters.map((parameter) => input(trial, parameter))}
         ${trial.body === undefined ? nothing : body}
-        <label>
-          <span>Token <small>if the cluster asks for one</small></span>
-          <input type="password" autocomplete="off" .value=${recall("token")}
+        <label class="beside">
+          Token
+          <input type="password" autocomplete="off" placeholder="if the cluster asks for one" .value=${recall("token")}
             @input=${edit((token) => remember("token", token.trim()))}>
         </label>
         <div class="row">
@@ -48,8 +48,17 @@ function input({ values }, { name, required, schema }) {
   const options = schema?.enum?.map((value) => html`<option>${value}</option>`);
   const control = options
     ? html`<select @input=${onInput}><option></option>${options}</select>`
-    : html`<input spellcheck="false" ?required=${required} .value=${values.get(name)} @input=${onInput}>`;
-  return html`<label><span>${name} <small>${required ? "" : "optional"}</small></span>${control}</label>`;
+    : html`<input spellcheck="false" ?required=${required} placeholder=${required ? "" : "optional"}
+        .value=${values.get(name)} @input=${onInput}>`;
+  return html`<label class="beside">${name}${control}</label>`;
+}
+
+/** @param {Trial} trial */
+async function start(trial) {
+  await trial.start();
+  drawNow();
+  // Below a long form the answer would go unnoticed.
+  if (trial.headers) document.querySelector(".trial > pre")?.scrollIntoView({ block: "nearest" });
 }
 
 /** @param {Trial} trial */

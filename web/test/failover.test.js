@@ -67,6 +67,7 @@ test("two windows chat on while nodes are killed by their buttons", () =>
     await ada.getByRole("button", { name: "Kill node 3", disabled: true }).waitFor();
     await write(ada, lines[4]);
     await see(ada, "On its way");
+    await see(ada, "No majority of the nodes is up");
     await inspect(ada, "no-majority");
     await click(ada, "Restart node 1");
     await click(ada, "Restart node 2");
@@ -80,23 +81,41 @@ test("two windows chat on while nodes are killed by their buttons", () =>
     for (const drawer of ["Menu", "Details"]) {
       await click(ada, drawer);
       await inspect(ada, drawer.toLowerCase(), [PHONE]);
-      await ada.keyboard.press("Escape");
+      await click(ada, "Close");
     }
   }));
 
+test("where only one node's port is forwarded, the page connects and will not kill that node", () =>
+  browse(browser, "about:blank", async (page) => {
+    await page.route(
+      (url) => !url.href.startsWith(dev.link),
+      (route) => route.abort(),
+    );
+    await page.goto(`${dev.link}#/cluster`);
+    await see(page, "Connected to node 1");
+    await see(page.getByRole("region", { name: "Node 2" }), "has not reached");
+    await page.getByRole("button", { name: "Kill node 1", disabled: true }).waitFor();
+  }));
+
 test("opened as localhost, the cluster view outlives its node and says what is missing", () =>
-  browse(browser, dev.link.replace("127.0.0.1", "localhost"), async (page) => {
+  browse(browser, "about:blank", async (page) => {
+    // The directory's leader is the one node whose death is sure to change a leader.
+    const { id: victim, api } = await until("a leader", async () => {
+      const { nodes, directory } = await (await fetch(`${dev.link}api/cluster`)).json();
+      return nodes.find(({ id }) => id === directory.leader);
+    });
+    await page.goto(`http://${api.replace("127.0.0.1", "localhost")}`);
     const region = (name) => page.getByRole("region", { name });
     await follow(page, "Cluster");
     await see(page, "All is well");
     await click(page, "Send sample traffic");
     for (const id of [1, 2, 3]) await see(region(`Node ${id}`), /[1-9][\d.,]* [MGT]iB/);
     for (const chart of ["Message rate", "Message latency", "Disk flush"]) await see(region(chart), /Peak [\d.]*[1-9]/);
-    await click(page, "Kill node 1");
+    await click(page, `Kill node ${victim}`);
     await see(page, "Serving, with less redundancy");
-    await see(page, /reports: .*node 1/);
-    await see(page, /Connected to node [23]/);
-    await see(region("Leader changes"), /Node [23]\s+leads/);
+    await see(page, new RegExp(`reports: .*node ${victim}`));
+    await see(page, new RegExp(`Connected to node [^${victim}]`));
+    await see(region("Leader changes"), new RegExp(`Node [^${victim}] leads the directory`));
     await click(page, "Stop sample traffic");
     await inspect(page, "cluster");
   }));

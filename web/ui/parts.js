@@ -49,6 +49,7 @@ export function shell(tag, sidebar, main) {
           <img src="/web/icon.svg" alt="" width="26" height="26">
           <strong>Accord</strong><small class="clip">${tag}</small>
         </div>
+        ${closeDrawer("sidebar")}
         ${sidebar}
       </nav>
       <main tabindex="-1">${main}</main>
@@ -76,6 +77,11 @@ export function bar(title, tools) {
  */
 export function navLink(href, isCurrent, content) {
   return html`<li><a href=${href} aria-current=${isCurrent ? "page" : nothing}>${content}</a></li>`;
+}
+
+/** @param {string} id */
+export function closeDrawer(id) {
+  return html`<button class="quiet square closes-drawer" popovertarget=${id} aria-label="Close">${icon("close")}</button>`;
 }
 
 export function focusMain() {
