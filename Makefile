@@ -60,13 +60,18 @@ run: setup ## Build what runs soonest, and start a local three-node cluster (acc
 install: setup ## Build with every optimisation, and put accord on the PATH (cargo install)
 	@$(WITH_ENV) cargo install --path . --locked $(ARGS)
 
+# Where the tests leave samples of what nodes answered, for tests/openapi.
+ANSWERS := "$$CARGO_TARGET_DIR/answers"
+
 # Real clusters mostly wait, and the simulation has a clock of its own: it takes what they leave of the processors.
 .PHONY: test test-clusters test-simulation
-test: setup ## Run every test: units, properties, real clusters, faults, simulation, planted bugs
+test: setup ## Run every test: units, properties, real clusters, clients, the page, faults, simulation, planted bugs
 	@scripts/test-tools.sh
 	@$(MAKE) --no-print-directory --jobs=2 test-clusters test-simulation
 test-clusters:
-	@$(WITH_ENV) PATH="$$PATH:$$ACCORD_CACHE/tools/nginx/usr/sbin" MAKEFLAGS= cargo test --workspace $(LOCKED) $(ARGS)
+	@$(WITH_ENV) rm -rf $(ANSWERS) && mkdir -p $(ANSWERS)
+	@$(WITH_ENV) PATH="$$PATH:$$ACCORD_CACHE/tools/nginx/usr/sbin" ACCORD_ANSWERS=$(ANSWERS) MAKEFLAGS= cargo test --workspace $(LOCKED) $(ARGS)
+	@$(WITH_ENV) $(if $(ARGS),,ACCORD_ANSWERS=$(ANSWERS) ACCORD="$$CARGO_TARGET_DIR/debug/accord" scripts/test-clients.sh)
 	@MAKEFLAGS= make --no-print-directory planted ARGS=
 test-simulation:
 	@MAKEFLAGS= nice -n 19 make --no-print-directory sim ARGS= 2>&1 | sed -u 's/^/sim | /'

@@ -1,7 +1,5 @@
 //! `accord status`: what each of the named nodes says of the cluster, in one table.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde::Serialize;
@@ -55,7 +53,7 @@ struct Report<'a> {
     health: &'static str,
     directory_leader: Option<u64>,
     nodes: Vec<Row<'a>>,
-    problems: BTreeSet<&'a String>,
+    problems: Vec<&'a String>,
 }
 
 /// `ready` and `groups` are known only of nodes that were asked.
@@ -71,7 +69,7 @@ pub async fn run(nodes: &Nodes, output: Output) -> Result<(), Error> {
     let views = ask_all(nodes).await?;
     // A node that is cut off takes all others for dead.
     let best = views.iter().find(|view| view.is_ready).unwrap_or(&views[0]);
-    let problems: BTreeSet<_> = views.iter().flat_map(|view| &view.problems).collect();
+    let problems: Vec<_> = views.iter().flat_map(|view| &view.problems).collect();
     let (health, verdict) = if !best.is_ready {
         (
             "unavailable",
@@ -127,6 +125,10 @@ async fn ask_all(nodes: &Nodes) -> Result<Vec<View>, Error> {
 
 async fn ask(node: &Node) -> Result<View, Error> {
     let mut view: View = node.fetch(&Call::get("api/cluster")).await?.into_body();
+    // They speak of "this node".
+    for problem in &mut view.problems {
+        *problem = format!("node {}: {problem}", view.node);
+    }
     match node.fetch::<IgnoredAny>(&Call::get("readyz")).await {
         Ok(_) => view.is_ready = true,
         Err(error) => view

@@ -17,7 +17,10 @@ const HEADER_ROW_MAX: usize = 20;
 
 pub fn parse(text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
     let expected = "expected JSON, or CSV with a header row such as: username,message";
-    let (header, mut rows) = find_header(text).ok_or_else(|| Place::Line(1).error(expected))?;
+    let (header, mut rows) = find_header(text).ok_or_else(|| {
+        let first = text.trim_start().lines().next().unwrap_or_default();
+        Error::Input(format!("the file begins with \"{first:.60}\"; {expected}"))
+    })?;
     header.check_unique(MESSAGE_NAMES)?;
     header.check_unique(AUTHOR_NAMES)?;
     let (width, message_column) = (header.width(), header.column(MESSAGE_NAMES));

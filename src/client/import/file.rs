@@ -71,7 +71,8 @@ fn decode(bytes: Vec<u8>) -> Result<String, Error> {
         })?,
     };
     match text.split_once('\0') {
-        Some((valid, _)) => Err(undecodable_after(valid)),
+        Some((valid, _)) => Err(Place::Line(line_breaks(valid) + 1)
+            .error("a NUL character, which a text file does not have")),
         None => Ok(text),
     }
 }

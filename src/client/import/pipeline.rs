@@ -46,9 +46,11 @@ pub async fn write(channel: &Channel<'_>, mut plan: Plan<'_>) -> Result<(), Erro
         }
         let done = total - plan.pending.len();
         progress.update(done as u64);
-        // A refused post costs the cluster as much as a written one, so the window follows what gets through.
         window = match &failure {
             None => window * 2,
+            // A node's scheduler reorders some post of most windows, whatever their size. That is a reason to
+            // send fewer only where refused posts use up a rate limit.
+            Some(error) if error.status() == Some(412) && !was_limited => window * 2,
             Some(_) => window.midpoint(written.len()),
         }
         .clamp(1, WINDOW_MAX);
