@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use http_body_util::Full;
 use http_body_util::Limited;
@@ -92,16 +93,48 @@ impl Node {
 
     /// A successful answer, read whole.
     pub async fn fetch<T: DeserializeOwned>(&self, call: &Call) -> Result<Response<T>, Error> {
-        let (link, response) = self.open(call).await?;
+        self.fetch_on(self.link().await?, call).await
+    }
+
+    /// Sends the calls together, each on its own connection, and in their order.
+    pub async fn fetch_all<T: DeserializeOwned>(
+        &self,
+        calls: &[Call],
+    ) -> Vec<Result<Response<T>, Error>> {
+        // A call that still had to wait for its connection would be overtaken by all the others.
+        let links = join_all(calls.iter().map(|_| self.link())).await;
+        // The connections' tasks write in the order in which they are woken, so none may be awake yet.
+        tokio::task::yield_now().await;
+        let pairs = links.into_iter().zip(calls);
+        join_all(pairs.map(|(link, call)| async move { self.fetch_on(link?, call).await })).await
+    }
+
+    /// A successful answer whose body arrives for as long as the link is kept.
+    pub async fn open(&self, call: &Call) -> Result<(Link, Response<Incoming>), Error> {
+        self.open_on(self.link().await?, call).await
+    }
+
+    pub fn disconnect(&self) {
+        self.idle.borrow_mut().clear();
+    }
+
+    async fn fetch_on<T: DeserializeOwned>(
+        &self,
+        link: Link,
+        call: &Call,
+    ) -> Result<Response<T>, Error> {
+        let (link, response) = self.open_on(link, call).await?;
         let (head, body) = response.into_parts();
         let body = self.finish(link, body).await?;
         Ok(Response::from_parts(head, serde_json::from_slice(&body)?))
     }
 
-    /// A successful answer whose body arrives for as long as the link is kept.
-    pub async fn open(&self, call: &Call) -> Result<(Link, Response<Incoming>), Error> {
+    async fn open_on(
+        &self,
+        mut link: Link,
+        call: &Call,
+    ) -> Result<(Link, Response<Incoming>), Error> {
         let request = self.request(call)?;
-        let mut link = self.link().await?;
         let response = timeout(ANSWER_MAX, link.sender.send_request(request)).await??;
         if response.status().is_success() {
             return Ok((link, response));
@@ -122,10 +155,6 @@ impl Node {
             detail,
             retry_after: retry_after_s.map(Duration::from_secs),
         }))
-    }
-
-    pub fn disconnect(&self) {
-        self.idle.borrow_mut().clear();
     }
 
     fn request(&self, call: &Call) -> Result<Request<Full<Bytes>>, Error> {

@@ -8,8 +8,6 @@
 //! The proof of order needs the import to be the only writer: another client's message can take the seq of a
 //! post, and so let its successors pass. From the first sign of that, posts go one at a time.
 
-use futures_util::future::join_all;
-
 use super::plan::Plan;
 use crate::client::channel::Channel;
 use crate::client::channel::Message;
@@ -100,7 +98,7 @@ fn next_calls(channel: &Channel<'_>, plan: &Plan<'_>, window: usize) -> Vec<Call
 async fn post(channel: &Channel<'_>, calls: &[Call]) -> (Vec<Message>, Option<Error>) {
     let node = channel.nodes.current();
     let mut written = Vec::with_capacity(calls.len());
-    for answer in join_all(calls.iter().map(|call| node.fetch(call))).await {
+    for answer in node.fetch_all(calls).await {
         match answer {
             Ok(response) => written.push(response.into_body()),
             Err(error) => return (written, Some(error)),
