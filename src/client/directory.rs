@@ -1,11 +1,14 @@
 //! `accord servers` and `accord channels`, and how a name becomes an id.
 
 use accord_raft::names::ServerName;
+use data_encoding::HEXLOWER;
 use hyper::header::HeaderMap;
 use hyper::header::LINK;
 use serde::Deserialize;
 use serde::Serialize;
 use serde_json::json;
+use sha2::Digest as _;
+use sha2::Sha256;
 use uuid::Uuid;
 
 use super::error::Error;
@@ -91,16 +94,19 @@ impl List {
         };
         let entry = match self.find(nodes, &name).await? {
             Some(entry) => entry,
-            None => {
-                let call = Call::post(
-                    self.path(),
-                    &Uuid::now_v7().to_string(),
-                    &json!({ "name": name }),
-                );
-                nodes.fetch(&call).await?.into_body()
-            }
+            None => self.create(nodes, &name).await?,
         };
         output.print(&entry, || entry_table(std::slice::from_ref(&entry)))
+    }
+
+    async fn create(self, nodes: &Nodes, name: &str) -> Result<Entry, Error> {
+        // A bad name is sent as it is, for the node to explain.
+        let stored = ServerName::parse(name);
+        let name = stored.as_ref().map_or(name, |stored| stored.as_str());
+        // The same key in every run and in the Python client, so that scripts which start together create one.
+        let key = HEXLOWER.encode(&Sha256::digest(format!("/{}/{name}", self.path())));
+        let call = Call::post(self.path(), &key, &json!({ "name": name }));
+        Ok(nodes.fetch(&call).await?.into_body())
     }
 
     async fn find(self, nodes: &Nodes, name: &str) -> Result<Option<Entry>, Error> {

@@ -59,7 +59,13 @@ impl Error {
     /// Whether the same request may succeed later, or on another node.
     pub fn is_transient(&self) -> bool {
         matches!(self, Error::Unreachable(_) | Error::Unavailable(_))
-            || matches!(self.status(), Some(408 | 429 | 500 | 502..=504))
+            || matches!(self.status(), Some(408 | 429 | 500 | 502..=504 | 507))
+    }
+
+    /// Whether a write may have happened all the same. A 503 may be a proxy's, so it proves nothing.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Error::Unavailable(_) | Error::Protocol(_))
+            || matches!(self.status(), Some(408 | 500 | 502..=504))
     }
 
     pub fn exit_code(&self) -> u8 {

@@ -93,6 +93,15 @@ impl Nodes {
 
     /// The answer of the first node that gives one.
     pub async fn fetch<T: DeserializeOwned>(&self, call: &Call) -> Result<Response<T>, Error> {
+        self.fetch_observed(call, |_| {}).await
+    }
+
+    /// Like [`Nodes::fetch`], and shows each failed attempt to `observe`.
+    pub async fn fetch_observed<T: DeserializeOwned>(
+        &self,
+        call: &Call,
+        mut observe: impl FnMut(&Error),
+    ) -> Result<Response<T>, Error> {
         let mut retry = self.retry();
         loop {
             match self.current().fetch(call).await {
@@ -100,7 +109,10 @@ impl Nodes {
                     self.was_reached.set(true);
                     return Ok(response);
                 }
-                Err(error) => retry.after(error).await?,
+                Err(error) => {
+                    observe(&error);
+                    retry.after(error).await?;
+                }
             }
         }
     }

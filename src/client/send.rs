@@ -88,9 +88,13 @@ async fn post(
         message: text,
         reply_to: options.reply_to,
     };
-    let message: Message = match channel.nodes.fetch(&channel.post_call(&key, &post)).await {
+    let call = channel.post_call(&key, &post);
+    // The refusal of a later attempt says nothing about an earlier one.
+    let mut may_be_written = false;
+    let observe = |error: &Error| may_be_written |= error.is_outcome_unknown();
+    let message: Message = match channel.nodes.fetch_observed(&call, observe).await {
         Ok(response) => response.into_body(),
-        Err(error) if error.is_transient() && !matches!(error, Error::Unreachable(_)) => {
+        Err(error) if may_be_written => {
             note(&format!(
                 "the message may have been written; repeat it safely with --key {key}"
             ));

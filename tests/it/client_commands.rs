@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 
 use crate::support::{SOON, options, own_cluster, run, shared, started};
@@ -160,6 +161,55 @@ fn servers_and_channels_go_by_name() {
 }
 
 #[test]
+fn commands_that_run_together_create_one_server() {
+    run(120, async {
+        let cluster = shared().await;
+        let mut commands = Vec::new();
+        for name in ["Race", " Race "].repeat(4) {
+            commands.push(spawn(&mut accord(cluster, &["servers", "--create", name]), "").await);
+        }
+        let mut created = Vec::new();
+        for command in commands {
+            created.push(stdout(command.wait_with_output().await.unwrap()));
+        }
+        assert!(
+            created.iter().all(|each| *each == created[0]),
+            "{created:?}"
+        );
+    });
+}
+
+/// Refuses the next post, whose body must be flat JSON, and returns its idempotency key.
+async fn refuse_post(listener: &TcpListener, status: u16) -> String {
+    let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+    let mut request = Vec::new();
+    stream.read_until(b'}', &mut request).await.unwrap();
+    let answer = format!("HTTP/1.1 {status} Refused\r\ncontent-length: 0\r\n\r\n");
+    stream.write_all(answer.as_bytes()).await.unwrap();
+    let request = String::from_utf8(request).unwrap().to_lowercase();
+    let (_, rest) = request.split_once("idempotency-key: ").unwrap();
+    rest.lines().next().unwrap().to_owned()
+}
+
+#[test]
+fn send_keeps_its_key_and_names_it_if_any_outcome_is_unknown() {
+    run(120, async {
+        let room = Room::new(shared().await).await;
+        for (first, is_unknown) in [(507, false), (504, true)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let line = format!("send hi --urls {}", listener.local_addr().unwrap());
+            let send = spawn(&mut room.command(&line), "").await;
+            let key = refuse_post(&listener, first).await;
+            assert_eq!(refuse_post(&listener, 403).await, key);
+            let output = send.wait_with_output().await.unwrap();
+            assert_eq!(output.status.code(), Some(4), "{output:?}");
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(said.contains(&key), is_unknown, "{said}");
+        }
+    });
+}
+
+#[test]
 fn a_message_cannot_steer_the_terminal() {
     run(120, async {
         let room = Room::new(shared().await).await;
@@ -302,7 +352,7 @@ fn an_export_is_imported_with_its_replies_and_calls_no_agent() {
         assert_eq!(
             to.transcript().await,
             [
-                "ada: /shrug",
+                "ada:  /shrug",
                 "ada:  /roll 2d6",
                 &from.transcript().await[2]
             ]

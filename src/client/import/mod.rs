@@ -12,7 +12,6 @@ mod record;
 
 use std::path::PathBuf;
 
-use serde::Deserialize;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -20,7 +19,6 @@ use super::channel::Channel;
 use super::channel::ChannelName;
 use super::channel::Message;
 use super::error::Error;
-use super::http::Call;
 use super::nodes::Nodes;
 use super::output::Output;
 use super::output::note;
@@ -58,7 +56,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     let mut contents =
         contents.map_err(|error| error.context(options.file.display().to_string()))?;
     let channel = options.channel.resolve(nodes).await?;
-    escape_commands(nodes, &mut contents.records).await?;
+    escape_commands(&mut contents.records);
     let plan = Plan::new(&channel, &contents.records, options.after).await?;
     preflight(&channel, &plan).await?;
     let summary = Summary {
@@ -74,29 +72,20 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
 }
 
 /// An old `/ask` must not call its agent again; behind a space it is ordinary text.
-async fn escape_commands(nodes: &Nodes, records: &mut [Record]) -> Result<(), Error> {
-    #[derive(Deserialize)]
-    struct Agent {
-        commands: Vec<String>,
-    }
-    let agents: Vec<Agent> = nodes.fetch(&Call::get("api/agents")).await?.into_body();
-    let is_known = |word: &str| {
-        let mut commands = agents.iter().flat_map(|agent| &agent.commands);
-        commands.any(|command| command.trim_start_matches('/').eq_ignore_ascii_case(word))
-    };
+/// Every `/word` counts, since the agents may differ between nodes and between runs.
+fn escape_commands(records: &mut [Record]) {
     let mut count = 0;
     for record in records {
-        if command::spoken(&record.message).is_some_and(|spoken| is_known(spoken.word)) {
+        if command::spoken(&record.message).is_some() {
             record.message.insert(0, ' ');
             count += 1;
         }
     }
     if count > 0 {
         note(&format!(
-            "commands to agents get a leading space, so that they do not run again ({count} in the file)"
+            "texts that look like commands get a leading space, so that they call no agent ({count} in the file)"
         ));
     }
-    Ok(())
 }
 
 /// Has the cluster judge what only it can: its size limit, and the right to write under several names.
