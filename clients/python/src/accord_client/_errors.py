@@ -11,7 +11,12 @@ _FINAL_CLOSE_CODES = {1002, 1003, 1007, 1009}
 
 
 class AccordError(Exception):
-    """A failure. `status` is its HTTP status and `problem` its type, if a node gave them."""
+    """A failure. `status` is its HTTP status and `problem` its type, if a node gave them.
+
+    `key` is set if a send may have happened all the same; repeating it with that key is safe.
+    """
+
+    key: str | None = None
 
     def __init__(self, detail: str, status: int | None = None, problem: str | None = None) -> None:
         super().__init__(detail)
@@ -42,7 +47,6 @@ class ClosedError(AccordError):
 class UnavailableError(AccordError):
     """No node served the request in time. A send may have happened: repeat it with `key`."""
 
-    key: str | None = None
     retry_after: float = 1.0
 
 
@@ -51,7 +55,7 @@ _BY_STATUS: dict[int, type[AccordError]] = {
     403: ForbiddenError,
     404: NotFoundError,
     410: GoneError,
-    **dict.fromkeys((408, 429, 500, 502, 503, 504), UnavailableError),
+    **dict.fromkeys((408, 429, 500, 502, 503, 504, 507), UnavailableError),
 }
 
 
@@ -78,4 +82,7 @@ def from_close(code: int, reason: str) -> AccordError:
 
 
 def _from_status(status: int, detail: str, problem: str | None = None) -> AccordError:
+    if problem == "/problems/too-many-jobs":
+        # Waiting would hold up the channel's later sends, even the `/cancel` that makes room.
+        return AccordError(detail, status, problem)
     return _BY_STATUS.get(status, AccordError)(detail, status, problem)

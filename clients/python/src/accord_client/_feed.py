@@ -38,6 +38,7 @@ class Feed:
         self.node: int | None = None
         self.presence = Presence(0, frozenset())
         self.join_backoff = Backoff()
+        self.join_failures = 0
 
     def add(self, inbox: Inbox) -> None:
         self.inboxes.add(inbox)
@@ -55,6 +56,7 @@ class Feed:
             case "joined":
                 self.head = max(self.head, frame["seq"])
                 self.join_backoff = Backoff()
+                self.join_failures = 0
                 self.set_node(node)
                 self._replace_presence(frame)
             case "message":

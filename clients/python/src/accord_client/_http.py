@@ -53,11 +53,7 @@ class Http:
     async def post(self, path: str, body: Json, key: str) -> Json:
         if not key or not key.isprintable() or key != key.strip():
             raise ValueError("a key must be printable text without spaces around it")
-        try:
-            created: Json = _json(await self._request(path, body, key))
-        except UnavailableError as error:
-            error.key = key
-            raise
+        created: Json = _json(await self._request(path, body, key))
         return created
 
     async def check_ready(self, url: str) -> None:
@@ -75,6 +71,7 @@ class Http:
         retry = Retry(self.nodes, self.tokens)
         headers = {"Idempotency-Key": key} if key else {}
         last = AccordError("no answer")
+        may_be_written = False
         try:
             async with asyncio.timeout(self.timeout):
                 while True:
@@ -84,10 +81,18 @@ class Http:
                         return await self._attempt(url + path, body, headers | authorization(token))
                     except AccordError as error:
                         last = error
+                    if isinstance(last, UnavailableError) and last.status not in (429, 507):
+                        may_be_written = True
+                    # The refusal of a later attempt says nothing about an earlier one.
+                    if key and may_be_written:
+                        last.key = key
+                        last.add_note(f"It may have been written; repeat it with key={key!r}.")
                     await asyncio.sleep(retry.delay(last, url, token))
         except TimeoutError:
             detail = f"gave up after {self.timeout} s: {last}"
-            raise UnavailableError(detail, last.status, last.problem) from last
+            timed_out = UnavailableError(detail, last.status, last.problem)
+            timed_out.key = key
+            raise timed_out from last
 
     async def _attempt(
         self, url: str, body: Json | None, headers: dict[str, str]

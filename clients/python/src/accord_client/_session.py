@@ -19,6 +19,8 @@ _READY_CHECK_S = 5.0
 _RENEW_S_MIN = 1.0
 # Tells the refusal of a join from that of `typing`, which must not end a subscription.
 _JOIN_NONCE = "join"
+# One failure may be an election, and moving to another node interrupts every subscription.
+_JOIN_FAILURES_MAX = 3
 
 
 class Session:
@@ -84,6 +86,7 @@ class Session:
             for channel, feed in list(self._feeds.items()):
                 if channel not in self._requested:
                     self._requested[channel] = feed
+                    feed.join_failures = 0
                     await self._join(feed)
             await self.feeds_changed.wait()
 
@@ -103,6 +106,10 @@ class Session:
             raise error
         feed.set_node(None)
         if isinstance(error, UnavailableError):
+            if error.status != 429:
+                feed.join_failures += 1
+            if feed.join_failures >= _JOIN_FAILURES_MAX:
+                raise error
             self._tasks.create_task(self._join_later(feed, feed.join_backoff.delay(error)))
             return
         del self._requested[feed.channel]

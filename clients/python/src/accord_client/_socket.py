@@ -28,6 +28,13 @@ _wire_log = logging.getLogger("accord_client.wire")
 _wire_log.setLevel(logging.WARNING)
 
 
+class _ConnectWithoutRedirects(connect):
+    """Some versions of websockets would pass the token on to the address in a redirect."""
+
+    def process_redirect(self, exc: Exception) -> Exception:
+        return exc
+
+
 class Socket:
     def __init__(self, http: Http, username: str | None) -> None:
         self.last_error: AccordError | None = None
@@ -95,7 +102,7 @@ class Socket:
 
     async def _connect(self, url: str, token: str | None) -> None:
         try:
-            socket = await connect(
+            socket = await _ConnectWithoutRedirects(
                 f"ws{url.removeprefix('http')}/api/connect{self._query}",
                 subprotocols=[Subprotocol("accord.v1")],
                 additional_headers=authorization(token),
