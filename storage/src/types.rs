@@ -34,7 +34,7 @@ impl fmt::Display for LogId {
 }
 
 /// The vote that a replica must not forget.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Vote {
     pub term: u64,
     pub node: u64,
@@ -43,7 +43,7 @@ pub struct Vote {
 }
 
 /// One entry of a raft log.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub log_id: LogId,
     pub payload: Bytes,

@@ -35,11 +35,34 @@ struct Rule {
 
 const RULES: &[Rule] = &[
     Rule {
-        statement: "Only `raft/consensus` names openraft.",
+        statement: "Only `raft/consensus/src/openraft` names openraft.",
         words: &["openraft"],
         packages: &["openraft"],
-        forbidden_in: |path| !path.starts_with("raft/consensus/"),
+        forbidden_in: |path| {
+            !path.starts_with("raft/consensus/src/openraft/") && path != "raft/consensus/Cargo.toml"
+        },
         tests_too: true,
+    },
+    Rule {
+        statement: "The core of the fast path names no store, link, lock, clock or task.",
+        words: &[
+            "Store",
+            "Group",
+            "Peer",
+            "sync",
+            "Instant",
+            "SystemTime",
+            "accord_runtime",
+            "tokio",
+            "async",
+            "thread",
+            "rand",
+            "HashMap",
+            "HashSet",
+        ],
+        packages: &[],
+        forbidden_in: |path| path.starts_with("raft/consensus/src/core/"),
+        tests_too: false,
     },
     Rule {
         statement: "Only `storage` names RocksDB.",
@@ -281,7 +304,10 @@ fn violations(tree: &[TextFile]) -> Vec<String> {
 }
 
 fn code_violations(file: &TextFile) -> Vec<String> {
-    let code = blank_out_prose(&file.text);
+    // The adapter's folder has the name of the library.
+    let code = blank_out_prose(&file.text)
+        .replace("crate::openraft", "")
+        .replace("mod openraft;", "");
     let product = blank_out_test_modules(&code);
     let mut found = Vec::new();
     for rule in RULES.iter().filter(|rule| (rule.forbidden_in)(&file.path)) {

@@ -22,7 +22,21 @@ fn a_forbidden_name_in_code_is_found_with_its_line() {
         "\nuse openraft::Raft;\n",
         &["src/a.rs:2 names `openraft`"],
     );
-    check("raft/consensus/src/a.rs", "use openraft::Raft;", &[]);
+    check(
+        "raft/consensus/src/openraft/a.rs",
+        "use openraft::Raft;",
+        &[],
+    );
+    check(
+        "raft/consensus/src/a.rs",
+        "use crate::openraft::FullRaft;\nuse openraft::Raft;",
+        &["raft/consensus/src/a.rs:2 names `openraft`"],
+    );
+    check(
+        "raft/consensus/src/core/a.rs",
+        "use std::sync::Mutex;",
+        &["raft/consensus/src/core/a.rs:1 names `sync`"],
+    );
     check(
         "raft/cluster/src/a.rs",
         "use openraft::Raft;",

@@ -71,7 +71,7 @@ async fn leave_all(
 fn leads(group: &Group) -> bool {
     let replica = group.open_replica();
     // Also one that no quorum has confirmed yet, as when its replica has just fallen back to openraft.
-    replica.is_some_and(|replica| replica.consensus.is_leader())
+    replica.is_some_and(|replica| replica.consensus.leadership().is_this_node())
 }
 
 /// True if another one leads.

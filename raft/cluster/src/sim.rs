@@ -64,8 +64,8 @@ impl Probe {
 
     /// The term that this replica leads, if it does.
     pub fn leads(&self) -> Option<u64> {
-        let view = self.replica.consensus.leader();
-        (view.leader == Some(self.node)).then_some(view.term)
+        let leadership = self.replica.consensus.leadership();
+        (leadership.confirmed() == Some(self.node)).then_some(leadership.term())
     }
 
     /// Entries below this index are committed as far as this replica knows, and their outcomes delivered.

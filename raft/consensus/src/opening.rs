@@ -24,11 +24,11 @@ pub struct Opening<'a> {
     /// with its whole log: after a crash its followers may hold entries that its own disk lost, and it
     /// would give their places to others.
     pub may_resume: bool,
-    /// If the group is founded here, this node leads its first term at once. Only where nobody can have
-    /// founded it before: a disk that went back would give the places of the first entries to others. Else it
+    /// If the group is bootstrapped here, this node leads its first term at once. Only where this node cannot have
+    /// bootstrapped it before: a disk that went back would give the places of the first entries to others. Else it
     /// asks for the next term.
     pub may_begin: bool,
-    /// The replicas that the directory gave the group. One that holds nothing is founded with them:
+    /// The replicas that the directory gave the group. One that holds nothing is bootstrapped with them:
     /// the first leads its first term.
     pub replicas: Option<Vec<NodeId>>,
     /// Given back once it is open, or waits for others.

@@ -1,6 +1,7 @@
 //! What becomes of a batch that a leader proposes.
 
 use accord_machine::Outcome;
+use accord_machine::PartOutcomes;
 use accord_transport::NodeId;
 
 /// What a proposed batch came to: one list of outcomes for each part.
@@ -13,4 +14,53 @@ pub enum ProposeError {
     NotLeader { leader: Option<NodeId> },
     /// It may be in another leader's log, or not.
     Unknown,
+}
+
+/// What a batch's commands came to, in order, and which of them belong to which part.
+#[derive(Debug, Clone, Default)]
+pub struct Outcomes {
+    pub outcomes: Vec<Outcome>,
+    pub parts: Vec<PartOutcomes>,
+}
+
+impl Outcomes {
+    /// One list of outcomes for each part.
+    pub fn by_part(&self) -> Vec<Vec<Outcome>> {
+        let slots = self.parts.iter().map(|part| part.slots.clone());
+        slots.map(|slots| self.outcomes[slots].to_vec()).collect()
+    }
+}
+
+/// The proposer of an entry, which waits for its outcomes.
+pub(crate) trait Respond {
+    fn respond(self, outcomes: Outcomes);
+}
+
+/// Calls back exactly once: with a result, or with "unknown" when dropped.
+pub(crate) struct Responder(Option<Box<dyn FnOnce(Proposal) + Send>>);
+
+impl Responder {
+    pub(crate) fn new(done: impl FnOnce(Proposal) + Send + 'static) -> Self {
+        Responder(Some(Box::new(done)))
+    }
+
+    pub(crate) fn give(mut self, proposal: Proposal) {
+        if let Some(done) = self.0.take() {
+            done(proposal);
+        }
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        if let Some(done) = self.0.take() {
+            done(Err(ProposeError::Unknown));
+        }
+    }
+}
+
+impl Respond for Responder {
+    fn respond(self, outcomes: Outcomes) {
+        self.give(Ok(outcomes.by_part()));
+    }
 }

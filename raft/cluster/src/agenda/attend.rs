@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_consensus::Leadership;
 use accord_machine::EncodedCommand;
 use accord_machine::Outcome;
 use accord_machine::channel;
@@ -67,7 +68,7 @@ pub(super) async fn attend(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> 
 fn is_ours(groups: &Groups, id: GroupId) -> bool {
     let ctx = &groups.ctx;
     let open = groups.registry.look(id, Group::open_replica).flatten();
-    let likely = open.and_then(|replica| replica.consensus.leader().likely());
+    let likely = open.and_then(|replica| replica.consensus.leadership().likely());
     let voted = || {
         let vote = ctx.store.vote(id).ok().flatten();
         vote.map(|vote| vote.node)
@@ -116,11 +117,16 @@ pub(crate) async fn led(group: &Group, replica: &Replica) -> Option<(NodeId, u64
     let mut changes = replica.consensus.leader_changes();
     let leader = async {
         loop {
-            let view = changes.leader();
-            let is_there = |node: &NodeId| *node != ctx.node() && ctx.takes_part(group.id, *node);
-            let remembered = view.remembered.filter(is_there);
-            if let Some(leader) = view.leader.or(remembered) {
-                return Some((leader, view.term));
+            match changes.leadership() {
+                Leadership::ThisNode { node, term } | Leadership::Confirmed { node, term } => {
+                    return Some((node, term));
+                }
+                Leadership::FromDisk { node, term } if ctx.takes_part(group.id, node) => {
+                    return Some((node, term));
+                }
+                Leadership::FromDisk { .. }
+                | Leadership::ThisNodeUnconfirmed { .. }
+                | Leadership::Unknown { .. } => {}
             }
             if !changes.changed().await {
                 return None;

@@ -131,7 +131,7 @@ pub(super) async fn campaign_in_turn(
                     // The candidate that this node has voted for may have won: a campaign would depose it before its
                     // first request arrives.
                     let consensus = &replica.consensus;
-                    if !consensus.succeed(dead).await && !consensus.votes_for_other_than(dead) {
+                    if !consensus.succeed(dead).await && !has_voted_for_successor(&replica, dead) {
                         consensus.campaign(false).await;
                     }
                     led_within(AGAIN_AFTER, &replica, ctx, Some(dead)).await;
@@ -147,21 +147,27 @@ pub(super) async fn campaign_in_turn(
 /// Whether a living leader is known. After a restart a replica takes the leader of its last vote for
 /// one, dead or alive.
 pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> bool {
-    let leader = replica.consensus.leader().leader;
+    let leader = replica.consensus.leadership().confirmed();
     leader.is_some_and(|leader| Some(leader) != dead && ctx.is_up(leader))
 }
 
 /// A leader whose request arrived after its death was seen, so that no election was started to replace it. Its lease
 /// would refuse every pre-vote.
 fn dead_on_first_contact(replica: &Replica, ctx: &Context) -> Option<NodeId> {
-    let leader = replica.consensus.leader().leader;
+    let leader = replica.consensus.leadership().confirmed();
     leader.filter(|leader| !ctx.is_up(*leader))
 }
 
 /// The leader of the vote on the disk, if its process is dead.
 fn remembered_dead(replica: &Replica, ctx: &Context) -> Option<NodeId> {
-    let leader = replica.consensus.leader().remembered;
+    let leader = replica.consensus.leadership().likely();
     leader.filter(|leader| !takes_part(replica, ctx, *leader))
+}
+
+/// Whether the replica has given its vote to another node than `dead` on the fast path.
+fn has_voted_for_successor(replica: &Replica, dead: NodeId) -> bool {
+    let leader = replica.consensus.leadership().likely();
+    replica.consensus.is_on_fast_path() && leader.is_some_and(|leader| leader != dead)
 }
 
 /// Whether an election can be won at all.
@@ -251,10 +257,10 @@ fn end_of_log(group: &Group) -> (u64, u64) {
 
 /// Notes that the leader of this replica's vote leads, if one of the others says so of itself.
 pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[Other]) {
-    let remembered = replica.consensus.leader().remembered;
+    let remembered = replica.consensus.leadership().likely();
     let is_it = |other: &Other| remembered == Some(other.node) && other.leads_on(group);
     if others.iter().any(is_it) {
-        replica.consensus.note_heard();
+        replica.consensus.confirm_leader();
     }
 }
 

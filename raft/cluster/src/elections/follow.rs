@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_consensus::Leadership;
 use accord_storage::vital;
 
 use super::Elections;
@@ -19,11 +20,11 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
     let following = async move {
         let mut led_term = None;
         let mut had_leader = false;
-        let mut last_leader = changes.leader().likely();
+        let mut last_leader = changes.leadership().likely();
         loop {
-            let view = changes.leader();
+            let leadership = changes.leadership();
             // This node may also wait for a quorum to confirm that it goes on.
-            let has_leader = view.leader.is_some() || view.remembered == Some(node);
+            let has_leader = leadership.confirmed().is_some() || leadership.is_this_node();
             // Candidates can depose each other's winner; one replica must begin again then.
             if had_leader
                 && !has_leader
@@ -34,7 +35,7 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 elections.ensure_leader(&group, Line::Lost);
             }
             had_leader = has_leader;
-            if let Some(leader) = view.leader
+            if let Some(leader) = leadership.confirmed()
                 && last_leader
                     .replace(leader)
                     .is_some_and(|last| last != leader)
@@ -47,14 +48,14 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                     leader,
                 });
             }
-            let leads = (view.leader == Some(node)).then_some(view.term);
+            let leads = (leadership.confirmed() == Some(node)).then_some(leadership.term());
             if leads.is_some() && leads != led_term {
-                tracing::debug!(group = id.0, term = view.term, "leads a group");
+                tracing::debug!(group = id.0, term = leadership.term(), "leads a group");
                 if let Some(elections) = elections.upgrade() {
                     elections.timers.look(id);
                 }
             }
-            if view.leader.is_some_and(|leader| leader != node)
+            if let Leadership::Confirmed { .. } = leadership
                 && let Some(elections) = elections.upgrade()
             {
                 elections.timers.lost(id);

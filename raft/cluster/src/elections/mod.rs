@@ -3,7 +3,7 @@
 //! Links carry a pulse, so a node's death is known within milliseconds (its sockets close) or about
 //! a second (it falls silent), and groups' own timers may be long. A leader that a majority of its
 //! group sees dead is replaced without waiting for its lease, and without openraft where all logs end
-//! alike (`consensus/src/fast_path/election.rs`); one that only a single node has lost sight of is left alone.
+//! alike (`consensus/src/core/election.rs`); one that only a single node has lost sight of is left alone.
 //! A group that was just opened and knows no leader asks for a pre-vote, the preferred leader first.
 //!
 //! When a node dies, every group that it led loses its leader at the same moment. Two things keep
@@ -111,11 +111,14 @@ impl Elections {
             return;
         };
         let ctx = &self.ctx;
-        if replica.consensus.resumes() || is_led(&replica, ctx, None) {
+        let leadership = replica.consensus.leadership();
+        if leadership.is_this_node() || is_led(&replica, ctx, None) {
             return;
         }
-        let remembered = replica.consensus.leader().remembered;
-        if let Some(leader) = remembered.filter(|leader| ctx.takes_part(group.id, *leader)) {
+        if let Some(leader) = leadership
+            .likely()
+            .filter(|leader| ctx.takes_part(group.id, *leader))
+        {
             // Most often it is the leader's message that opened the group.
             led_within(CONTACT_WITHIN, &replica, ctx, None).await;
             if !is_led(&replica, ctx, None) {
@@ -132,12 +135,12 @@ impl Elections {
     /// Another node asks how this replica stands. That may be a candidate that is behind and cannot win, even the
     /// very leader that this replica remembers: another replica has to become candidate then.
     pub(crate) fn on_inquiry(self: &Arc<Self>, group: &GroupHandle, replica: &Replica, by: NodeId) {
-        let leader = replica.consensus.leader().likely();
+        let leader = replica.consensus.leadership().likely();
         if leader.is_none_or(|leader| leader == by)
             && !group.is_ensuring_leader()
             && has_quorum(replica, &self.ctx)
         {
-            replica.consensus.doubt();
+            replica.consensus.doubt_leader();
             self.ensure_leader(group, Line::Lost);
         }
     }

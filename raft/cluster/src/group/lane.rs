@@ -17,6 +17,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use accord_consensus::LeaderChanges;
+use accord_consensus::Leadership;
 use accord_consensus::Proposal;
 use accord_consensus::ProposeError;
 use accord_machine::BATCH_BYTES_MAX;
@@ -429,17 +430,16 @@ impl Lane {
             return Towards::Nobody;
         }
         let up = |node: &NodeId| group.ctx.takes_part(group.id, *node);
-        let view = self
+        let leadership = self
             .leader_changes
             .as_ref()
-            .map(LeaderChanges::leader)
-            .unwrap_or_default();
-        if let Some(leader) = view.leader.filter(|node| group.ctx.is_up(*node)) {
+            .map_or(Leadership::Unknown { term: 0 }, LeaderChanges::leadership);
+        if let Some(leader) = leadership.confirmed().filter(|node| group.ctx.is_up(*node)) {
             return Towards::Leader(leader);
         }
         // A replica learns of a new leader by itself; another node's hint is for nodes that do not.
         let hint = self.hint.filter(up).filter(|_| self.replica.is_none());
-        let remembered = view.remembered.filter(up).filter(|_| self.turn == 0);
+        let remembered = leadership.likely().filter(up).filter(|_| self.turn == 0);
         match hint.or(remembered).or_else(|| group.up(self.turn)) {
             Some(node) => Towards::Guess(node),
             None => Towards::Nobody,
@@ -451,7 +451,7 @@ impl Lane {
             return;
         };
         while self.proposals < PROPOSALS_MAX && self.gathering.is_over(Instant::now()) {
-            self.held = self.store.pressure() || !replica.consensus.has_room();
+            self.held = self.store.pressure() || replica.consensus.has_back_pressure();
             if self.held {
                 return;
             }

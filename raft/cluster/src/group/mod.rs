@@ -211,7 +211,7 @@ impl Group {
     /// Whether the replica leads, or follows a leader that can be reached, without openraft. If that leader does not
     /// lead any more, the next request to it reveals that.
     pub(crate) fn is_led_on_fast_path(&self, replica: &Replica) -> bool {
-        let leader = replica.consensus.leader().likely();
+        let leader = replica.consensus.leadership().likely();
         replica.consensus.is_on_fast_path()
             && leader.is_some_and(|leader| self.ctx.takes_part(self.id, leader))
     }
@@ -277,7 +277,7 @@ impl Group {
     /// Has every follower catch up: by what is on its way already, or by openraft, to which the leader then falls
     /// back. False if the leader did not say so.
     pub(crate) async fn have_leader_fall_back(&self, replica: &Replica) -> bool {
-        match replica.consensus.leader().likely() {
+        match replica.consensus.leadership().likely() {
             Some(leader) if leader == self.ctx.node() => {
                 replica.consensus.fall_back_if_overdue().await.is_ok()
             }
@@ -304,13 +304,15 @@ impl Group {
     pub(crate) fn status(&self) -> GroupStatus {
         self.open_replica()
             .map_or_else(GroupStatus::default, |replica| {
-                let view = replica.consensus.leader();
+                let leadership = replica.consensus.leadership();
                 let log = replica.consensus.group().log_state();
                 // The fast path has no heartbeats, so a follower may have had no request from its leader yet.
-                let presumed = view.likely().filter(|_| self.is_led_on_fast_path(&replica));
+                let presumed = leadership
+                    .likely()
+                    .filter(|_| self.is_led_on_fast_path(&replica));
                 GroupStatus {
-                    leader: view.leader.or(presumed),
-                    term: view.term,
+                    leader: leadership.confirmed().or(presumed),
+                    term: leadership.term(),
                     applied: replica.consensus.group().applied().map_or(0, |id| id.index),
                     last: log.last.map_or(0, |id| id.index),
                     last_term: log.last.map_or(0, |id| id.term),
@@ -333,10 +335,10 @@ impl GroupHandle {
     pub(crate) fn doubt_leader(&self) {
         if let Some(replica) = self.open_replica()
             && replica.consensus.is_on_fast_path()
-            && !replica.consensus.is_leader()
+            && !replica.consensus.leadership().is_this_node()
             && !self.is_ensuring_leader()
         {
-            replica.consensus.doubt();
+            replica.consensus.doubt_leader();
             self.host.leader_refused(self);
         }
     }

@@ -187,7 +187,7 @@ impl GroupHandle {
 
     async fn try_read_index(&self) -> Option<u64> {
         let replica = self.replica.get()?;
-        let leader = replica.consensus.leader().likely()?;
+        let leader = replica.consensus.leadership().likely()?;
         if leader == self.ctx.node() {
             return self.confirm().await.ok();
         }

@@ -145,7 +145,7 @@ impl Commits for Tap {
         self.timers.cancelled(self.group, jobs);
     }
 
-    fn is_heard(&self) -> bool {
+    fn has_listeners(&self) -> bool {
         // A feed that follows the channel asks again in a moment, if it does not wait just now.
         let has_feeds = Arc::strong_count(&self.heads) > 1;
         has_feeds || self.delivery.follows(self.group)

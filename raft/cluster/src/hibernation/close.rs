@@ -34,7 +34,7 @@ async fn close(groups: Arc<Groups>, retired: Retired, log: Log) {
     // Its lane and whatever else works for it end with it.
     drop(group);
     if let Some(replica) = replica {
-        let led = replica.consensus.is_leader();
+        let led = replica.consensus.leadership().is_this_node();
         let stored = replica.consensus.group().clone();
         replica.consensus.stop().await;
         drop(replica);

@@ -98,7 +98,7 @@ fn is_led_elsewhere(ctx: &Context, group: &Group) -> bool {
     let replica = group.open_replica();
     let leader = replica
         .filter(|replica| !replica.consensus.is_on_fast_path())
-        .and_then(|replica| replica.consensus.leader().leader);
+        .and_then(|replica| replica.consensus.leadership().confirmed());
     leader.is_some_and(|leader| leader != ctx.node() && ctx.takes_part(group.id, leader))
 }
 
@@ -165,9 +165,9 @@ impl Sweep<'_> {
         let role = match group.open_replica() {
             None => Role::Absent,
             Some(replica) if replica.consensus.is_on_fast_path() => Role::FastPath {
-                is_idle: replica.consensus.is_at_rest(),
+                is_idle: replica.consensus.is_idle(),
             },
-            Some(replica) => match replica.consensus.leader().leader {
+            Some(replica) => match replica.consensus.leadership().confirmed() {
                 Some(leader) if leader == self.ctx.node() => Role::Leader {
                     settled: replica.consensus.is_settled(),
                     caught_up: caught_up
@@ -192,7 +192,7 @@ impl Sweep<'_> {
     fn is_awaited(&self, group: &Group) -> bool {
         let leading = group
             .open_replica()
-            .filter(|replica| replica.consensus.is_leader());
+            .filter(|replica| replica.consensus.leadership().is_this_node());
         leading.is_some_and(|replica| {
             let outlook = replica.consensus.outlook();
             let idle_ms = u64::try_from(self.rules.idle.as_millis()).unwrap_or(u64::MAX);
@@ -261,7 +261,7 @@ impl Sweep<'_> {
         if replica.consensus.is_on_fast_path() {
             return None;
         }
-        let leads = replica.consensus.leader().leader == Some(self.ctx.node());
+        let leads = replica.consensus.leadership().confirmed() == Some(self.ctx.node());
         let place = replica.consensus.place().filter(|_| leads)?;
         Some(Leaving {
             idle: Idle::new(group.id.0, place),

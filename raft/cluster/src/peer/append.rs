@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use accord_consensus::wire;
+use accord_consensus::decode_append;
 use accord_consensus::wire::Malformed;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -29,7 +29,7 @@ impl Request for Append {
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
-        let decoded = wire::decode_append(body);
+        let decoded = decode_append(body);
         let decoded = decoded.map(|(group, it)| (group, group::Append::FullRaft(it)));
         append(services, decoded, reply)
     }

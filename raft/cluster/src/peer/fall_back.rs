@@ -28,7 +28,7 @@ impl ReplicaRequest for FallBack {
             false => consensus.fall_back().await,
         };
         fell_back.map_err(Rejection::of)?;
-        if !consensus.is_leader() {
+        if !consensus.leadership().is_this_node() {
             // It may be the leader who asks, and has forgotten that it was.
             let elections = Arc::clone(&asked.services.groups.elections);
             tokio::spawn(elections.first_leader(asked.group.clone(), Line::Asked));

@@ -38,7 +38,7 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
             });
             continue;
         }
-        let leader = replica.consensus.leader().leader;
+        let leader = replica.consensus.leadership().confirmed();
         // There may be a majority again.
         if !leader.is_some_and(|leader| ctx.takes_part(group.id, leader)) {
             groups.elections.ensure_leader(&group, Line::Lost);
@@ -53,7 +53,7 @@ pub(crate) fn went_down(services: &Arc<Services>, node: NodeId) {
         group.look();
         let led = group
             .open_replica()
-            .is_some_and(|replica| replica.consensus.leader().likely() == Some(node));
+            .is_some_and(|replica| replica.consensus.leadership().likely() == Some(node));
         if led && !services.ctx.is_stopping() {
             let elections = Arc::clone(&services.groups.elections);
             tokio::spawn(elections.replace_leader(group, node));

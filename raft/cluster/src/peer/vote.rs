@@ -1,6 +1,6 @@
 //! Asks for a vote.
 
-use accord_consensus::wire;
+use accord_consensus::decode_vote_request;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ impl ReplicaRequest for Vote {
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
         let consensus = &asked.replica.consensus;
         // Also one that it only remembers: a replica that slept has had no request from a leader yet.
-        let leader = consensus.leader().likely();
+        let leader = consensus.leadership().likely();
         let ctx = &asked.services.ctx;
         let leader_dead = leader.is_some_and(|leader| !ctx.takes_part(asked.group.id, leader));
         consensus.on_vote(&asked.body, leader_dead).await
@@ -30,6 +30,6 @@ impl ReplicaRequest for Vote {
 
 /// The group in which a candidate wants to be elected.
 pub(super) fn candidate_in(body: &Bytes) -> Result<u64, Rejection> {
-    let (group, _) = wire::decode_vote_request(body).map_err(Rejection::of)?;
+    let (group, _) = decode_vote_request(body).map_err(Rejection::of)?;
     Ok(group)
 }

@@ -204,7 +204,7 @@ impl Rejoin {
         let mut confirmed = 0;
         let mut tries = 0;
         let mut within = CATCH_UP_MIN;
-        if replica.consensus.leader().leader.is_none() {
+        if replica.consensus.leadership().confirmed().is_none() {
             self.wake_leader(group).await;
         }
         while confirmed < rules::CONFIRMATIONS {

@@ -84,7 +84,7 @@ fn look_at_level(
         Some((wanted, since)) if wanted == next => since,
         _ => Instant::now(),
     };
-    let leads = replica.consensus.leader().leader == Some(ctx.node());
+    let leads = replica.consensus.leadership().confirmed() == Some(ctx.node());
     if leads && since.elapsed() >= RISES_AFTER {
         tracing::info!(
             level = next,

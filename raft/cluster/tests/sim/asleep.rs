@@ -1,6 +1,8 @@
 //! Groups that sleep: what they miss comes to them, and what is in use does not sleep.
 
 use accord_raft::NodeId;
+use accord_storage::GroupId;
+use accord_storage::sim::Loss;
 
 use crate::run::shape;
 use crate::world::Naps;
@@ -13,6 +15,8 @@ const WAIT_MS_MAX: u64 = 60_000;
 const LINKS_MS: u64 = 5_000;
 /// How long nobody may have noticed anything, or a client reads.
 const WHILE_MS: u64 = 20_000;
+/// Longer than requests that are under way take.
+const ANSWERED_MS: u64 = 200;
 const SEEDS: std::ops::Range<u64> = 0..4;
 
 /// Three nodes whose channels have messages and are asleep; nobody asks for anything.
@@ -117,4 +121,48 @@ fn read_all_the_time(seed: u64, reader: NodeId) -> Result<u64, String> {
     let before = world.naps();
     world.pass(WHILE_MS)?;
     Ok(world.naps().sleeps - before.sleeps)
+}
+
+/// Rows are written without an fsync of their own, and a leader sends each commit index once.
+#[test]
+fn a_follower_that_lost_what_it_had_applied_catches_up_in_an_idle_channel() {
+    let mut fell_behind = 0;
+    for seed in SEEDS {
+        for node in 1..=3 {
+            let was_behind = lost_rows(seed, node);
+            assert!(
+                was_behind.is_ok(),
+                "seed {seed}, node {node}: {was_behind:?}"
+            );
+            fell_behind += usize::from(was_behind == Ok(true));
+        }
+    }
+    assert!(fell_behind > 0, "no crash took any rows");
+}
+
+/// Whether the crash took rows. Only stale reads follow it.
+fn lost_rows(seed: u64, node: NodeId) -> Result<bool, String> {
+    let mut world = sleepy(seed)?;
+    write(&mut world, &[1, 2, 3], 5)?;
+    world.until("all is applied", WAIT_MS_MAX, World::is_even)?;
+    world.pass(ANSWERED_MS)?;
+    // A node compares the channels that it has sockets for as soon as its links come up.
+    world.close_sockets();
+    world.crash(node, Loss::Unsynced);
+    let is_behind = |world: &World| {
+        let channels = world.common.channels.borrow();
+        let mut held = channels
+            .iter()
+            .map(|it| world.disks[&node].held(GroupId(it.group)));
+        held.any(|held| held.is_ok_and(|held| held.applied < held.last()))
+    };
+    world.restart(node);
+    // A replica that is opened before the links are up would look for its leader.
+    world.pass(LINKS_MS)?;
+    let was_behind = is_behind(&world);
+    world.watch(&[node]);
+    world.until("the follower has applied its log", WHILE_MS, |world| {
+        !is_behind(world)
+    })?;
+    Ok(was_behind)
 }

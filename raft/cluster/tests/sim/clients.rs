@@ -68,6 +68,9 @@ pub async fn listen(common: Rc<Common>, node: Node) {
     loop {
         let channels = common.channels.borrow().clone();
         for channel in channels.iter().skip(attached.len()) {
+            if !common.has_sockets() {
+                break;
+            }
             // As a client's request does: the node's own directory must know the channel.
             let Ok(channel) = node.find_channel(Uuid::from_bytes(channel.id)).await else {
                 break;

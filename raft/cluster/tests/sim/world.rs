@@ -161,6 +161,11 @@ impl Common {
         self.watched.borrow().contains(&node)
     }
 
+    pub fn has_sockets(&self) -> bool {
+        let followed = self.followed.lock();
+        !followed.unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
     /// A node is about to forget how often its replicas were opened and closed.
     fn keep_naps(&self, node: &Node) {
         let naps = Naps::of(node);
@@ -503,6 +508,12 @@ impl World {
         self.common
             .watched
             .replace(nodes.iter().copied().collect::<BTreeSet<_>>());
+    }
+
+    /// From now on no node has sockets for any channel.
+    pub fn close_sockets(&self) {
+        let followed = self.common.followed.lock();
+        followed.unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     /// How often replicas were opened and closed so far.

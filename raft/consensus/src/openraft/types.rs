@@ -1,17 +1,12 @@
 //! The types that one Raft group is made of, and their form on disk.
 //!
 //! Leader ids are standard Raft's: at most one leader in a term, so that a log id is (term, index).
-//! A log entry's payload begins with a byte that says what it is; a batch of commands carries its
-//! own version byte there, so a batch is stored and sent as the very bytes that the leader's lane
-//! put together.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 
-use accord_machine::Outcome;
-use accord_machine::PartOutcomes;
 use accord_storage as storage;
 use accord_transport::codec;
 use bincode::Decode;
@@ -23,13 +18,11 @@ use openraft::impls::EmptyNode;
 use openraft::vote::RaftLeaderId;
 
 use super::runtime::Runtime;
+use crate::payload::BLANK;
+use crate::payload::KIND_BLANK;
+use crate::payload::KIND_MEMBERSHIP;
+use crate::proposal::Outcomes;
 
-/// First byte of the payload of an entry that only marks a leader's first log index.
-const KIND_BLANK: u8 = 0;
-/// First byte of a membership's payload. (1 is the first version of a batch of commands.)
-const KIND_MEMBERSHIP: u8 = 255;
-/// The payload of an entry that changes nothing: a leader commits with it what came before its term.
-pub const BLANK: Bytes = Bytes::from_static(&[KIND_BLANK]);
 /// More bytes than any membership needs: 1,000 voters of 9 bytes each, twice, and learners.
 const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
 
@@ -39,7 +32,7 @@ pub struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type D = BatchBytes;
-    type R = Reply;
+    type R = Outcomes;
     type NodeId = u64;
     type Node = EmptyNode;
     type Term = u64;
@@ -80,21 +73,6 @@ impl fmt::Debug for BatchBytes {
 impl fmt::Display for BatchBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
-    }
-}
-
-/// What a batch's commands came to, in order, and which of them belong to which part.
-#[derive(Debug, Clone, Default)]
-pub struct Reply {
-    pub outcomes: Vec<Outcome>,
-    pub parts: Vec<PartOutcomes>,
-}
-
-impl Reply {
-    /// One list of outcomes for each part.
-    pub fn by_part(&self) -> Vec<Vec<Outcome>> {
-        let slots = self.parts.iter().map(|part| part.slots.clone());
-        slots.map(|slots| self.outcomes[slots].to_vec()).collect()
     }
 }
 
@@ -157,11 +135,6 @@ pub fn stored_entry(entry: Entry) -> storage::Entry {
         }
     };
     storage::Entry { log_id, payload }
-}
-
-/// Whether it changes nothing but the machine's state: no membership.
-pub fn is_plain(payload: &[u8]) -> bool {
-    payload.first().is_some_and(|kind| *kind != KIND_MEMBERSHIP)
 }
 
 /// # Errors

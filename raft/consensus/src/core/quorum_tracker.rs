@@ -1,4 +1,4 @@
-//! How far the voters are, and what that commits. Pure: no I/O, no clock.
+//! The voters' match indexes, and what they commit.
 
 use accord_storage as storage;
 use accord_transport::NodeId;
@@ -8,7 +8,7 @@ use crate::quorum::quorum;
 /// What each voter is known to have on its disk, in one term. Invariants: the committed index never
 /// goes back, and a majority of the voters has everything up to it. The voters are those of one
 /// configuration: a joint one, in which two majorities decide, is openraft's to see through.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct QuorumTracker {
     /// Every voter, this node included, with the index of the last entry that it holds.
     durable: Vec<(NodeId, u64)>,
@@ -54,11 +54,16 @@ impl QuorumTracker {
     }
 }
 
-/// What a follower can tell by itself: where two voters are a majority, all is committed that both its
-/// leader and it have on their disks. It then need not wait until the leader has heard that, and says so.
+/// Whether a leader and one follower are a majority.
+pub(super) fn pair_is_quorum(voters: usize) -> bool {
+    quorum(voters) <= 2
+}
+
+/// What a follower finds out by itself: where two voters are a majority, all is committed that both its
+/// leader and it have on their disks. It then need not wait for a commit notification.
 ///
 /// As in [`QuorumTracker`], only entries of the leader's own term are counted (Raft, section 5.4.2).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PairTracker {
     decides: bool,
     /// The last entry on this node's disk.
@@ -70,15 +75,10 @@ pub(super) struct PairTracker {
 impl PairTracker {
     pub(super) fn new(voters: usize) -> Self {
         PairTracker {
-            decides: quorum(voters) <= 2,
+            decides: pair_is_quorum(voters),
             own: None,
             leader: 0,
         }
-    }
-
-    /// Whether two voters are a majority.
-    pub(super) fn decides(&self) -> bool {
-        self.decides
     }
 
     /// The leader whose request is taken has this much on its disk.
@@ -91,13 +91,13 @@ impl PairTracker {
         self.own = self.own.max(Some(last));
     }
 
-    /// What is committed, if the leader of `term`, whose requests are taken, has `told` that so much is.
-    pub(super) fn committed(&self, term: u64, told: storage::LogId) -> storage::LogId {
+    /// What is committed for a follower in `term`: at least what is `known` to be.
+    pub(super) fn committed(&self, term: u64, known: storage::LogId) -> storage::LogId {
         let own = self.own.filter(|own| self.decides && own.term == term);
         let index = own.map_or(0, |own| own.index.min(self.leader));
-        match index > told.index {
+        match index > known.index {
             true => storage::LogId { term, index },
-            false => told,
+            false => known,
         }
     }
 }
@@ -126,25 +126,25 @@ mod tests {
     #[test]
     fn a_pair_counts_what_both_have_of_the_term() {
         let id = |term, index| storage::LogId { term, index };
-        let told = id(1, 5);
+        let known = id(1, 5);
         let mut pair_tracker = PairTracker::new(3);
         pair_tracker.leader_holds(8);
-        assert_eq!(pair_tracker.committed(2, told), told);
+        assert_eq!(pair_tracker.committed(2, known), known);
         pair_tracker.holds(id(2, 7));
-        assert_eq!(pair_tracker.committed(2, told), id(2, 7));
+        assert_eq!(pair_tracker.committed(2, known), id(2, 7));
         pair_tracker.holds(id(2, 9));
         pair_tracker.holds(id(1, 20));
-        assert_eq!(pair_tracker.committed(2, told), id(2, 8));
+        assert_eq!(pair_tracker.committed(2, known), id(2, 8));
         assert_eq!(pair_tracker.committed(2, id(2, 9)), id(2, 9));
         assert_eq!(
-            pair_tracker.committed(3, told),
-            told,
+            pair_tracker.committed(3, known),
+            known,
             "an entry of an earlier term"
         );
         let mut pair_tracker = PairTracker::new(5);
         pair_tracker.leader_holds(8);
         pair_tracker.holds(id(2, 7));
-        assert_eq!(pair_tracker.committed(2, told), told, "two of five");
+        assert_eq!(pair_tracker.committed(2, known), known, "two of five");
     }
 
     proptest! {

@@ -36,13 +36,10 @@ use openraft::raft::VoteResponse;
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::watch;
 
-use super::ConsensusOptions;
-use super::engine::config;
+use super::config::config;
 use super::log_store::LogStore;
-use super::log_store::completion;
 use super::snapshot::SnapshotData;
-use super::state_machine::Applier;
-use super::state_machine::Nobody;
+use super::state_machine::StateMachine;
 use super::types;
 use super::types::Entry;
 use super::types::LogId;
@@ -50,6 +47,10 @@ use super::types::Membership;
 use super::types::TypeConfig;
 use super::types::Vote;
 use super::types::stored_entry;
+use crate::ConsensusOptions;
+use crate::applier::Applier;
+use crate::applier::NoListeners;
+use crate::store::completion;
 
 const LEADER: NodeId = 1;
 const SECOND: NodeId = 2;
@@ -207,7 +208,7 @@ impl RaftNetworkFactory<TypeConfig> for Followers {
 
 /// A leader in its first moments, and two followers that hold whatever it held before.
 struct Cluster {
-    raft: Raft<TypeConfig, Applier>,
+    raft: Raft<TypeConfig, StateMachine>,
     second: Follower,
     third: Follower,
     /// It closes behind its last handle.
@@ -245,7 +246,7 @@ impl Cluster {
         let applier = Applier::load(
             Kind::Channel,
             group.clone(),
-            Arc::new(Nobody),
+            Arc::new(NoListeners),
             Arc::default(),
         );
         let raft = Raft::new(
@@ -253,7 +254,7 @@ impl Cluster {
             Arc::new(config(&options, 7).unwrap()),
             Followers(followers.into()),
             LogStore::new(group),
-            applier.unwrap(),
+            StateMachine::new(applier.unwrap()).unwrap(),
         );
         let raft = raft.await.unwrap();
         raft.trigger().elect(false).await.unwrap();

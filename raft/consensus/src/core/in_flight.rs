@@ -1,22 +1,17 @@
-//! How much a leader sends a follower before it has heard of what it sent earlier. Pure.
+//! The in-flight window: how much a leader sends a follower ahead of its answers.
 //!
 //! Without a bound a follower whose disk is slow would make the leader's queue to it, and its own to
 //! its disk, as long as a busy channel likes, since the others commit without it.
-
-use std::time::Duration;
 
 /// Requests without an answer from which on a leader waits: those of a tenth of a second of a busy
 /// channel, in which an fsync may take that long, and a quarter of what a follower lets wait.
 pub(super) const REQUESTS_MAX: usize = 64;
 /// Bytes of them: two of the largest batches.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How long a leader waits for a follower that owes it so much to answer half of it. That holds up
-/// everybody who writes, so after that the replica falls back to openraft, which lets a follower lag behind.
-pub(super) const FULL_MAX: Duration = Duration::from_secs(1);
 
-/// What a follower has been sent and has not answered. Words without entries are not counted: there are no
+/// What a follower has been sent and has not answered. Commit notifications are not counted: there are no
 /// more than two for each entry.
-#[derive(Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct InFlight {
     requests: usize,
     bytes: usize,
@@ -32,11 +27,6 @@ impl InFlight {
     pub(super) fn answered(&mut self, bytes: usize) {
         self.requests -= 1;
         self.bytes -= bytes;
-    }
-
-    #[cfg(test)]
-    pub(super) fn requests(&self) -> usize {
-        self.requests
     }
 
     pub(super) fn is_full(&self) -> bool {

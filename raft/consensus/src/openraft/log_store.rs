@@ -13,13 +13,13 @@ use openraft::LogState;
 use openraft::RaftLogReader;
 use openraft::storage::IOFlushed;
 use openraft::storage::RaftLogStorage;
-use tokio::sync::oneshot;
 
 use super::types;
 use super::types::Entry;
 use super::types::LogId;
 use super::types::TypeConfig;
 use super::types::Vote;
+use crate::store::completion;
 
 /// Bytes of entries that one append request to a follower carries at most, unless a single entry is
 /// larger: enough to fill a link, small enough not to delay votes and heartbeats behind it.
@@ -132,43 +132,5 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (done, written) = completion();
         self.group.purge(types::stored_log_id(&log_id), done);
         written.wait().await
-    }
-}
-
-/// Purges a log up to the entry with this index. Nobody waits for it: it is in order before whatever
-/// the group writes next.
-pub fn purge(group: &storage::Group, upto: u64) {
-    // One that cannot be read is found when it is needed, and ends the node there.
-    let found = group.entries(upto..upto + 1, 0).unwrap_or_default();
-    if let Some(entry) = found.first() {
-        group.purge(entry.log_id, Box::new(|_| {}));
-    }
-}
-
-/// The other end of a [`storage::Done`].
-pub struct Written(oneshot::Receiver<Result<(), storage::Error>>);
-
-pub fn completion() -> (storage::Done, Written) {
-    let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move |result| {
-        // The waiter may have gone away; the write stands all the same.
-        let _ = sender.send(result);
-    });
-    (done, Written(receiver))
-}
-
-impl Written {
-    /// # Errors
-    /// If the write failed, or the store stopped before it was made.
-    pub async fn wait(self) -> io::Result<()> {
-        self.ended().await.map_err(io::Error::other)
-    }
-
-    /// As [`Written::wait`], in the store's own words.
-    ///
-    /// # Errors
-    /// `Closed` if the store stopped before the write was made.
-    pub async fn ended(self) -> Result<(), storage::Error> {
-        self.0.await.unwrap_or(Err(storage::Error::Closed))
     }
 }

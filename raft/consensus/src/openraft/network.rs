@@ -235,7 +235,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = wire::encode(&wire::Transfer {
+        let body = crate::wire::encode(&crate::wire::Transfer {
             group: self.group,
             from: request.from_leader().into(),
             to: *request.to_node_id(),

@@ -11,14 +11,14 @@ use bytes::Bytes;
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::mpsc;
 
-use super::log_store::completion;
 use super::types;
 use super::types::SnapshotMeta;
 use super::types::TypeConfig;
 use super::types::Vote;
-use super::wire;
 use crate::kind;
 use crate::kind::SNAPSHOT_DEADLINE;
+use crate::store::completion;
+use crate::wire;
 
 /// Bytes of one chunk: large enough to keep the follower's disk busy, small enough that frames of
 /// other groups on the same link wait a few milliseconds at most.

@@ -1,4 +1,4 @@
-//! The requests of the fast path: entries, and the vote request before them.
+//! The bytes of the fast path's requests and answers.
 
 use accord_storage as storage;
 use accord_transport::NodeId;
@@ -6,40 +6,16 @@ use accord_transport::codec;
 use bincode::Decode;
 use bincode::Encode;
 use bytes::Bytes;
-use openraft::raft::AppendEntriesRequest;
 
-use super::super::types;
-use super::super::types::TypeConfig;
-use super::super::wire::Malformed;
-use super::super::wire::WireLogId;
-use super::super::wire::own;
-use super::super::wire::split_header;
-use super::super::wire::with_length;
-
-/// What a leader asks of a follower: to hold these entries after `prev`, and to know what is
-/// committed. Its term is that of the entries.
-#[derive(Clone, Debug)]
-pub struct FastAppend {
-    pub(in super::super) leader: NodeId,
-    pub(in super::super) term: u64,
-    pub(in super::super) prev: storage::LogId,
-    pub(in super::super) commit: storage::LogId,
-    /// The last entry of this term that the leader has on its own disk, or one that is committed.
-    pub(in super::super) durable: u64,
-    pub(in super::super) payloads: Vec<Bytes>,
-}
-
-/// What a candidate asks of those whose logs end where its own does: to have it as the leader of a
-/// later term. It is their leader that was restarted, or one of them whose leader is dead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FastVoteRequest {
-    pub(in super::super) candidate: NodeId,
-    pub(in super::super) term: u64,
-    /// The end of its log.
-    pub(in super::super) last: storage::LogId,
-    /// What it knows to be committed.
-    pub(in super::super) commit: storage::LogId,
-}
+use super::Malformed;
+use super::WireLogId;
+use super::own;
+use super::split_header;
+use super::with_length;
+use crate::core::FastAppend;
+use crate::core::FastVoteRequest;
+use crate::core::LearnsOfCommits;
+use crate::payload;
 
 #[derive(Encode, Decode)]
 struct FastVoteBody {
@@ -50,7 +26,7 @@ struct FastVoteBody {
 }
 
 impl FastVoteRequest {
-    pub(in super::super) fn encode(&self, group: u64) -> Bytes {
+    pub(crate) fn encode(&self, group: u64) -> Bytes {
         let body = FastVoteBody {
             group,
             term: self.term,
@@ -61,9 +37,9 @@ impl FastVoteRequest {
     }
 
     /// # Errors
-    /// If the body is not a vote request that anybody can make.
+    /// If the body is not a vote request that a candidate can make.
     pub fn decode(candidate: NodeId, body: &[u8]) -> Result<(u64, FastVoteRequest), Malformed> {
-        let body: FastVoteBody = super::super::wire::decode(body)?;
+        let body: FastVoteBody = super::decode(body)?;
         let (last, commit): (storage::LogId, storage::LogId) =
             (body.last.into(), body.commit.into());
         if last.term >= body.term {
@@ -92,86 +68,27 @@ struct Header {
     bytes: Vec<u32>,
 }
 
-impl FastAppend {
-    /// It says nothing but what is committed.
-    pub fn is_empty(&self) -> bool {
-        self.payloads.is_empty()
-    }
-
-    /// Whether it has no entries but one with which a leader begins its term.
-    pub fn is_blank(&self) -> bool {
-        self.payloads.iter().all(|payload| *payload == types::BLANK)
-    }
-
-    /// The last entry in it.
-    pub(in super::super) fn last(&self) -> Option<storage::LogId> {
-        (!self.is_empty()).then(|| storage::LogId {
-            term: self.term,
-            index: self.prev.index + self.payloads.len() as u64,
-        })
-    }
-
-    pub(super) fn entries(&self) -> impl Iterator<Item = storage::Entry> + '_ {
-        let entries = (self.prev.index + 1..).zip(&self.payloads);
-        entries.map(|(index, payload)| storage::Entry {
-            log_id: storage::LogId {
-                term: self.term,
-                index,
-            },
-            payload: payload.clone(),
-        })
-    }
-
-    /// The same request in openraft's words.
-    pub(in super::super) fn to_full_raft(
-        &self,
-    ) -> std::io::Result<AppendEntriesRequest<TypeConfig>> {
-        let entries: std::io::Result<_> = self.entries().map(types::entry).collect();
-        Ok(AppendEntriesRequest {
-            vote: types::vote(storage::Vote {
-                term: self.term,
-                node: self.leader,
-                committed: true,
-            }),
-            prev_log_id: Some(types::log_id(self.prev)),
-            leader_commit: Some(types::log_id(self.commit)),
-            entries: entries?,
-        })
-    }
-}
-
-/// How a follower comes to know what is committed. It says so in its answer to each request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum LearnsOfCommits {
-    /// With the next entry, or after a lull: nobody there waits for it.
-    Later,
-    /// Somebody may wait for it, and it must be told.
-    Told,
-    /// Somebody waits for it, and it looks by itself, at what its leader and it have on their disks.
-    ByItself,
-}
-
 impl LearnsOfCommits {
-    pub(in super::super) fn encode(self) -> Bytes {
+    pub(crate) fn encode(self) -> Bytes {
         Bytes::from_static(match self {
             LearnsOfCommits::Later => &[0],
             LearnsOfCommits::ByItself => &[1],
-            LearnsOfCommits::Told => &[],
+            LearnsOfCommits::Notified => &[],
         })
     }
 
-    /// Telling a follower is never wrong.
-    pub(super) fn decode(answer: &[u8]) -> LearnsOfCommits {
+    /// A commit notification is never wrong.
+    pub(crate) fn decode(answer: &[u8]) -> LearnsOfCommits {
         match answer {
             [0] => LearnsOfCommits::Later,
             [1] => LearnsOfCommits::ByItself,
-            _ => LearnsOfCommits::Told,
+            _ => LearnsOfCommits::Notified,
         }
     }
 }
 
 /// The parts of the request, to be written one after the other. The bytes of entries are shared.
-pub(in super::super) fn encode(group: u64, request: &FastAppend) -> Vec<Bytes> {
+pub(crate) fn encode(group: u64, request: &FastAppend) -> Vec<Bytes> {
     let lengths = request
         .payloads
         .iter()
@@ -208,7 +125,7 @@ pub fn decode(leader: NodeId, mut body: Bytes) -> Result<(u64, FastAppend), Malf
         }
         let payload = own(body.split_to(bytes));
         // A leader's first entry may be blank. Memberships are openraft's.
-        if !types::is_plain(&payload) {
+        if !payload::is_plain(&payload) {
             return Err(Malformed::new("an entry that is not for the fast path"));
         }
         payloads.push(payload);
@@ -271,7 +188,7 @@ mod tests {
         let refused = |request: &FastAppend| decode(2, joined(encode(1, request))).is_err();
         let sound = request(vec![Bytes::from_static(b"\x01x")]);
         assert!(!refused(&sound));
-        assert!(!refused(&request(vec![types::BLANK])));
+        assert!(!refused(&request(vec![payload::BLANK])));
         for payload in [&b""[..], b"\xff\x01"] {
             assert!(refused(&request(vec![Bytes::copy_from_slice(payload)])));
         }

@@ -33,14 +33,9 @@ use tokio::sync::mpsc;
 use tokio::sync::watch;
 
 use super::log_store::LogStore;
-use super::log_store::completion;
 use super::snapshot::SnapshotData;
 use super::state_machine;
-use super::state_machine::Applier;
-use super::state_machine::Commits;
-use super::state_machine::Nobody;
-use super::state_machine::Progress;
-use super::state_machine::Published;
+use super::state_machine::StateMachine;
 use super::types;
 use super::types::BatchBytes;
 use super::types::Entry;
@@ -49,6 +44,12 @@ use super::types::SnapshotMeta;
 use super::types::StoredMembership;
 use super::types::TypeConfig;
 use super::types::stored_entry;
+use crate::applier::Applier;
+use crate::applier::Commits;
+use crate::applier::NoListeners;
+use crate::applier::Progress;
+use crate::applier::Published;
+use crate::store::completion;
 
 /// Keeps a neighbour busy, and with it the store, until this is dropped.
 type Guard = mpsc::Sender<()>;
@@ -64,7 +65,7 @@ struct Home {
 /// The state machine, with the log that the suite's snapshot test leaves out: it applies entries that
 /// were never appended, and a snapshot here carries the messages' bodies, which are in the log.
 struct Machine {
-    applier: Applier,
+    machine: StateMachine,
     group: storage::Group,
     applied: Vec<Entry>,
 }
@@ -74,7 +75,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotBuilder = state_machine::Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        self.applier.applied_state().await
+        self.machine.applied_state().await
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -87,7 +88,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 .extend(item.as_ref().ok().map(|(entry, _)| entry.clone()));
             items.push(item);
         }
-        self.applier.apply(futures_util::stream::iter(items)).await
+        self.machine.apply(futures_util::stream::iter(items)).await
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
@@ -99,7 +100,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             // Replicas append an entry before they apply it, so only this view could lack one.
             self.group.drained().await;
         }
-        self.applier.get_snapshot_builder().await
+        self.machine.get_snapshot_builder().await
     }
 
     async fn install_snapshot(
@@ -107,13 +108,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        self.applier.install_snapshot(meta, snapshot).await
+        self.machine.install_snapshot(meta, snapshot).await
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-        self.applier.get_current_snapshot().await
+        self.machine.get_current_snapshot().await
     }
 }
 
@@ -123,15 +124,16 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, LogStore, Machine), StorageError<TypeConfig>> {
         let (guard, group) =
             open().map_err(|error| StorageError::read(anyerror::AnyError::new(&error)))?;
-        let applier = Applier::load(
+        let machine = Applier::load(
             Kind::Channel,
             group.clone(),
-            Arc::new(Nobody),
+            Arc::new(NoListeners),
             Arc::default(),
         )
+        .and_then(StateMachine::new)
         .map_err(|error| StorageError::read(anyerror::AnyError::new(&error)))?;
         let machine = Machine {
-            applier,
+            machine,
             group: group.clone(),
             applied: Vec::new(),
         };
@@ -218,7 +220,7 @@ impl Commits for HeadFirst {
     fn outlook(&self, _: &Outlook) {}
 
     fn cancelled(&self, _: &[[u8; 16]]) {}
-    fn is_heard(&self) -> bool {
+    fn has_listeners(&self) -> bool {
         true
     }
 }
@@ -232,9 +234,10 @@ async fn a_snapshot_moves_the_head_before_it_is_progress() {
     let mut ahead = Applier::load(
         Kind::Channel,
         source.clone(),
-        Arc::new(Nobody),
+        Arc::new(NoListeners),
         Arc::default(),
     )
+    .and_then(StateMachine::new)
     .unwrap();
     let post = Command::Post(Post {
         id: [9; 16],
@@ -267,7 +270,9 @@ async fn a_snapshot_moves_the_head_before_it_is_progress() {
     });
     let commits = Arc::clone(&watcher) as Arc<dyn Commits>;
     let published = Arc::new(Published::default());
-    let mut behind = Applier::load(Kind::Channel, group, commits, Arc::clone(&published)).unwrap();
+    let mut behind = Applier::load(Kind::Channel, group, commits, Arc::clone(&published))
+        .and_then(StateMachine::new)
+        .unwrap();
     assert!(watcher.progress.set(published.progress()).is_ok());
     behind
         .install_snapshot(&snapshot.meta, snapshot.snapshot)

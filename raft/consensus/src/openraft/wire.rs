@@ -1,14 +1,9 @@
-//! What peers say to each other inside the transport's frames.
-//!
-//! Every body begins with what it is about in bincode; the bytes of log entries follow unchanged,
-//! so that a batch travels from the lane that made it to the followers' disks without another copy
-//! or decoding.
+//! The bytes of openraft's requests and answers.
 
 use accord_storage as storage;
 use accord_transport::codec;
 use bincode::Decode;
 use bincode::Encode;
-use bytes::Buf;
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 use openraft::raft::AppendEntriesResponse;
@@ -17,41 +12,21 @@ use openraft::raft::VoteResponse;
 
 use super::types;
 use super::types::TypeConfig;
+use crate::wire::Malformed;
+use crate::wire::WireLogId;
+use crate::wire::WireVote;
+use crate::wire::decode;
+use crate::wire::own;
+use crate::wire::split_header;
+use crate::wire::with_length;
 
-/// Headers are small: the largest lists the entries of one append request.
-const HEADER_BYTES_MAX: usize = 1024 * 1024;
+/// An append request of a leader, opaque outside this folder.
+pub type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
-/// From this size on a payload shares the link's read buffer (64 KiB, or the frame itself if larger).
-const SHARED_BYTES_MIN: usize = 32 * 1024;
-
-/// A body that is not what its kind promises. The request is refused; the link stays.
-#[derive(Debug, thiserror::Error)]
-#[error("malformed peer message: {0}")]
-pub struct Malformed(String);
-
-impl Malformed {
-    pub(super) fn new(what: &str) -> Self {
-        Malformed(what.into())
-    }
-}
-
-impl From<codec::Malformed> for Malformed {
-    fn from(error: codec::Malformed) -> Self {
-        Malformed(error.to_string())
-    }
-}
-
-impl From<std::io::Error> for Malformed {
-    fn from(error: std::io::Error) -> Self {
-        Malformed(error.to_string())
-    }
-}
-
-#[derive(Encode, Decode, Clone, Copy)]
-pub struct WireVote {
-    term: u64,
-    node: u64,
-    committed: bool,
+/// Whether it has no entries but those with which leaders begin their terms.
+pub fn is_blank(request: &AppendRequest) -> bool {
+    let mut entries = request.entries.iter();
+    entries.all(|entry| matches!(entry.payload, openraft::EntryPayload::Blank))
 }
 
 impl From<&types::Vote> for WireVote {
@@ -72,30 +47,6 @@ impl From<WireVote> for types::Vote {
             node: vote.node,
             committed: vote.committed,
         })
-    }
-}
-
-#[derive(Encode, Decode, Clone, Copy)]
-pub struct WireLogId {
-    term: u64,
-    index: u64,
-}
-
-impl From<storage::LogId> for WireLogId {
-    fn from(id: storage::LogId) -> Self {
-        WireLogId {
-            term: id.term,
-            index: id.index,
-        }
-    }
-}
-
-impl From<WireLogId> for storage::LogId {
-    fn from(id: WireLogId) -> Self {
-        storage::LogId {
-            term: id.term,
-            index: id.index,
-        }
     }
 }
 
@@ -163,7 +114,7 @@ pub fn decode_append(
     for entry in header.entries {
         let bytes = entry.bytes as usize;
         if bytes > body.len() {
-            return Err(Malformed("an entry is cut off".into()));
+            return Err(Malformed::new("an entry is cut off"));
         }
         let id: types::LogId = entry.id.into();
         entries.push(types::entry(storage::Entry {
@@ -172,7 +123,7 @@ pub fn decode_append(
         })?);
     }
     if !body.is_empty() {
-        return Err(Malformed("bytes after the last entry".into()));
+        return Err(Malformed::new("bytes after the last entry"));
     }
     let request = AppendEntriesRequest {
         vote: header.vote.into(),
@@ -198,21 +149,11 @@ fn check_order(header: &AppendHeader) -> Result<(), Malformed> {
     for entry in &header.entries {
         let follows = Some(entry.id.index) == next && entry.id.term >= term;
         if !follows || entry.id.term > header.vote.term || entry.id.index == u64::MAX {
-            return Err(Malformed("the entries do not follow each other".into()));
+            return Err(Malformed::new("the entries do not follow each other"));
         }
         (next, term) = (entry.id.index.checked_add(1), entry.id.term);
     }
     Ok(())
-}
-
-/// Small payloads are copied out of the link's read buffer, which they would keep in memory for as
-/// long as the log's tail holds them.
-pub(super) fn own(payload: Bytes) -> Bytes {
-    if payload.len() < SHARED_BYTES_MIN {
-        Bytes::copy_from_slice(&payload)
-    } else {
-        payload
-    }
 }
 
 #[derive(Encode, Decode)]
@@ -236,14 +177,12 @@ pub fn encode_appended(response: &AppendEntriesResponse<TypeConfig>) -> Bytes {
 }
 
 pub fn decode_appended(body: &[u8]) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
-    Ok(
-        match codec::decode::<WireAppended, HEADER_BYTES_MAX>(body)? {
-            WireAppended::Success => AppendEntriesResponse::Success,
-            WireAppended::Partial(id) => AppendEntriesResponse::PartialSuccess(id.map(Into::into)),
-            WireAppended::Conflict => AppendEntriesResponse::Conflict,
-            WireAppended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-        },
-    )
+    Ok(match decode::<WireAppended>(body)? {
+        WireAppended::Success => AppendEntriesResponse::Success,
+        WireAppended::Partial(id) => AppendEntriesResponse::PartialSuccess(id.map(Into::into)),
+        WireAppended::Conflict => AppendEntriesResponse::Conflict,
+        WireAppended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+    })
 }
 
 #[derive(Encode, Decode)]
@@ -265,7 +204,7 @@ pub fn encode_vote_request(group: u64, request: &VoteRequest<TypeConfig>) -> Byt
 }
 
 pub fn decode_vote_request(body: &[u8]) -> Result<(u64, VoteRequest<TypeConfig>), Malformed> {
-    let wire: WireVoteRequest = codec::decode::<_, HEADER_BYTES_MAX>(body)?;
+    let wire: WireVoteRequest = decode(body)?;
     let mut request = VoteRequest::new(wire.vote.into(), wire.last.map(Into::into));
     request.leadership_transfer = wire.transfer;
     Ok((wire.group, request))
@@ -288,7 +227,7 @@ pub fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
 }
 
 pub fn decode_vote_response(body: &[u8]) -> Result<VoteResponse<TypeConfig>, Malformed> {
-    let wire: WireVoteResponse = codec::decode::<_, HEADER_BYTES_MAX>(body)?;
+    let wire: WireVoteResponse = decode(body)?;
     let vote: types::Vote = wire.vote.into();
     Ok(VoteResponse::new(
         vote,
@@ -297,95 +236,17 @@ pub fn decode_vote_response(body: &[u8]) -> Result<VoteResponse<TypeConfig>, Mal
     ))
 }
 
-/// Asks the receiver to take over as leader.
-#[derive(Encode, Decode)]
-pub struct Transfer {
-    pub group: u64,
-    pub from: WireVote,
-    pub to: u64,
-    pub last: Option<WireLogId>,
-}
-
-/// Announces a snapshot; answered by [`SnapshotHave`].
-#[derive(Encode, Decode)]
-pub struct SnapshotBegin {
-    pub group: u64,
-    pub vote: WireVote,
-}
-
-/// What the follower has of the group already, so that only the rest is sent.
-#[derive(Encode, Decode)]
-pub struct SnapshotHave {
-    pub transfer: u64,
-    pub applied_index: Option<u64>,
-    pub index_after: Option<Vec<u8>>,
-}
-
-/// Precedes the bytes of one chunk.
-#[derive(Encode, Decode)]
-pub struct SnapshotChunk {
-    pub group: u64,
-    pub transfer: u64,
-    /// 0, 1, 2 …
-    pub number: u64,
-}
-
-/// Asks for the snapshot to be installed; answered by the receiver's vote.
-#[derive(Encode, Decode)]
-pub struct SnapshotEnd {
-    pub group: u64,
-    pub transfer: u64,
-    pub chunks: u64,
-    pub vote: WireVote,
-    pub last: Option<WireLogId>,
-    pub membership: Vec<u8>,
-}
-
-pub fn encode_parts<T: Encode>(header: &T, rest: Bytes) -> Vec<Bytes> {
-    vec![with_length(&codec::encode(header)), rest]
-}
-
-pub fn decode_parts<T: Decode<()>>(mut body: Bytes) -> Result<(T, Bytes), Malformed> {
-    let header = split_header(&mut body)?;
-    Ok((header, body))
-}
-
-pub fn encode<T: Encode>(value: &T) -> Bytes {
-    codec::encode(value).into()
-}
-
-pub fn decode<T: Decode<()>>(body: &[u8]) -> Result<T, Malformed> {
-    Ok(codec::decode::<T, HEADER_BYTES_MAX>(body)?)
-}
-
-pub(super) fn with_length(header: &[u8]) -> Bytes {
-    let length = u32::try_from(header.len()).expect("a header is bounded far below 4 GiB");
-    let mut bytes = Vec::with_capacity(4 + header.len());
-    bytes.extend_from_slice(&length.to_le_bytes());
-    bytes.extend_from_slice(header);
-    bytes.into()
-}
-
-pub(super) fn split_header<T: Decode<()>>(body: &mut Bytes) -> Result<T, Malformed> {
-    if body.len() < 4 {
-        return Err(Malformed("a header is cut off".into()));
-    }
-    let length = body.get_u32_le() as usize;
-    if length > body.len() {
-        return Err(Malformed("a header is cut off".into()));
-    }
-    let header = body.split_to(length);
-    Ok(codec::decode::<T, HEADER_BYTES_MAX>(&header)?)
-}
-
 #[cfg(test)]
 mod tests {
     use openraft::EntryPayload;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::BatchBytes;
-    use crate::types::Entry;
+    use crate::openraft::types::BatchBytes;
+    use crate::openraft::types::Entry;
+    use crate::wire::SnapshotChunk;
+    use crate::wire::SnapshotHave;
+    use crate::wire::decode_parts;
 
     fn concatenated(parts: Vec<Bytes>) -> Bytes {
         parts.concat().into()

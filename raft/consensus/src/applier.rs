@@ -1,0 +1,285 @@
+//! Hands committed batches to the group's pure machine, writes the rows that come out, and answers the proposers.
+//!
+//! A batch's outcomes and messages go out as soon as they are computed, since the entry is
+//! committed and nothing can change them any more. Its rows ride on the store's next batch; the
+//! progress that reads wait for moves only once they can be seen.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
+
+use accord_machine::Committed;
+use accord_machine::Kind;
+use accord_machine::Machine;
+use accord_machine::Outlook;
+use accord_machine::Overlay;
+use accord_runtime::lock::lock;
+use accord_storage as storage;
+use accord_storage::Write;
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::yield_now;
+
+use crate::payload::is_batch;
+use crate::proposal::Outcomes;
+use crate::proposal::Respond;
+use crate::rows::GroupRows;
+use crate::store::completion;
+
+/// How far this replica has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Index of the last entry whose rows can be read, plus one; 0 before the first.
+    pub applied_next: u64,
+    /// Newest seq of the channel whose row can be read.
+    pub head: u64,
+}
+
+/// What others on this node see of a replica's progress. It outlives the state machine, which openraft
+/// takes with it when it starts.
+#[derive(Default)]
+pub struct Published {
+    progress: watch::Sender<Progress>,
+    /// Entries below this index have been handed to [`Commits`]; their rows follow.
+    computed_next: AtomicU64,
+    outlook: Mutex<Outlook>,
+}
+
+impl Published {
+    pub fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    /// Whether a read waits for the progress.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.progress.receiver_count() > 0
+    }
+
+    pub fn computed_next(&self) -> &AtomicU64 {
+        &self.computed_next
+    }
+
+    /// What the group has yet to do, by rows that can be read.
+    pub fn outlook(&self) -> Outlook {
+        *lock(&self.outlook)
+    }
+
+    fn set_outlook(&self, outlook: Outlook) {
+        *lock(&self.outlook) = outlook;
+    }
+
+    /// A state machine that is being replaced may publish late, so progress only rises.
+    fn publish(&self, progress: Progress) {
+        self.computed_next
+            .fetch_max(progress.applied_next, Ordering::AcqRel);
+        self.progress.send_if_modified(|current| {
+            let rises = progress.applied_next > current.applied_next;
+            if rises {
+                *current = progress;
+            }
+            rises
+        });
+    }
+}
+
+/// Where committed messages go.
+pub trait Commits: Send + Sync + 'static {
+    /// In commit order, without gaps. Must be quick.
+    fn committed(&self, batch: &Arc<Committed>);
+    /// Listeners may be woken: senders' answers are on their way.
+    fn announce(&self);
+    /// A snapshot brought the channel to `head`: what lies between was not handed over.
+    fn skipped(&self, head: u64);
+    /// What the group has yet to do has changed, in rows that can be read; or there is something to do
+    /// in a group that was just opened.
+    fn outlook(&self, outlook: &Outlook);
+    /// These jobs will not be done.
+    fn cancelled(&self, jobs: &[[u8; 16]]);
+    /// Whether a socket or a feed waits for messages.
+    fn has_listeners(&self) -> bool;
+}
+
+/// For tests.
+#[cfg(test)]
+pub(crate) struct NoListeners;
+
+#[cfg(test)]
+impl Commits for NoListeners {
+    fn committed(&self, _: &Arc<Committed>) {}
+    fn announce(&self) {}
+    fn skipped(&self, _: u64) {}
+    fn outlook(&self, _: &Outlook) {}
+    fn cancelled(&self, _: &[[u8; 16]]) {}
+    fn has_listeners(&self) -> bool {
+        false
+    }
+}
+
+/// One group's machine with its rows.
+pub struct Applier {
+    kind: Kind,
+    group: storage::Group,
+    rows: GroupRows,
+    machine: Machine,
+    /// By the rows that were handed to the store last.
+    outlook: Outlook,
+    /// Of the outlook that was published last.
+    published_revision: u64,
+    commits: Arc<dyn Commits>,
+    published: Arc<Published>,
+}
+
+impl Applier {
+    /// # Errors
+    /// If the group's rows cannot be read.
+    pub fn load(
+        kind: Kind,
+        group: storage::Group,
+        commits: Arc<dyn Commits>,
+        published: Arc<Published>,
+    ) -> io::Result<Self> {
+        let rows = GroupRows::new(group.clone());
+        let machine = Machine::load(kind, &rows).map_err(io::Error::other)?;
+        let outlook = machine.outlook();
+        published.publish(progress_of(&group, &machine));
+        published.set_outlook(outlook);
+        if outlook.due_ms.is_some() {
+            commits.outlook(&outlook);
+        }
+        Ok(Applier {
+            kind,
+            rows,
+            machine,
+            outlook,
+            published_revision: outlook.revision,
+            commits,
+            published,
+            group,
+        })
+    }
+
+    pub(crate) fn group(&self) -> &storage::Group {
+        &self.group
+    }
+
+    /// Applies entries, at least one, and hands their rows to the store, with the row of a `membership` among them.
+    /// The next entries must wait for `done`, when these rows can be read, and for [`Applier::publish_progress`].
+    pub(crate) fn apply<R: Respond>(
+        &mut self,
+        entries: impl IntoIterator<Item = (storage::Entry, Option<R>)>,
+        membership: Option<Write>,
+        done: storage::Done,
+    ) -> io::Result<()> {
+        let rows = self.rows.clone();
+        let mut overlay = Overlay::new(&rows);
+        let mut last = None;
+        for (entry, responder) in entries {
+            let index = entry.log_id.index;
+            // Before a client can know of the entry: a read that begins then waits for its rows.
+            self.published
+                .computed_next
+                .store(index + 1, Ordering::Release);
+            let outcomes = match is_batch(&entry.payload) {
+                true => self.apply_batch(&mut overlay, index, &entry.payload)?,
+                false => Outcomes::default(),
+            };
+            if let Some(responder) = responder {
+                responder.respond(outcomes);
+            }
+            last = Some(entry.log_id);
+        }
+        self.commits.announce();
+        let mut writes = overlay.into_writes();
+        writes.extend(membership);
+        let due = storage::DueChange {
+            was: self.outlook.due_ms,
+            is: self.machine.outlook().due_ms,
+        };
+        self.outlook = self.machine.outlook();
+        let last = last.expect("callers bring at least one entry");
+        if let Some(wake_up) = self.group.apply_with_due(last, writes, due, done) {
+            // Rows are less urgent than answers: the writer would have the processor before
+            // a message is acknowledged and delivered.
+            after_the_woken(move || drop(wake_up));
+        }
+        Ok(())
+    }
+
+    fn apply_batch(
+        &mut self,
+        overlay: &mut Overlay<'_>,
+        index: u64,
+        batch: &Bytes,
+    ) -> io::Result<Outcomes> {
+        let applied = self
+            .machine
+            .apply(overlay, index, batch)
+            .map_err(io::Error::other)?;
+        if let Some(committed) = applied.committed {
+            self.commits.committed(&Arc::new(committed));
+        }
+        if !applied.cancelled.is_empty() {
+            self.commits.cancelled(&applied.cancelled);
+        }
+        Ok(Outcomes {
+            outcomes: applied.outcomes,
+            parts: applied.parts,
+        })
+    }
+
+    pub(crate) fn publish_progress(&mut self) {
+        self.published
+            .publish(progress_of(&self.group, &self.machine));
+        if self.published_revision != self.outlook.revision {
+            self.published_revision = self.outlook.revision;
+            self.published.set_outlook(self.outlook);
+            self.commits.outlook(&self.outlook);
+        }
+    }
+
+    /// Switches the staged rows of a snapshot in, which ends at `last`.
+    pub(crate) async fn install(
+        &mut self,
+        install: storage::Install,
+        last: storage::LogId,
+    ) -> io::Result<()> {
+        let (done, written) = completion();
+        install.finish(last, self.outlook.due_ms, done);
+        written.wait().await?;
+        self.machine = Machine::load(self.kind, &self.rows).map_err(io::Error::other)?;
+        self.outlook = self.machine.outlook();
+        // Another machine counts from elsewhere, so its outlook is published in any case.
+        self.published_revision = self.outlook.revision.wrapping_add(1);
+        // Before the progress: a read that waited for the progress takes the head next.
+        self.commits
+            .skipped(progress_of(&self.group, &self.machine).head);
+        self.publish_progress();
+        Ok(())
+    }
+}
+
+/// Does what can wait once all tasks have run that were woken before.
+///
+/// tokio runs first what was woken last, and the others in order. Here that is the new task, which does nothing yet:
+/// so a sender who listens too is answered before it is sent its message, and both leave in one write.
+pub(crate) fn after_the_woken(work: impl FnOnce() + Send + 'static) {
+    if let Ok(runtime) = Handle::try_current() {
+        runtime.spawn(async move {
+            yield_now().await;
+            work();
+        });
+    }
+}
+
+fn progress_of(group: &storage::Group, machine: &Machine) -> Progress {
+    Progress {
+        applied_next: group.applied().map_or(0, |id| id.index + 1),
+        head: match machine {
+            Machine::Directory(_) => 0,
+            Machine::Channel(channel) => channel.head().seq,
+        },
+    }
+}

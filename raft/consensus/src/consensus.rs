@@ -1,0 +1,474 @@
+//! The handle of one replica: sends each call to the fast path or to full Raft.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use accord_machine::Kind;
+use accord_machine::Outlook;
+use accord_storage as storage;
+use accord_transport::NodeId;
+use accord_transport::Peer;
+use accord_transport::Rejection;
+use accord_transport::Reply;
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use crate::applier::Commits;
+use crate::applier::Progress;
+use crate::core::Core;
+use crate::core::Deferred;
+use crate::core::Event;
+use crate::core::FastAppend;
+use crate::core::FastVoteRequest;
+use crate::core::Leadership;
+use crate::engine::Engine;
+use crate::leader_changes::LeaderChanges;
+use crate::opening::ConsensusOptions;
+use crate::opening::LeaderPosition;
+use crate::opening::Opening;
+use crate::openraft::FullRaft;
+use crate::openraft::IncomingSnapshot;
+use crate::openraft::wire::AppendRequest;
+use crate::openraft::wire::decode_vote_request;
+use crate::parts::Parts;
+use crate::proposal::Proposal;
+use crate::proposal::ProposeError;
+use crate::proposal::Responder;
+use crate::wire;
+
+/// How long a read waits for entries that should be on their way before it has the leader send them again.
+pub const OVERDUE_AFTER: Duration = Duration::from_millis(250);
+
+/// A running replica.
+pub struct Consensus {
+    engine: Arc<Engine>,
+    incoming: IncomingSnapshot,
+}
+
+/// What this node asks of the replica.
+impl Consensus {
+    /// # Errors
+    /// If the group's state cannot be read.
+    pub async fn open(
+        options: &ConsensusOptions,
+        kind: Kind,
+        group: storage::Group,
+        commits: Arc<dyn Commits>,
+        opening: Opening<'_>,
+        peer: impl Fn(NodeId) -> Option<Peer> + Send + Sync + 'static,
+    ) -> io::Result<Consensus> {
+        let parts = Parts::new(options, kind, group, commits, Arc::new(peer));
+        Ok(Consensus {
+            engine: Engine::open(parts, opening).await?,
+            incoming: IncomingSnapshot::default(),
+        })
+    }
+
+    pub async fn stop(&self) {
+        self.engine.stop().await;
+    }
+
+    /// Writes the first membership into an empty replica of the directory. Every replica may do so by
+    /// itself: the entry is the same on all. (A channel is bootstrapped when it is opened.)
+    ///
+    /// # Errors
+    /// If the replica has stopped, or holds something already.
+    pub async fn initialize(&self, voters: &[NodeId]) -> io::Result<()> {
+        self.engine.fall_back().await?.initialize(voters).await
+    }
+
+    /// Leaves the fast path: something is amiss that only full Raft can mend.
+    ///
+    /// # Errors
+    /// If the replica has stopped, or its state cannot be read.
+    pub async fn fall_back(&self) -> io::Result<()> {
+        self.engine.fall_back().await.map(drop)
+    }
+
+    /// As [`Consensus::fall_back`], because a follower lacks entries. Not while they are on their way: they
+    /// arrive, or their request fails and the leader falls back then.
+    ///
+    /// # Errors
+    /// As [`Consensus::fall_back`].
+    pub async fn fall_back_if_overdue(&self) -> io::Result<()> {
+        match self.engine.leading() {
+            Some(driver) if driver.is_replicating() => Ok(()),
+            _ => self.fall_back().await,
+        }
+    }
+
+    pub fn is_on_fast_path(&self) -> bool {
+        self.engine.fast_path().is_some()
+    }
+
+    /// As a fast-path leader, the voters that get no entries.
+    pub fn detached(&self) -> Vec<NodeId> {
+        let driver = self.engine.leading();
+        driver.map_or_else(Vec::new, |driver| {
+            driver.inspect(|core| core.detached().to_vec())
+        })
+    }
+
+    /// As leader, how many entries of its log each of the others is not known to have on its disk.
+    pub fn lags(&self) -> Vec<(NodeId, u64)> {
+        match self.engine.leading() {
+            Some(driver) => driver.inspect(Core::lags),
+            None => self
+                .engine
+                .full_raft()
+                .map_or_else(Vec::new, |raft| raft.lags()),
+        }
+    }
+
+    /// Re-admits a detached follower whose log ends at `last`; false if that needs full Raft.
+    pub fn readmit(&self, node: NodeId, last: storage::LogId) -> bool {
+        let driver = self.engine.leading();
+        driver.is_some_and(|driver| driver.readmit(node, last))
+    }
+
+    pub fn leadership(&self) -> Leadership {
+        self.engine.leadership()
+    }
+
+    pub fn leader_changes(&self) -> LeaderChanges {
+        self.engine.leader_changes()
+    }
+
+    /// The leader of this replica's vote seems not to lead any more: it is [`Leadership::FromDisk`] again.
+    pub fn doubt_leader(&self) {
+        self.engine
+            .parts
+            .learn(|knowledge| knowledge.is_confirmed = false);
+    }
+
+    /// The leader of this replica's vote has acted as one: it is [`Leadership::Confirmed`].
+    pub fn confirm_leader(&self) {
+        self.engine
+            .parts
+            .learn(|knowledge| knowledge.is_confirmed = true);
+    }
+
+    pub fn voters(&self) -> Vec<NodeId> {
+        self.engine.voters()
+    }
+
+    pub fn progress(&self) -> watch::Receiver<Progress> {
+        self.engine.parts.published.progress()
+    }
+
+    pub fn computed_next(&self) -> &AtomicU64 {
+        self.engine.parts.published.computed_next()
+    }
+
+    /// What the group has yet to do, by rows that can be read here.
+    pub fn outlook(&self) -> Outlook {
+        self.engine.parts.published.outlook()
+    }
+
+    pub fn group(&self) -> &storage::Group {
+        &self.engine.parts.group
+    }
+
+    /// The highest term that is known here, on the disk or on the way there.
+    pub fn term(&self) -> u64 {
+        self.group().vote().map_or(0, |vote| vote.term)
+    }
+
+    /// A follower whose position is that of its leader has caught up.
+    pub fn place(&self) -> Option<LeaderPosition> {
+        let vote = self.group().vote()?;
+        let last = self.group().log_state().last?;
+        Some(LeaderPosition {
+            term: vote.term,
+            leader: vote.node,
+            last,
+        })
+    }
+
+    /// Whether all of its log is applied.
+    pub fn is_settled(&self) -> bool {
+        self.group().log_state().last == self.group().applied()
+    }
+
+    /// Whether the replica is on the fast path, and nothing is under way.
+    pub fn is_idle(&self) -> bool {
+        self.engine
+            .fast_path()
+            .is_some_and(|driver| driver.is_idle())
+    }
+
+    /// With full Raft, sends the followers the commit index at once.
+    pub async fn heartbeat(&self) {
+        if let Some(raft) = self.engine.full_raft() {
+            raft.heartbeat().await;
+        }
+    }
+
+    /// Whether proposals should wait for [`Consensus::ready`]: on the fast path nothing else bounds what is on its
+    /// way to a slow follower.
+    pub fn has_back_pressure(&self) -> bool {
+        self.engine
+            .leading()
+            .is_some_and(|driver| driver.has_back_pressure())
+    }
+
+    /// Resolves when the back-pressure is over, or has lasted so long that the replica falls back.
+    pub async fn ready(&self) {
+        if let Some(driver) = self.engine.leading()
+            && !driver.relieved().await
+        {
+            let group = self.group().id().0;
+            tracing::debug!(group, "a follower does not keep up with a fast-path leader");
+            // At once, which ends the back-pressure.
+            driver.end();
+            Arc::clone(&self.engine).fall_back_soon();
+        }
+    }
+
+    /// Enqueues a batch; `done` is called with what it came to, from whichever task knows it. The batch is
+    /// refused while the replica falls back: that may take longer than its clients wait.
+    pub async fn propose(&self, batch: Bytes, done: impl FnOnce(Proposal) + Send + 'static) {
+        let mut responder = Responder::new(done);
+        if let Some(driver) = self.engine.leading() {
+            match driver.propose(&batch, responder) {
+                Ok(()) => return,
+                Err(declined) => responder = declined,
+            }
+        }
+        let Some(raft) = self.engine.full_raft() else {
+            Arc::clone(&self.engine).fall_back_soon();
+            return responder.give(Err(ProposeError::NotLeader { leader: None }));
+        };
+        raft.propose(batch, responder).await;
+    }
+
+    /// Applies what is known to be committed, which may have waited for more.
+    pub fn settle(&self) {
+        if let Some(driver) = self.engine.fast_path() {
+            driver.handle(Event::Due(Deferred::Apply));
+        }
+    }
+
+    /// A read on another node waits for all that is in the log now.
+    pub fn flush_commit_index(&self) {
+        if let Some(driver) = self.engine.leading() {
+            driver.handle(Event::FlushCommitIndex);
+        }
+    }
+
+    /// The term that this replica leads, and the end of its log: once that is applied, a read sees all
+    /// that was committed when this was called, in this term or an earlier one, if no later term had a
+    /// leader by then. `None` while it does not lead.
+    ///
+    /// Not the commit index: where the leader's own disk is the slowest, followers learn that an entry
+    /// is committed, and show it, before the leader has it itself.
+    pub fn read_point(&self) -> Option<(u64, u64)> {
+        let Leadership::ThisNode { term, .. } = self.leadership() else {
+            return None;
+        };
+        let last = self.group().log_state().last?;
+        // A leader that has been elected knows what is committed once an entry of its own term is. One
+        // that replicates on the fast path began with all of its log committed, or with such an entry behind it.
+        (self.is_on_fast_path() || last.term == term).then_some((term, last.index))
+    }
+
+    /// Takes the place of a leader that a majority sees `dead`, on the fast path: true if that is
+    /// done. It is not where the replicas have anything to decide.
+    pub async fn succeed(&self, dead: NodeId) -> bool {
+        self.engine.succeed(dead).await
+    }
+
+    /// Campaigns at once, with full Raft. Without a pre-vote only where a majority sees the leader dead: its lease
+    /// protects nothing then.
+    pub async fn campaign(&self, pre_vote: bool) {
+        // A stopped replica needs no leader.
+        if let Ok(raft) = self.engine.fall_back().await {
+            raft.campaign(pre_vote).await;
+        }
+    }
+
+    /// From now on the replica campaigns when its election timeout ends.
+    pub fn allow_elections(&self) {
+        self.engine.allow_elections();
+    }
+
+    pub async fn transfer_leader(&self, to: NodeId) {
+        if let Ok(raft) = self.engine.fall_back().await {
+            raft.transfer_leader(to).await;
+        }
+    }
+}
+
+/// What other replicas ask of it.
+impl Consensus {
+    /// Takes what a fast-path leader sends, in order of calls, and answers it when it is on the disk.
+    /// `hold` is kept until then.
+    ///
+    /// # Errors
+    /// Both are given back if the request needs full Raft: [`Consensus::on_fast_append`].
+    pub fn accept<H: Send + 'static>(
+        &self,
+        request: &FastAppend,
+        reply: Reply,
+        hold: H,
+    ) -> Result<(), (Reply, H)> {
+        let Some(driver) = self.engine.fast_path() else {
+            return Err((reply, hold));
+        };
+        driver.accept(
+            request,
+            (reply, hold),
+            |(reply, _hold), answer| match answer {
+                Ok(learns) => reply.ok(learns.encode()),
+                Err(error) => reply.refuse(&error.to_string()),
+            },
+        )?;
+        self.confirm_leader();
+        Ok(())
+    }
+
+    /// Has full Raft take what a fast-path leader sends.
+    ///
+    /// # Errors
+    /// If the replica has stopped, or its log ends elsewhere.
+    pub async fn on_fast_append(&self, request: &FastAppend) -> Result<Bytes, Rejection> {
+        self.full_raft().await?.on_fast_append(request).await
+    }
+
+    /// Gives a candidate this follower's vote for a later term; the answer is due when this resolves.
+    /// `is_dead`: whether this node sees the process of a node dead.
+    ///
+    /// # Errors
+    /// If that is not for the fast path to do.
+    pub async fn on_fast_vote(
+        &self,
+        request: FastVoteRequest,
+        is_dead: impl FnOnce(NodeId) -> bool,
+    ) -> Result<Bytes, Rejection> {
+        let dead = self.leadership().likely().filter(|leader| is_dead(*leader));
+        let driver = self.engine.fast_path();
+        let Some(written) = driver.and_then(|driver| driver.grant(request, dead)) else {
+            return Err("this replica would have to vote by openraft".into());
+        };
+        written.wait().await.map_err(Rejection::of)?;
+        Ok(Bytes::new())
+    }
+
+    /// # Errors
+    /// If the replica has stopped.
+    pub async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
+        self.confirm_leader();
+        self.full_raft().await?.on_append(request).await
+    }
+
+    /// `leader_dead`: this node sees the process of the leader that it last knew dead, so that
+    /// leader's lease protects nothing.
+    ///
+    /// # Errors
+    /// If the request is malformed or the replica has stopped.
+    pub async fn on_vote(&self, body: &[u8], leader_dead: bool) -> Result<Bytes, Rejection> {
+        let (_, request) = decode_vote_request(body).map_err(Rejection::of)?;
+        self.full_raft().await?.on_vote(request, leader_dead).await
+    }
+
+    /// # Errors
+    /// If the request is malformed or the replica has stopped.
+    pub async fn on_pre_vote(&self, body: &[u8]) -> Result<Bytes, Rejection> {
+        let (_, request) = decode_vote_request(body).map_err(Rejection::of)?;
+        self.full_raft().await?.on_pre_vote(request).await
+    }
+
+    /// # Errors
+    /// If the request is malformed, or refused by Raft's rules.
+    pub async fn on_transfer_leader(&self, body: &[u8]) -> Result<Bytes, Rejection> {
+        let transfer = wire::decode(body).map_err(Rejection::of)?;
+        self.full_raft().await?.on_transfer_leader(transfer).await
+    }
+
+    /// # Errors
+    /// If the store cannot stage a snapshot.
+    pub fn on_snapshot_begin(&self, body: &[u8]) -> Result<Bytes, Rejection> {
+        self.incoming.begin(self.group(), body)
+    }
+
+    /// # Errors
+    /// If the chunk is not the next of the transfer, or is malformed.
+    pub async fn on_snapshot_chunk(&self, body: Bytes) -> Result<Bytes, Rejection> {
+        self.incoming.chunk(body).await
+    }
+
+    /// # Errors
+    /// If the transfer is incomplete, or the replica has stopped.
+    pub async fn on_snapshot_end(&self, body: &[u8]) -> Result<Bytes, Rejection> {
+        let staged = self.incoming.end(body)?;
+        self.full_raft().await?.install(staged).await
+    }
+
+    async fn full_raft(&self) -> Result<FullRaft, Rejection> {
+        self.engine.fall_back().await.map_err(Rejection::of)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use accord_storage::GroupId;
+    use accord_storage::Options;
+    use accord_storage::Store;
+    use futures_util::FutureExt;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::applier::NoListeners;
+
+    const NODE: NodeId = 1;
+
+    #[tokio::test]
+    async fn a_proposal_does_not_wait_for_the_fall_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(Options::new(dir.path(), "test", NODE)).unwrap();
+        let group = store.group(GroupId(7)).unwrap();
+        let options = ConsensusOptions {
+            node: NODE,
+            election_timeout: Duration::from_secs(10),
+            heartbeat: Duration::from_secs(1),
+            snapshot_after_entries: 1_000,
+            snapshot_keep_entries: 1_000,
+        };
+        let turns = Semaphore::new(1);
+        let opening = Opening {
+            may_campaign: true,
+            may_resume: false,
+            may_begin: true,
+            replicas: Some(vec![NODE, 2, 3]),
+            turn: turns.acquire().await.unwrap(),
+        };
+        let (kind, commits) = (Kind::Channel, Arc::new(NoListeners));
+        let opened = Consensus::open(&options, kind, group, commits, opening, |_| None).await;
+        let consensus = opened.unwrap();
+        assert!(consensus.is_on_fast_path() && !consensus.has_back_pressure());
+        consensus.engine.fast_path().unwrap().end();
+        let (sender, answer) = mpsc::sync_channel(1);
+        let done = move |proposal| sender.send(proposal).unwrap();
+        let proposed = consensus.propose(Bytes::from_static(&[1]), done);
+        assert!(proposed.now_or_never().is_some(), "it does not wait");
+        let refused = ProposeError::NotLeader { leader: None };
+        assert_eq!(answer.try_recv().unwrap().unwrap_err(), refused);
+        let mut changes = consensus.leader_changes();
+        while consensus.engine.full_raft().is_none() {
+            assert!(changes.changed().await);
+        }
+        assert_eq!(
+            consensus.leadership(),
+            Leadership::ThisNodeUnconfirmed {
+                node: NODE,
+                term: 1
+            }
+        );
+        assert!(!consensus.is_on_fast_path());
+        consensus.stop().await;
+    }
+}

@@ -1,0 +1,80 @@
+//! What goes into the core.
+
+use std::time::Duration;
+
+use accord_storage::LogId;
+use accord_transport::NodeId;
+use bytes::Bytes;
+
+use super::action::Deferred;
+use super::action::Sent;
+use super::readmission::Missed;
+use super::request::FastAppend;
+use super::request::FastVoteRequest;
+use super::request::LearnsOfCommits;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Event<'a> {
+    /// For a leader: a batch for the log.
+    Propose(&'a Bytes),
+    /// For a leader: a follower has taken a request.
+    Answered {
+        by: NodeId,
+        sent: Sent,
+        learns: LearnsOfCommits,
+    },
+    /// For a leader: a request was refused, or not answered in time.
+    Failed { to: NodeId, sent: Sent },
+    /// For a leader: a read on another node waits for all that is in the log now.
+    FlushCommitIndex,
+    /// For a leader: the node of a detached follower is back.
+    Readmit { node: NodeId, missed: &'a Missed },
+
+    /// For a follower.
+    Append(&'a FastAppend),
+    /// For a follower. `dead`: its leader, if this node sees that process dead.
+    VoteRequest {
+        request: FastVoteRequest,
+        dead: Option<NodeId>,
+    },
+    /// For a follower: become candidate in the place of its leader.
+    Campaign { replaces: NodeId },
+
+    /// For a candidate: a voter's answer. Its own vote is granted by its disk.
+    Vote { by: NodeId, is_granted: bool },
+
+    /// The log is on this node's disk up to here. Comes from the store's writer, for which all groups of the node
+    /// wait, so applying is deferred.
+    Durable(LogId),
+    /// The rows of the entries that were applied last can be read. Comes from the writer too.
+    Applied,
+    /// The time for deferred work has come.
+    Due(Deferred),
+}
+
+/// The event is not for the fast path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Declined;
+
+/// The circumstances of an event. They are asked for, since most events need none and each has its price. Safety
+/// rests on none of them.
+pub(crate) trait Facts {
+    /// Since any fixed moment.
+    fn now(&self) -> Duration;
+    fn presence(&self, node: NodeId) -> Presence;
+    /// Whether a socket, a feed or a read on this node waits for commits.
+    fn has_listeners(&self) -> bool;
+
+    fn takes_part(&self, node: NodeId) -> bool {
+        self.presence(node) == Presence::TakesPart
+    }
+}
+
+/// What the links show of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Down,
+    /// Up, but it recovers from a lost disk or its disk is full.
+    Unable,
+    TakesPart,
+}

@@ -1,0 +1,239 @@
+//! A leader appends entries of its own term, and commits those that a majority has on its disks.
+
+use accord_storage::Entry;
+use accord_storage::LogId;
+use accord_transport::NodeId;
+use bytes::Bytes;
+
+use super::Context;
+use super::action::Action;
+use super::action::Deferred;
+use super::action::Recipients;
+use super::action::Sent;
+use super::event::Declined;
+use super::event::Event;
+use super::in_flight::InFlight;
+use super::log::Log;
+use super::notification::CommitView;
+use super::quorum_tracker::QuorumTracker;
+use super::quorum_tracker::pair_is_quorum;
+use super::readmission::Detached;
+use super::request::FastAppend;
+use super::request::LearnsOfCommits;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Leader {
+    pub(super) term: u64,
+    pub(super) quorum_tracker: QuorumTracker,
+    pub(super) followers: Vec<Attached>,
+    pub(super) detached: Detached,
+    /// Requests without an answer, entries that are not on this node's disk, and the wait for a lull.
+    pub(super) under_way: usize,
+    /// A read on another node waits for the entries up to here.
+    pub(super) awaited: u64,
+    /// [`Deferred::NotifyAll`] is to come.
+    pub(super) awaits_lull: bool,
+    has_back_pressure: bool,
+}
+
+/// A follower that gets every entry.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Attached {
+    pub(super) node: NodeId,
+    /// The number of the re-admission that attached it, or 0.
+    since: u64,
+    pub(super) commits: CommitView,
+    in_flight: InFlight,
+}
+
+impl Attached {
+    pub(super) fn new(node: NodeId, since: u64, committed: u64) -> Attached {
+        Attached {
+            node,
+            since,
+            commits: CommitView::new(committed),
+            in_flight: InFlight::default(),
+        }
+    }
+}
+
+impl Leader {
+    pub(super) fn new(
+        node: NodeId,
+        voters: &[NodeId],
+        term: u64,
+        log: &Log,
+        follows: impl Fn(NodeId) -> bool,
+    ) -> Leader {
+        let committed = log.committed.index;
+        let mut leader = Leader {
+            term,
+            quorum_tracker: QuorumTracker::new(voters, committed),
+            followers: Vec::with_capacity(voters.len() - 1),
+            detached: Detached::default(),
+            under_way: 0,
+            awaited: 0,
+            awaits_lull: false,
+            has_back_pressure: false,
+        };
+        for other in voters.iter().copied().filter(|voter| *voter != node) {
+            match follows(other) {
+                true => leader.followers.push(Attached::new(other, 0, committed)),
+                false => leader.detached.nodes.push(other),
+            }
+        }
+        leader
+    }
+
+    pub(super) fn handle(
+        &mut self,
+        event: Event<'_>,
+        ctx: &mut Context<'_>,
+    ) -> Result<(), Declined> {
+        match event {
+            Event::Propose(batch) => {
+                if self.needs_full_raft(ctx) || !ctx.log.can_hold(1, batch.len()) {
+                    return Err(Declined);
+                }
+                self.append(batch.clone(), ctx);
+            }
+            // An entry of an earlier term was taken as a follower, and must not be counted (Raft, 5.4.2).
+            Event::Durable(last) if last.term == self.term => {
+                let commits = self.count(ctx.node, last.index, ctx);
+                self.notify_of_own_disk(last.index, ctx);
+                match commits {
+                    true => ctx.actions.push(Action::Defer(Deferred::Durable(last))),
+                    false => self.under_way -= 1,
+                }
+            }
+            Event::Due(Deferred::Durable(last)) if last.term == self.term => {
+                self.under_way -= 1;
+                self.advance(ctx.node, last.index, ctx);
+            }
+            Event::Answered { by, sent, learns } => self.answered(by, sent, learns, ctx),
+            Event::Failed { to, sent } => self.failed(to, sent, ctx),
+            Event::Readmit { node, missed } => self.readmit(node, missed, ctx)?,
+            Event::FlushCommitIndex => {
+                self.awaited = ctx.log.last.index;
+                self.notify_listening(ctx);
+            }
+            Event::Due(Deferred::NotifyListening) => self.notify_listening(ctx),
+            Event::Due(Deferred::NotifyAll) => self.notify_after_lull(ctx),
+            _ => return Err(Declined),
+        }
+        self.update_back_pressure(ctx);
+        Ok(())
+    }
+
+    pub(super) fn append(&mut self, payload: Bytes, ctx: &mut Context<'_>) {
+        let prev = ctx.log.last;
+        let entry = Entry {
+            log_id: LogId {
+                term: self.term,
+                index: prev.index + 1,
+            },
+            payload: payload.clone(),
+        };
+        ctx.log.push(entry.clone());
+        // First: an index that the store refuses may be given away again, and must not be in another log.
+        ctx.actions.push(Action::Append(entry));
+        self.under_way += 1;
+        self.send(prev, vec![payload], ctx, |_| true);
+    }
+
+    /// Sends some followers the entries after `prev`, and how far this node is.
+    pub(super) fn send(
+        &mut self,
+        prev: LogId,
+        payloads: Vec<Bytes>,
+        ctx: &mut Context<'_>,
+        is_meant: impl Fn(&Attached) -> bool,
+    ) {
+        if !self.followers.iter().any(&is_meant) {
+            return;
+        }
+        let request = FastAppend {
+            leader: ctx.node,
+            term: self.term,
+            prev,
+            commit: ctx.log.committed,
+            durable: self.quorum_tracker.held_by(ctx.node),
+            payloads,
+        };
+        let sent = Sent {
+            readmissions: self.detached.readmissions,
+            bytes: request.bytes(),
+            upto: request.last().map(|last| last.index),
+        };
+        let mut to = Recipients::default();
+        for follower in self.followers.iter_mut().filter(|it| is_meant(it)) {
+            follower
+                .commits
+                .sent(&request, pair_is_quorum(ctx.voters.len()));
+            if sent.upto.is_some() {
+                follower.in_flight.sent(sent.bytes);
+            }
+            to.insert(ctx.voters, follower.node);
+            self.under_way += 1;
+        }
+        ctx.actions.push(Action::Send { request, to, sent });
+    }
+
+    fn answered(&mut self, by: NodeId, sent: Sent, learns: LearnsOfCommits, ctx: &mut Context<'_>) {
+        if let Some(follower) = self.complete(by, sent) {
+            follower.commits.answered(learns, sent.upto);
+        }
+        match sent.upto {
+            Some(upto) => self.advance(by, upto, ctx),
+            // Answered without an fsync, so it proves nothing about the follower's disk.
+            None => self.notify_dependent(ctx),
+        }
+    }
+
+    fn failed(&mut self, to: NodeId, sent: Sent, ctx: &mut Context<'_>) {
+        // What was lost of such a request was sent again at the re-admission.
+        let is_outdated = self.complete(to, sent).is_none() && !self.detached.nodes.contains(&to);
+        if !is_outdated && !self.detach(to, ctx) {
+            ctx.actions.push(Action::FallBack);
+        }
+    }
+
+    /// A request has ended. Returns its follower, unless that was detached since.
+    fn complete(&mut self, node: NodeId, sent: Sent) -> Option<&mut Attached> {
+        self.under_way -= 1;
+        let mut followers = self.followers.iter_mut();
+        let follower = followers.find(|it| it.node == node && it.since <= sent.readmissions)?;
+        if sent.upto.is_some() {
+            follower.in_flight.answered(sent.bytes);
+        }
+        Some(follower)
+    }
+
+    fn advance(&mut self, node: NodeId, index: u64, ctx: &mut Context<'_>) {
+        self.count(node, index, ctx);
+        self.notify_of_commits(ctx);
+        ctx.log.apply_or_defer(ctx.actions);
+    }
+
+    /// `node` has the log on its disk up to `index`, an entry of this term. Returns whether that commits anything.
+    fn count(&mut self, node: NodeId, index: u64, ctx: &mut Context<'_>) -> bool {
+        self.quorum_tracker.holds(node, index);
+        ctx.log.commit(LogId {
+            term: self.term,
+            index: self.quorum_tracker.committed(),
+        })
+    }
+
+    fn update_back_pressure(&mut self, ctx: &mut Context<'_>) {
+        let mut windows = self.followers.iter().map(|follower| &follower.in_flight);
+        let changes = match self.has_back_pressure {
+            true => windows.all(InFlight::is_relieved),
+            false => windows.any(InFlight::is_full),
+        };
+        if changes {
+            self.has_back_pressure = !self.has_back_pressure;
+            ctx.actions
+                .push(Action::BackPressure(self.has_back_pressure));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The fast path as a value: what Raft does in a term whose leader is settled (docs/adr/0017, 0033).
+//!
+//! ```text
+//! leader:    propose ─▶ append and send ─▶ a majority has the entry ─▶ apply ─▶ commit notification
+//! follower:  request ─▶ append ──────────▶ answer from the disk; apply what is committed
+//! ```
+//!
+//! [`Core::handle`] takes an [`Event`] and lists [`Action`]s. It makes only the transitions that need no decision.
+//! It declines all else (a gap, a rival, an earlier term), and the replica falls back to full Raft.
+//!
+//! There is no store, link, lock, clock or task here, so `tests/checker` can run this very code through every schedule
+//! of a small group.
+
+mod action;
+mod election;
+mod event;
+mod follower;
+mod in_flight;
+mod leader;
+mod leadership;
+mod log;
+mod notification;
+mod opening;
+mod quorum_tracker;
+mod readmission;
+mod request;
+mod unapplied;
+
+use accord_transport::NodeId;
+
+use election::Candidate;
+use follower::Follower;
+use leader::Leader;
+use log::Log;
+
+pub(crate) use action::Action;
+pub(crate) use action::Deferred;
+pub(crate) use action::Recipients;
+pub(crate) use action::Sent;
+pub(crate) use event::Declined;
+pub(crate) use event::Event;
+pub(crate) use event::Facts;
+pub(crate) use event::Presence;
+pub(crate) use leadership::FullRaftView;
+pub(crate) use leadership::Knowledge;
+pub use leadership::Leadership;
+pub(crate) use opening::Stored;
+pub(crate) use readmission::Missed;
+pub use request::FastAppend;
+pub use request::FastVoteRequest;
+pub(crate) use request::LearnsOfCommits;
+
+/// One replica on the fast path.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Core {
+    node: NodeId,
+    /// Of one configuration, this node included. A joint one is left to full Raft.
+    voters: Vec<NodeId>,
+    role: Role,
+    log: Log,
+}
+
+/// A role is only ever left for a later one: a leader does not step down here, it falls back.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Role {
+    Follower(Follower),
+    Candidate(Candidate),
+    Leader(Leader),
+    Ended,
+}
+
+/// What a role works with while it handles one event.
+struct Context<'a> {
+    node: NodeId,
+    voters: &'a [NodeId],
+    log: &'a mut Log,
+    facts: &'a dyn Facts,
+    actions: &'a mut Vec<Action>,
+}
+
+impl Core {
+    /// Adds to `actions`, which must be carried out in their order before the next event.
+    ///
+    /// # Errors
+    /// If the event is not for the fast path in its present role. There are no actions then.
+    pub(crate) fn handle(
+        &mut self,
+        event: Event<'_>,
+        facts: &dyn Facts,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Declined> {
+        let ctx = &mut Context {
+            node: self.node,
+            voters: &self.voters,
+            log: &mut self.log,
+            facts,
+            actions,
+        };
+        match (&mut self.role, event) {
+            (Role::Ended, _) => return Err(Declined),
+            (_, Event::Due(Deferred::Apply)) => ctx.log.apply(ctx.actions),
+            (_, Event::Applied) => ctx.log.applied(ctx.actions),
+            (Role::Follower(follower), Event::Campaign { replaces }) => {
+                self.role = Role::Candidate(Candidate::new(follower, replaces, ctx)?);
+            }
+            (Role::Follower(follower), event) => follower.handle(event, ctx)?,
+            (Role::Candidate(candidate), event) => {
+                if let Some(leader) = candidate.handle(event, ctx)? {
+                    self.role = Role::Leader(leader);
+                }
+            }
+            (Role::Leader(leader), event) => leader.handle(event, ctx)?,
+        }
+        Ok(())
+    }
+
+    /// Every later event is declined, so full Raft can have the store.
+    pub(crate) fn end(&mut self) {
+        self.role = Role::Ended;
+        self.log.forget_unapplied();
+    }
+
+    pub(crate) fn voters(&self) -> &[NodeId] {
+        &self.voters
+    }
+
+    /// The end of the log, what is queued for the disk included.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.log.last.index
+    }
+
+    /// Whether the replica may hibernate: nothing is under way, and all that it knows to be committed is applied. A
+    /// follower may still lack a commit notification, which opens it again.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_done = match &self.role {
+            Role::Follower(_) => true,
+            Role::Leader(leader) => leader.under_way == 0 && self.log.is_committed(),
+            Role::Candidate(_) | Role::Ended => false,
+        };
+        is_done && self.log.has_applied_commits()
+    }
+
+    /// How a follower can learn that the end of its log is committed.
+    pub(crate) fn learns_of_commits(&self) -> LearnsOfCommits {
+        match &self.role {
+            Role::Follower(follower) if follower.counts(self.log.last) => LearnsOfCommits::ByItself,
+            _ => LearnsOfCommits::Notified,
+        }
+    }
+
+    /// As leader, whether all that a follower may lack is on its way: it arrives, or the request fails.
+    pub(crate) fn is_replicating(&self, facts: &dyn Facts) -> bool {
+        self.leader()
+            .is_some_and(|leader| leader.under_way > 0 && !leader.detached.is_any_back(facts))
+    }
+
+    /// As leader, the voters that get no entries.
+    pub(crate) fn detached(&self) -> &[NodeId] {
+        self.leader().map_or(&[], |leader| &leader.detached.nodes)
+    }
+
+    /// As leader, how far the match index of each other voter is behind the end of the log.
+    pub(crate) fn lags(&self) -> Vec<(NodeId, u64)> {
+        let Some(leader) = self.leader() else {
+            return Vec::new();
+        };
+        let lag = |node| {
+            self.last_index()
+                .saturating_sub(leader.quorum_tracker.held_by(node))
+        };
+        let others = self.voters.iter().filter(|node| **node != self.node);
+        others.map(|node| (*node, lag(*node))).collect()
+    }
+
+    fn leader(&self) -> Option<&Leader> {
+        match &self.role {
+            Role::Leader(leader) => Some(leader),
+            _ => None,
+        }
+    }
+}

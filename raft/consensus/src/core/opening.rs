@@ -1,0 +1,74 @@
+//! In which role a replica begins, by what is in its store. This is the only way back from full Raft.
+
+use accord_storage::Entry;
+use accord_storage::LogId;
+use accord_storage::Vote;
+use accord_transport::NodeId;
+
+use super::Core;
+use super::Role;
+use super::action::Recipients;
+use super::event::Facts;
+use super::follower::Follower;
+use super::leader::Leader;
+use super::log::Log;
+use crate::payload::is_plain;
+
+/// What a replica finds in its store.
+pub(crate) struct Stored {
+    pub(crate) voters: Vec<NodeId>,
+    pub(crate) vote: Vote,
+    pub(crate) applied: LogId,
+    pub(crate) last: LogId,
+    /// The entries after `applied`, as many as may be kept in memory.
+    pub(crate) unapplied: Vec<Entry>,
+}
+
+impl Core {
+    /// None if the replica needs full Raft.
+    ///
+    /// `may_resume`: if the vote is this node's own, it has led that term in this very process, and so has its whole
+    /// log. Else see [`Core::must_campaign`].
+    pub(crate) fn open(
+        node: NodeId,
+        stored: Stored,
+        may_resume: bool,
+        facts: &dyn Facts,
+    ) -> Option<Core> {
+        let Stored {
+            voters,
+            vote,
+            applied,
+            last,
+            unapplied,
+        } = stored;
+        let is_voter = voters.contains(&node) && voters.len() <= Recipients::VOTERS_MAX;
+        let mut log = Log::new(applied);
+        let plain = unapplied
+            .into_iter()
+            .take_while(|entry| is_plain(&entry.payload));
+        plain.for_each(|entry| log.push(entry));
+        // A leader would have to find out which followers hold the entries that it has not applied.
+        let is_settled = vote.committed && (vote.node != node || applied == last);
+        if !is_voter || !is_settled || log.last != last {
+            return None;
+        }
+        let role = match vote.node == node && may_resume {
+            true => Role::Leader(Leader::new(node, &voters, vote.term, &log, |other| {
+                facts.takes_part(other)
+            })),
+            false => Role::Follower(Follower::new(vote, last, voters.len())),
+        };
+        Some(Core {
+            node,
+            voters,
+            role,
+            log,
+        })
+    }
+
+    /// Whether this node led before a restart. Its first event must be a campaign in which it replaces itself.
+    pub(crate) fn must_campaign(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.vote.node == self.node)
+    }
+}

@@ -1,0 +1,92 @@
+//! The entries that a replica holds in memory until they are committed and applied.
+
+use std::collections::VecDeque;
+
+use accord_storage as storage;
+
+/// Most of them. A leader has at most a few batches under way, so that more means that something is
+/// wrong.
+pub(super) const ENTRIES_MAX: usize = 1_024;
+/// Most bytes of them: the largest batches that a leader has under way at a time are half as many,
+/// and those that a follower may owe it answers to are fewer still.
+pub(super) const BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Those after the last one that was applied, in their order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Unapplied {
+    entries: VecDeque<storage::Entry>,
+    bytes: usize,
+}
+
+impl Unapplied {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether there are entries up to index `upto`.
+    pub(super) fn is_due(&self, upto: u64) -> bool {
+        let first = self.entries.front();
+        first.is_some_and(|entry| entry.log_id.index <= upto)
+    }
+
+    /// Whether so many more entries of so many bytes may wait.
+    pub(super) fn can_hold(&self, entries: usize, bytes: usize) -> bool {
+        self.entries.len() + entries <= ENTRIES_MAX && self.bytes + bytes <= BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, entry: storage::Entry) {
+        self.bytes += entry.payload.len();
+        self.entries.push_back(entry);
+    }
+
+    /// The first ones up to index `upto`, at most so many.
+    pub(super) fn take(&mut self, upto: u64, most: usize) -> Vec<storage::Entry> {
+        let is_due = |entry: &&storage::Entry| entry.log_id.index <= upto;
+        let due = self.entries.iter().take(most).take_while(is_due);
+        let (count, bytes) = due.fold((0, 0), |(count, bytes), entry| {
+            (count + 1, bytes + entry.payload.len())
+        });
+        self.bytes -= bytes;
+        self.entries.drain(..count).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(index: u64, bytes: usize) -> storage::Entry {
+        storage::Entry {
+            log_id: storage::LogId { term: 1, index },
+            payload: vec![0; bytes].into(),
+        }
+    }
+
+    fn taken(unapplied: &mut Unapplied, upto: u64, most: usize) -> Vec<u64> {
+        let taken = unapplied.take(upto, most);
+        taken.iter().map(|entry| entry.log_id.index).collect()
+    }
+
+    #[test]
+    fn so_many_bytes_and_entries_wait_and_no_more() {
+        let mut unapplied = Unapplied::default();
+        assert!(unapplied.can_hold(ENTRIES_MAX, BYTES_MAX));
+        assert!(!unapplied.can_hold(ENTRIES_MAX + 1, 0));
+        assert!(!unapplied.can_hold(1, BYTES_MAX + 1));
+        for index in 5..9 {
+            unapplied.push(entry(index, BYTES_MAX / 4));
+        }
+        assert!(!unapplied.can_hold(1, 1));
+        assert!(unapplied.can_hold(0, 0), "a commit notification");
+        assert_eq!(taken(&mut unapplied, 4, 9), []);
+        assert_eq!(taken(&mut unapplied, 9, 1), [5]);
+        assert!(unapplied.can_hold(1, BYTES_MAX / 4));
+        assert_eq!(taken(&mut unapplied, 7, 9), [6, 7]);
+        assert_eq!(taken(&mut unapplied, 8, 9), [8]);
+        assert!(unapplied.can_hold(ENTRIES_MAX, BYTES_MAX));
+    }
+}

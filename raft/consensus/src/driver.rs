@@ -1,0 +1,335 @@
+//! Carries out the actions of the [`Core`]: store, links, state machine, timers. It decides nothing of Raft.
+//!
+//! There is no task while nothing is under way. The thread that has an event (the lane, a link's reader, the store's
+//! writer) takes the lock, and carries the actions out before it lets go. So requests leave in the order of the log,
+//! and after [`Driver::end`] full Raft finds in the store all that the fast path has promised.
+
+mod actions;
+mod surroundings;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::MutexGuard;
+use std::sync::OnceLock;
+use std::sync::TryLockError;
+use std::time::Duration;
+
+use accord_storage as storage;
+use accord_transport::NodeId;
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio::time::timeout_at;
+
+use crate::applier::Applier;
+use crate::core::Action;
+use crate::core::Core;
+use crate::core::Declined;
+use crate::core::Deferred;
+use crate::core::Event;
+use crate::core::Facts;
+use crate::core::FastAppend;
+use crate::core::FastVoteRequest;
+use crate::core::LearnsOfCommits;
+use crate::core::Missed;
+use crate::core::Stored;
+use crate::parts::Parts;
+use crate::proposal::Responder;
+use crate::store::Written;
+use crate::store::completion;
+use surroundings::Surroundings;
+
+/// Most entries that are read into memory to open a replica or to re-admit a follower; more are left to full Raft.
+const READ_ENTRIES_MAX: u64 = 256;
+/// Bytes of them at an opening, which a few large batches are soon.
+const UNAPPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Bytes of them for a follower, which go in one request.
+const MISSED_BYTES_MAX: usize = 1024 * 1024;
+/// How long a slow follower may hold up all writers. Full Raft lets it lag behind.
+const BACK_PRESSURE_MAX: Duration = Duration::from_secs(1);
+
+pub(crate) struct Driver {
+    parts: Arc<Parts>,
+    surroundings: Surroundings,
+    locked: Mutex<Locked>,
+    /// The store's writer is a thread without one.
+    runtime: Handle,
+    back_pressure_since: watch::Sender<Option<Instant>>,
+    on_fall_back: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+struct Locked {
+    core: Core,
+    /// Empty between events; kept so that an event allocates no list.
+    actions: Vec<Action>,
+    applier: Applier,
+    /// Of the proposals that are not applied, with their indexes, in order.
+    responders: VecDeque<(u64, Responder)>,
+    /// Dropped if the campaign is lost.
+    elected: Option<oneshot::Sender<()>>,
+}
+
+impl Driver {
+    /// None if the replica needs full Raft. See [`Core::open`].
+    ///
+    /// # Errors
+    /// If the group's state cannot be read.
+    pub(crate) fn open(
+        parts: &Arc<Parts>,
+        voters: &[NodeId],
+        may_resume: bool,
+    ) -> io::Result<Option<Arc<Driver>>> {
+        let Some(stored) = read_stored(&parts.group, voters)? else {
+            return Ok(None);
+        };
+        let surroundings = Surroundings::new(parts, voters);
+        let Some(core) = Core::open(parts.options.node, stored, may_resume, &surroundings) else {
+            return Ok(None);
+        };
+        Ok(Some(Arc::new(Driver {
+            parts: Arc::clone(parts),
+            surroundings,
+            locked: Mutex::new(Locked {
+                core,
+                actions: Vec::new(),
+                applier: parts.load_applier()?,
+                responders: VecDeque::new(),
+                elected: None,
+            }),
+            runtime: Handle::current(),
+            back_pressure_since: watch::Sender::new(None),
+            on_fall_back: OnceLock::new(),
+        })))
+    }
+
+    /// Sets how the replica falls back, before anything is proposed. `call` runs under the lock.
+    pub(crate) fn on_fall_back(&self, call: impl Fn() + Send + Sync + 'static) {
+        self.on_fall_back.get_or_init(|| Box::new(call));
+    }
+
+    /// Nothing is appended or applied any more. Proposals that are not applied are answered with "unknown".
+    pub(crate) fn end(&self) {
+        self.end_locked(self.lock());
+    }
+
+    /// Appends a batch as leader.
+    ///
+    /// # Errors
+    /// The responder is given back if the batch is in no log.
+    pub(crate) fn propose(
+        self: &Arc<Self>,
+        batch: &Bytes,
+        responder: Responder,
+    ) -> Result<(), Responder> {
+        let Ok(mut locked) = self.run(self.lock(), Event::Propose(batch)) else {
+            return Err(responder);
+        };
+        let index = locked.core.last_index();
+        locked.responders.push_back((index, responder));
+        Ok(())
+    }
+
+    /// Takes a leader's request as follower. `answer` is called with `owed` when the entries are on the disk.
+    ///
+    /// # Errors
+    /// `owed` is given back if the request is for full Raft.
+    pub(crate) fn accept<T: Send + 'static>(
+        self: &Arc<Self>,
+        request: &FastAppend,
+        owed: T,
+        answer: impl FnOnce(T, Result<LearnsOfCommits, storage::Error>) + Send + 'static,
+    ) -> Result<(), T> {
+        let mut locked = self.lock();
+        if self.decide(&mut locked, Event::Append(request)).is_err() {
+            return Err(owed);
+        }
+        let (driver, last) = (Arc::clone(self), request.last());
+        let learns = locked.core.learns_of_commits();
+        let done: storage::Done = Box::new(move |written| {
+            answer(owed, written.map(|()| driver.accepted(last, learns)));
+        });
+        // A refusal of the store goes to `done`.
+        drop(self.carry_out(locked, Some(done)));
+        Ok(())
+    }
+
+    /// Votes as follower; the vote counts when it is written. None if the request is for full Raft.
+    pub(crate) fn grant(
+        self: &Arc<Self>,
+        request: FastVoteRequest,
+        dead: Option<NodeId>,
+    ) -> Option<Written> {
+        let mut locked = self.lock();
+        self.decide(&mut locked, Event::VoteRequest { request, dead })
+            .ok()?;
+        let (done, written) = completion();
+        drop(self.carry_out(locked, Some(done)));
+        Some(written)
+    }
+
+    /// Becomes candidate, unless the core declines. The future says whether this node has won.
+    pub(crate) fn campaign(
+        self: &Arc<Self>,
+        replaces: NodeId,
+    ) -> Option<impl Future<Output = bool> + use<>> {
+        let mut locked = self.run(self.lock(), Event::Campaign { replaces }).ok()?;
+        let (elected, outcome) = oneshot::channel();
+        locked.elected = Some(elected);
+        Some(async { outcome.await.is_ok() })
+    }
+
+    /// As leader, re-admits a follower whose log ends at `last`. False if that is for full Raft.
+    pub(crate) fn readmit(self: &Arc<Self>, node: NodeId, last: storage::LogId) -> bool {
+        // Before the log is read: nothing may be appended in between.
+        let locked = self.lock();
+        let group = &self.parts.group;
+        let range = last.index..last.index.saturating_add(READ_ENTRIES_MAX + 1);
+        let Ok(entries) = group.entries(range, MISSED_BYTES_MAX) else {
+            return false;
+        };
+        let missed = &Missed {
+            after: last,
+            entries,
+            purged: group.log_state().purged,
+        };
+        self.run(locked, Event::Readmit { node, missed }).is_ok()
+    }
+
+    /// For an event that has lost its meaning if the core declines it.
+    pub(crate) fn handle(self: &Arc<Self>, event: Event<'_>) {
+        drop(self.run(self.lock(), event));
+    }
+
+    pub(crate) fn inspect<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
+        look(&self.lock().core)
+    }
+
+    /// See [`Core::is_replicating`].
+    pub(crate) fn is_replicating(&self) -> bool {
+        self.inspect(|core| core.is_replicating(&self.surroundings))
+    }
+
+    /// See [`Core::is_idle`].
+    pub(crate) fn is_idle(&self) -> bool {
+        // The caller holds up the whole node, and a replica that is locked is not idle.
+        self.try_lock().is_some_and(|locked| locked.core.is_idle())
+    }
+
+    pub(crate) fn has_back_pressure(&self) -> bool {
+        self.back_pressure_since.borrow().is_some()
+    }
+
+    /// True when there is no back-pressure any more, false when it has lasted too long.
+    pub(crate) async fn relieved(&self) -> bool {
+        let mut back_pressure = self.back_pressure_since.subscribe();
+        loop {
+            let Some(since) = *back_pressure.borrow_and_update() else {
+                return true;
+            };
+            if timeout_at(since + BACK_PRESSURE_MAX, back_pressure.changed())
+                .await
+                .is_err()
+            {
+                return false;
+            }
+        }
+    }
+
+    /// The answer to a request whose entries, up to `last`, are on the disk.
+    fn accepted(
+        self: &Arc<Self>,
+        last: Option<storage::LogId>,
+        learns: LearnsOfCommits,
+    ) -> LearnsOfCommits {
+        let learns = learns.when_answering(
+            self.surroundings.has_listeners(),
+            self.parts.knowledge().is_on_fast_path,
+        );
+        if let (Some(last), LearnsOfCommits::ByItself) = (last, learns) {
+            self.durable(last);
+        }
+        learns
+    }
+
+    /// Called by the store's writer, which must not wait while this group applies.
+    fn durable(self: &Arc<Self>, last: storage::LogId) {
+        match self.try_lock() {
+            Some(locked) => drop(self.run(locked, Event::Durable(last))),
+            None => self.defer(Deferred::Durable(last)),
+        }
+    }
+
+    /// Gives the lock back if the core took the event, and the store its entries.
+    fn run<'a>(
+        self: &Arc<Self>,
+        mut locked: MutexGuard<'a, Locked>,
+        event: Event<'_>,
+    ) -> Result<MutexGuard<'a, Locked>, Declined> {
+        self.decide(&mut locked, event)?;
+        self.carry_out(locked, None).ok_or(Declined)
+    }
+
+    fn decide(&self, locked: &mut Locked, event: Event<'_>) -> Result<(), Declined> {
+        locked
+            .core
+            .handle(event, &self.surroundings, &mut locked.actions)
+    }
+
+    fn end_locked(&self, mut locked: MutexGuard<'_, Locked>) {
+        locked.core.end();
+        locked.elected = None;
+        let responders = std::mem::take(&mut locked.responders);
+        drop(locked);
+        self.back_pressure_since.send_replace(None);
+        drop(responders);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Locked> {
+        self.locked.lock().unwrap_or_else(|poisoned| {
+            self.stop_node(&"a panic amid an event");
+            poisoned.into_inner()
+        })
+    }
+
+    fn try_lock(&self) -> Option<MutexGuard<'_, Locked>> {
+        match self.locked.try_lock() {
+            Ok(locked) => Some(locked),
+            Err(TryLockError::WouldBlock) => None,
+            Err(TryLockError::Poisoned(_)) => {
+                self.stop_node(&"a panic amid an event");
+                None
+            }
+        }
+    }
+
+    /// What the replica would answer from here on cannot be trusted.
+    fn stop_node(&self, error: &dyn std::fmt::Display) {
+        tracing::error!(group = self.parts.group.id().0, %error, "a replica has failed; this node stops");
+        accord_runtime::end_process(storage::EXIT_CODE_FATAL);
+    }
+}
+
+fn read_stored(group: &storage::Group, voters: &[NodeId]) -> io::Result<Option<Stored>> {
+    let (Some(vote), Some(applied), Some(last)) =
+        (group.vote(), group.applied(), group.log_state().last)
+    else {
+        return Ok(None);
+    };
+    if last.index.saturating_sub(applied.index) > READ_ENTRIES_MAX {
+        return Ok(None);
+    }
+    let unapplied = group.entries(applied.index + 1..last.index + 1, UNAPPLIED_BYTES_MAX);
+    Ok(Some(Stored {
+        voters: voters.to_vec(),
+        vote,
+        applied,
+        last,
+        unapplied: unapplied.map_err(io::Error::other)?,
+    }))
+}

@@ -1,0 +1,52 @@
+//! Waits for changes of a replica's [`Leadership`], also across its fall back.
+
+use tokio::sync::watch;
+
+use crate::core::Knowledge;
+use crate::core::Leadership;
+use crate::openraft::FullRaft;
+use crate::openraft::Reports;
+
+/// See [`Consensus::leader_changes`](crate::Consensus::leader_changes).
+pub struct LeaderChanges {
+    full_raft: watch::Receiver<Option<FullRaft>>,
+    reports: Option<Reports>,
+    knowledge: watch::Receiver<Knowledge>,
+}
+
+impl LeaderChanges {
+    pub(crate) fn new(
+        full_raft: watch::Receiver<Option<FullRaft>>,
+        knowledge: watch::Receiver<Knowledge>,
+    ) -> LeaderChanges {
+        let reports = full_raft.borrow().as_ref().map(FullRaft::reports);
+        LeaderChanges {
+            full_raft,
+            reports,
+            knowledge,
+        }
+    }
+
+    /// Resolves when the leadership may have changed; false once the replica has stopped.
+    pub async fn changed(&mut self) -> bool {
+        let reported = async {
+            match &mut self.reports {
+                Some(reports) => reports.changed().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            is_running = reported => is_running,
+            Ok(()) = self.knowledge.changed() => true,
+            started = self.full_raft.changed() => {
+                self.reports = self.full_raft.borrow_and_update().as_ref().map(FullRaft::reports);
+                started.is_ok()
+            }
+        }
+    }
+
+    pub fn leadership(&self) -> Leadership {
+        let view = self.reports.as_ref().map(Reports::view);
+        self.knowledge.borrow().leadership(view)
+    }
+}

@@ -1,0 +1,223 @@
+//! A replica that openraft runs.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+use bytes::Bytes;
+use openraft::Raft;
+use openraft::ReadPolicy;
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::ClientWriteError;
+use openraft::metrics::RaftServerMetrics;
+use openraft::raft::AppendEntriesResponse;
+use openraft::raft::ClientWriteResult;
+use openraft::raft::TransferLeaderRequest;
+use openraft::raft::VoteRequest;
+use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::type_config::alias::WatchReceiverOf;
+
+use super::config::config;
+use super::incoming::StagedSnapshot;
+use super::log_store::LogStore;
+use super::network::Network;
+use super::state_machine::StateMachine;
+use super::types;
+use super::types::BatchBytes;
+use super::types::Callback;
+use super::types::TypeConfig;
+use super::wire::AppendRequest;
+use super::wire::encode_appended;
+use super::wire::encode_vote_response;
+use crate::core::FastAppend;
+use crate::core::FullRaftView;
+use crate::core::LearnsOfCommits;
+use crate::parts::Parts;
+use crate::proposal::Proposal;
+use crate::proposal::ProposeError;
+use crate::proposal::Responder;
+use crate::wire;
+
+/// A cheap handle. Commands without a result fail only when the replica has stopped, and then nothing needs them.
+#[derive(Clone)]
+pub(crate) struct FullRaft(Raft<TypeConfig, StateMachine>);
+
+impl FullRaft {
+    /// # Errors
+    /// If the group's state cannot be read.
+    pub(crate) async fn start(parts: &Parts, may_campaign: bool) -> io::Result<FullRaft> {
+        let group = parts.group.id().0;
+        let machine = StateMachine::new(parts.load_applier()?)?;
+        let mut config = config(&parts.options, group)?;
+        config.enable_elect = may_campaign;
+        config.enable_leader_restore = Some(parts.knowledge().resumes);
+        let peer = Arc::clone(&parts.peer);
+        let network = Network::new(group, move |node| peer(node));
+        let log = LogStore::new(parts.group.clone());
+        let raft = Raft::new(parts.options.node, Arc::new(config), network, log, machine).await;
+        raft.map(FullRaft).map_err(io::Error::other)
+    }
+
+    pub(crate) async fn stop(&self) {
+        let _ = self.0.shutdown().await;
+    }
+
+    pub(crate) async fn initialize(&self, voters: &[NodeId]) -> io::Result<()> {
+        let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
+        self.0.initialize(voters).await.map_err(io::Error::other)
+    }
+
+    pub(crate) fn reports(&self) -> Reports {
+        Reports(self.0.server_metrics())
+    }
+
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
+        self.0.voter_ids().collect()
+    }
+
+    pub(crate) fn lags(&self) -> Vec<(NodeId, u64)> {
+        let metrics = self.0.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let index = |id: Option<types::LogId>| id.map_or(0, |id| id.index);
+        let lag = |matched| index(metrics.last_log).saturating_sub(index(matched));
+        let matched = metrics.replication.iter().flatten();
+        matched
+            .map(|(node, matched)| (*node, lag(*matched)))
+            .collect()
+    }
+
+    pub(crate) fn allow_elections(&self) {
+        self.0.runtime_config().elect(true);
+    }
+
+    pub(crate) async fn campaign(&self, pre_vote: bool) {
+        let _ = self.0.trigger().elect(pre_vote).await;
+    }
+
+    pub(crate) async fn heartbeat(&self) {
+        let _ = self.0.trigger().heartbeat().await;
+    }
+
+    pub(crate) async fn transfer_leader(&self, to: NodeId) {
+        let _ = self.0.trigger().transfer_leader(to).await;
+    }
+
+    /// Whether a quorum has answered this leader, which renews the lease that its writes need.
+    pub(crate) async fn confirm_leader(&self, within: Duration) -> bool {
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(within);
+        self.0.get_read_log_id(option).await.is_ok()
+    }
+
+    pub(crate) async fn propose(&self, batch: Bytes, responder: Responder) {
+        let callback = Callback::new(move |result| responder.give(proposal(result)));
+        // A stopped replica drops the responder, which answers.
+        let _ = self
+            .0
+            .client_write_ff(BatchBytes(batch), Some(callback))
+            .await;
+    }
+
+    pub(crate) async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
+        let answer = self.0.append_entries(request).await;
+        Ok(encode_appended(&answer.map_err(Rejection::of)?))
+    }
+
+    pub(crate) async fn on_fast_append(&self, request: &FastAppend) -> Result<Bytes, Rejection> {
+        let entries: io::Result<_> = request.entries().map(types::entry).collect();
+        let request = AppendRequest {
+            vote: types::vote(request.vote()),
+            prev_log_id: Some(types::log_id(request.prev)),
+            leader_commit: Some(types::log_id(request.commit)),
+            entries: entries.map_err(Rejection::of)?,
+        };
+        match self
+            .0
+            .append_entries(request)
+            .await
+            .map_err(Rejection::of)?
+        {
+            // openraft finds no commit out by itself.
+            AppendEntriesResponse::Success => Ok(LearnsOfCommits::Notified.encode()),
+            _ => Err("this replica's log ends elsewhere".into()),
+        }
+    }
+
+    pub(crate) async fn on_vote(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+        ignores_lease: bool,
+    ) -> Result<Bytes, Rejection> {
+        request.leadership_transfer |= ignores_lease;
+        let answer = self.0.vote(request).await.map_err(Rejection::of)?;
+        Ok(encode_vote_response(&answer))
+    }
+
+    pub(crate) async fn on_pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<Bytes, Rejection> {
+        let answer = self.0.pre_vote(request).await.map_err(Rejection::of)?;
+        Ok(encode_vote_response(&answer))
+    }
+
+    pub(crate) async fn on_transfer_leader(
+        &self,
+        transfer: wire::Transfer,
+    ) -> Result<Bytes, Rejection> {
+        let request = TransferLeaderRequest::new(
+            transfer.from.into(),
+            transfer.to,
+            transfer.last.map(Into::into),
+        );
+        let answer = self.0.handle_transfer_leader(request).await;
+        answer.map_err(Rejection::of)?.map_err(Rejection::of)?;
+        Ok(Bytes::new())
+    }
+
+    pub(crate) async fn install(&self, staged: StagedSnapshot) -> Result<Bytes, Rejection> {
+        let answer = self
+            .0
+            .install_full_snapshot(staged.vote, staged.snapshot)
+            .await;
+        let vote = answer.map_err(Rejection::of)?.vote;
+        Ok(wire::encode(&wire::WireVote::from(&vote)))
+    }
+}
+
+/// What openraft reports of its vote and its role.
+pub(crate) struct Reports(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+
+impl Reports {
+    /// False once the replica has stopped.
+    pub(crate) async fn changed(&mut self) -> bool {
+        self.0.changed().await.is_ok()
+    }
+
+    pub(crate) fn view(&self) -> FullRaftView {
+        let metrics = self.0.borrow_watched();
+        FullRaftView {
+            vote: types::stored_vote(&metrics.vote),
+            leader: metrics.current_leader,
+            leads: metrics.state == ServerState::Leader,
+        }
+    }
+}
+
+fn proposal(result: ClientWriteResult<TypeConfig>) -> Proposal {
+    match result {
+        Ok(response) => Ok(response.data.by_part()),
+        // openraft gives this one only before the entry was appended.
+        Err(ClientWriteError::ForwardToLeader(forward)) => Err(ProposeError::NotLeader {
+            leader: forward.leader_id,
+        }),
+        Err(
+            ClientWriteError::LogEntryDiscarded(_)
+            | ClientWriteError::ChangeMembershipError(_)
+            | ClientWriteError::PreconditionFailed(_),
+        ) => Err(ProposeError::Unknown),
+    }
+}

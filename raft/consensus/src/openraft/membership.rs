@@ -1,0 +1,69 @@
+//! The row that holds a group's applied membership.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::io;
+
+use accord_storage as storage;
+use accord_storage::Table;
+use accord_storage::Write;
+use accord_transport::NodeId;
+use openraft::EmptyNode;
+use openraft::EntryPayload;
+
+use super::types;
+use super::types::Entry;
+use super::types::Membership;
+use super::types::StoredMembership;
+
+/// Machines' own keys never begin with 0.
+const KEY: &[u8] = b"\0membership";
+
+pub(crate) struct Voters {
+    pub(crate) nodes: Vec<NodeId>,
+    /// They are one configuration, not a joint one.
+    pub(crate) is_single: bool,
+}
+
+/// # Errors
+/// If the row cannot be read.
+pub(crate) fn voters(group: &storage::Group) -> io::Result<Voters> {
+    let stored = load(group)?;
+    let membership = stored.membership();
+    Ok(Voters {
+        nodes: membership.voter_ids().collect(),
+        is_single: types::is_single(membership),
+    })
+}
+
+/// The entry that makes these nodes the voters, and the row that applying it writes.
+///
+/// # Errors
+/// If there are none.
+pub(crate) fn first(
+    log_id: storage::LogId,
+    voters: &[NodeId],
+) -> io::Result<(storage::Entry, Write)> {
+    let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
+    let nodes: BTreeMap<_, _> = voters.iter().map(|node| (*node, EmptyNode {})).collect();
+    let membership = Membership::new(vec![voters], nodes).map_err(io::Error::other)?;
+    let log_id = types::log_id(log_id);
+    let row = row(&StoredMembership::new(Some(log_id), membership.clone()));
+    let payload = EntryPayload::Membership(membership);
+    Ok((types::stored_entry(Entry { log_id, payload }), row))
+}
+
+pub(super) fn load(group: &storage::Group) -> io::Result<StoredMembership> {
+    match group.get(Table::State, KEY).map_err(io::Error::other)? {
+        Some(bytes) => types::decode_stored_membership(&bytes),
+        None => Ok(StoredMembership::default()),
+    }
+}
+
+pub(super) fn row(membership: &StoredMembership) -> Write {
+    Write::Put {
+        table: Table::State,
+        key: KEY.to_vec(),
+        value: types::encode_stored_membership(membership),
+    }
+}

@@ -1,0 +1,73 @@
+//! What a replica consists of, whether the fast path or full Raft runs it.
+
+use std::io;
+use std::sync::Arc;
+
+use accord_machine::Kind;
+use accord_storage as storage;
+use accord_transport::NodeId;
+use accord_transport::Peer;
+use tokio::sync::watch;
+
+use crate::applier::Applier;
+use crate::applier::Commits;
+use crate::applier::Published;
+use crate::core::Knowledge;
+use crate::opening::ConsensusOptions;
+
+/// The link to another node, if there is one.
+pub(crate) type PeerOf = Arc<dyn Fn(NodeId) -> Option<Peer> + Send + Sync>;
+
+pub(crate) struct Parts {
+    pub(crate) options: ConsensusOptions,
+    pub(crate) kind: Kind,
+    pub(crate) group: storage::Group,
+    pub(crate) commits: Arc<dyn Commits>,
+    pub(crate) published: Arc<Published>,
+    pub(crate) peer: PeerOf,
+    knowledge: watch::Sender<Knowledge>,
+}
+
+impl Parts {
+    pub(crate) fn new(
+        options: &ConsensusOptions,
+        kind: Kind,
+        group: storage::Group,
+        commits: Arc<dyn Commits>,
+        peer: PeerOf,
+    ) -> Arc<Parts> {
+        Arc::new(Parts {
+            options: options.clone(),
+            kind,
+            group,
+            commits,
+            published: Arc::default(),
+            peer,
+            knowledge: watch::Sender::new(Knowledge::new(options.node, None, false)),
+        })
+    }
+
+    /// # Errors
+    /// If the group's rows cannot be read.
+    pub(crate) fn load_applier(&self) -> io::Result<Applier> {
+        let (commits, published) = (Arc::clone(&self.commits), Arc::clone(&self.published));
+        Applier::load(self.kind, self.group.clone(), commits, published)
+    }
+
+    pub(crate) fn knowledge(&self) -> Knowledge {
+        *self.knowledge.borrow()
+    }
+
+    pub(crate) fn watch_knowledge(&self) -> watch::Receiver<Knowledge> {
+        self.knowledge.subscribe()
+    }
+
+    /// Wakes the watchers only for a change: every request of a leader comes by here.
+    pub(crate) fn learn(&self, change: impl FnOnce(&mut Knowledge)) {
+        self.knowledge.send_if_modified(|knowledge| {
+            let before = *knowledge;
+            change(knowledge);
+            *knowledge != before
+        });
+    }
+}
