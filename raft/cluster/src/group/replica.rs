@@ -2,6 +2,7 @@
 //! and reads that see what they must.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -33,11 +34,15 @@ pub(crate) struct Replica {
     reads: SharedRounds,
     /// Confirmations by this replica as leader, for all nodes.
     confirmations: SharedRounds,
+    /// The length of the log at the opening; 0 once the leader is asked how much of that is committed.
+    opened_length: AtomicU64,
 }
 
 impl Replica {
     pub(crate) fn new(consensus: Consensus, tap: Arc<Tap>, rows: GroupRows) -> Replica {
+        let last = consensus.group().log_state().last;
         Replica {
+            opened_length: AtomicU64::new(last.map_or(0, |last| last.index + 1)),
             consensus,
             tap,
             rows,
@@ -144,6 +149,8 @@ impl GroupHandle {
             };
             let index = replica.reads.index(run).await?;
             wanted = wanted.max(index + 1);
+        } else if wanted < replica.opened_length.load(Ordering::Relaxed) {
+            self.recover_commit_index(&replica);
         }
         let mut stopping = self.ctx.stopping.subscribe();
         let mut overdue_after = OVERDUE_AFTER;
@@ -164,6 +171,24 @@ impl GroupHandle {
             }
             overdue_after *= 4;
         }
+    }
+
+    /// A crash may take applied rows, and with them the commit index, which a fast-path leader sends only once. In an
+    /// idle channel stale reads would stay behind for good, so the first of them has the replica catch up.
+    fn recover_commit_index(&self, replica: &Arc<Replica>) {
+        let length = replica.opened_length.swap(0, Ordering::Relaxed);
+        if length == 0 || !replica.consensus.is_on_fast_path() {
+            return;
+        }
+        let (caught_up, replica) = (self.is_caught_up(), Arc::downgrade(replica));
+        tokio::spawn(async move {
+            if caught_up.await.is_err()
+                && let Some(replica) = replica.upgrade()
+            {
+                // The next stale read tries again.
+                replica.opened_length.store(length, Ordering::Relaxed);
+            }
+        });
     }
 
     /// Asks the leader, wherever it is, until it answers or the time is up.
