@@ -75,7 +75,8 @@ impl Follower {
             ctx.actions.push(Action::ConfirmVote);
         }
         self.vote = request.vote();
-        self.pair_tracker.leader_holds(request.durable);
+        self.pair_tracker
+            .leader_holds(request.term, request.durable);
         ctx.log
             .commit(self.pair_tracker.committed(request.term, request.commit));
         if request.is_empty() {

@@ -68,8 +68,8 @@ pub(super) struct PairTracker {
     decides: bool,
     /// The last entry on this node's disk.
     own: Option<storage::LogId>,
-    /// The last one on the leader's, of its term or committed.
-    leader: u64,
+    /// The leader's term, and the last index on its disk: an entry of that term, or a committed one.
+    leader: (u64, u64),
 }
 
 impl PairTracker {
@@ -77,13 +77,13 @@ impl PairTracker {
         PairTracker {
             decides: pair_is_quorum(voters),
             own: None,
-            leader: 0,
+            leader: (0, 0),
         }
     }
 
-    /// The leader whose request is taken has this much on its disk.
-    pub(super) fn leader_holds(&mut self, index: u64) {
-        self.leader = index;
+    /// The leader whose request is taken has this much on its disk. A request that was overtaken says less.
+    pub(super) fn leader_holds(&mut self, term: u64, index: u64) {
+        self.leader = self.leader.max((term, index));
     }
 
     /// This node has `last`, and all before it, on its disk.
@@ -94,7 +94,7 @@ impl PairTracker {
     /// What is committed for a follower in `term`: at least what is `known` to be.
     pub(super) fn committed(&self, term: u64, known: storage::LogId) -> storage::LogId {
         let own = self.own.filter(|own| self.decides && own.term == term);
-        let index = own.map_or(0, |own| own.index.min(self.leader));
+        let index = own.map_or(0, |own| own.index.min(self.leader.1));
         match index > known.index {
             true => storage::LogId { term, index },
             false => known,
@@ -128,12 +128,13 @@ mod tests {
         let id = |term, index| storage::LogId { term, index };
         let known = id(1, 5);
         let mut pair_tracker = PairTracker::new(3);
-        pair_tracker.leader_holds(8);
+        pair_tracker.leader_holds(2, 8);
         assert_eq!(pair_tracker.committed(2, known), known);
         pair_tracker.holds(id(2, 7));
         assert_eq!(pair_tracker.committed(2, known), id(2, 7));
         pair_tracker.holds(id(2, 9));
         pair_tracker.holds(id(1, 20));
+        pair_tracker.leader_holds(2, 6);
         assert_eq!(pair_tracker.committed(2, known), id(2, 8));
         assert_eq!(pair_tracker.committed(2, id(2, 9)), id(2, 9));
         assert_eq!(
@@ -142,7 +143,7 @@ mod tests {
             "an entry of an earlier term"
         );
         let mut pair_tracker = PairTracker::new(5);
-        pair_tracker.leader_holds(8);
+        pair_tracker.leader_holds(2, 8);
         pair_tracker.holds(id(2, 7));
         assert_eq!(pair_tracker.committed(2, known), known, "two of five");
     }
