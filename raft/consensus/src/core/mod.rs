@@ -24,6 +24,8 @@ mod opening;
 mod quorum_tracker;
 mod readmission;
 mod request;
+#[cfg(test)]
+mod tests;
 mod unapplied;
 
 use accord_transport::NodeId;

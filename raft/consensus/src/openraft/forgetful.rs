@@ -1,4 +1,4 @@
-//! A leader whose follower has lost its log (docs/adr/0012), told of it more than once.
+//! A leader whose follower has lost its log (docs/adr/0012), and reports that more than once.
 //!
 //! The leader is openraft with this crate's configuration, log store and state machine. A follower is
 //! a list of what it holds, and an answer of it can be kept on its way for as long as a test likes.
@@ -68,7 +68,7 @@ enum Asked {
     Heartbeat,
     /// To take entries.
     Entries,
-    /// On the way of entries, to hear what is committed.
+    /// On the way of entries, to learn what is committed.
     Commit,
 }
 
@@ -276,7 +276,7 @@ impl Cluster {
         written.expect("the leader goes on").log_id
     }
 
-    /// Sends heartbeats until the third says so. The leader takes what it was told in an order of its
+    /// Sends heartbeats until the third says so. The leader takes the answers in an order of its
     /// own, so one may say what the one before it said.
     async fn heartbeats_until(&self, done: impl Fn(&Memory) -> bool) {
         while !done(&self.third.0.borrow()) {

@@ -88,7 +88,7 @@ impl AsyncRuntime for Runtime {
 }
 
 /// When a sleep of this length ends: a long one with the rest of a node's periodic work, up to one
-/// [`PING_EVERY`] late. (Whoever listens for heartbeats allows for that: `silence` in `hibernation::sweep`, and
+/// [`PING_EVERY`] late. (Both timers for heartbeats allow for that: `silence` in `hibernation::sweep`, and
 /// openraft's followers, which wait for three times the time of an election.)
 fn wake_at(beat: Beat, now: Instant, left: Duration) -> Instant {
     if left <= GATHER {

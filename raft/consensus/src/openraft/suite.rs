@@ -227,7 +227,7 @@ impl Commits for HeadFirst {
 
 /// A read waits for the progress and then takes the head, so the head must not come second. Found by
 /// the fault tests (seed 359979506): a socket that resumed on a node which had just installed a
-/// snapshot was told that the channel ended before the message that it had seen last.
+/// snapshot got the answer that the channel ended before the message that it had seen last.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_moves_the_head_before_it_is_progress() {
     let (_source_guard, source) = open().unwrap();

@@ -1,0 +1,110 @@
+//! The bounds of a search. Within them every order of steps is tried; delays cost nothing.
+
+use super::planted::Bug;
+
+#[derive(Clone, Debug)]
+pub struct Instance {
+    pub budget: Budget,
+    /// The highest term.
+    pub terms: u64,
+    /// What the budget of faults may be spent on.
+    pub kinds: Vec<Fault>,
+    /// Whether every deferred task and every write of rows is a step of its own, and the writer may find the replica
+    /// locked. Else they follow their cause at once, and of the two timers only the lull ends.
+    pub has_late_tasks: bool,
+    /// Whether answers take their time, and so does the lull. Else only requests and disks do, which leaves far fewer
+    /// states.
+    pub has_late_answers: bool,
+    pub bug: Option<Bug>,
+}
+
+/// How many of these a schedule may have yet.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub struct Budget {
+    /// Proposals; the blank entries of new leaders come on top.
+    pub entries: u8,
+    /// Campaigns of either kind; those of restarted leaders come on top.
+    pub elections: u8,
+    pub faults: u8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// A call fails, and its request is lost or still arrives.
+    Loss,
+    /// A message overtakes others on its link.
+    Reordering,
+    Duplicate,
+    Crash,
+    /// One that the core has not asked for.
+    FallBack,
+    /// At any moment, which is more than the product does.
+    Hibernation,
+}
+
+const FAULTS: [(&str, Fault); 6] = [
+    ("loss", Fault::Loss),
+    ("reordering", Fault::Reordering),
+    ("duplicate", Fault::Duplicate),
+    ("crash", Fault::Crash),
+    ("fall_back", Fault::FallBack),
+    ("hibernation", Fault::Hibernation),
+];
+
+#[derive(Clone, Copy, Debug)]
+pub enum Cost {
+    Free,
+    Entry,
+    Election,
+    Fault(Fault),
+}
+
+impl Instance {
+    /// Such as `entries=2 elections=1 terms=3 faults=2 crash loss late_tasks`. Faults are of all kinds if none is named.
+    pub fn parse(text: &str) -> Instance {
+        let mut instance = Instance {
+            budget: Budget::default(),
+            terms: 3,
+            kinds: Vec::new(),
+            has_late_tasks: false,
+            has_late_answers: false,
+            bug: None,
+        };
+        for setting in text.split_whitespace() {
+            let number = setting
+                .split_once('=')
+                .map(|(name, value)| (name, value.parse::<u8>()));
+            let fault = FAULTS.iter().find(|(name, _)| *name == setting);
+            match (number, fault) {
+                (Some(("entries", Ok(count))), _) => instance.budget.entries = count,
+                (Some(("elections", Ok(count))), _) => instance.budget.elections = count,
+                (Some(("faults", Ok(count))), _) => instance.budget.faults = count,
+                (Some(("terms", Ok(count))), _) => instance.terms = count.into(),
+                (_, Some((_, fault))) => instance.kinds.push(*fault),
+                _ if setting == "late_tasks" => instance.has_late_tasks = true,
+                _ if setting == "late_answers" => instance.has_late_answers = true,
+                _ => panic!("`{setting}` is no setting of an instance: see docs/fault-tests.md"),
+            }
+        }
+        if instance.kinds.is_empty() {
+            instance.kinds = FAULTS.map(|(_, fault)| fault).to_vec();
+        }
+        instance
+    }
+
+    /// What is left of a budget after a step; none if the step is out of bounds.
+    pub fn pay(&self, mut budget: Budget, cost: Cost) -> Option<Budget> {
+        match cost {
+            Cost::Free => {}
+            Cost::Entry => budget.entries = budget.entries.checked_sub(1)?,
+            Cost::Election => budget.elections = budget.elections.checked_sub(1)?,
+            Cost::Fault(fault) => {
+                budget.faults = budget
+                    .faults
+                    .checked_sub(1)
+                    .filter(|_| self.kinds.contains(&fault))?
+            }
+        }
+        Some(budget)
+    }
+}

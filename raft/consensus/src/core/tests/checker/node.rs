@@ -1,0 +1,150 @@
+//! One node as a value, and the steps that it can take by itself.
+
+use accord_storage::LogId;
+use accord_transport::NodeId;
+
+use super::super::VOTERS;
+use super::disk::Disk;
+use super::instance::Cost;
+use super::instance::Fault;
+use super::instance::Instance;
+use super::message::Body;
+use super::message::Call;
+use super::textbook::Textbook;
+use crate::core::Core;
+use crate::core::Deferred;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Node {
+    pub id: NodeId,
+    pub program: Program,
+    pub disk: Disk,
+    pub deferred: Vec<Deferred>,
+    /// See [`Call::opening`].
+    pub opening: u8,
+    /// A new program has begun since the last entry came. It does not know which commit index was sent before.
+    pub is_fresh: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Program {
+    FastPath(Box<Core>),
+    FullRaft(Textbook),
+}
+
+/// `down`: a node that this one takes for dead meanwhile, rightly or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Step {
+    /// The payload is unlike that of any other proposal.
+    Propose(u8),
+    /// The store's writer completes a write, and may find the replica locked.
+    Complete {
+        is_locked: bool,
+    },
+    Run(Deferred),
+    Campaign {
+        down: Option<NodeId>,
+    },
+    Readmit {
+        node: NodeId,
+        last: LogId,
+    },
+    FallBack,
+    FullRaftCampaign {
+        voter: NodeId,
+    },
+    FullRaftReplicate {
+        to: NodeId,
+    },
+    /// And wakes at once: a node that stays away is one that takes no step.
+    Hibernate {
+        down: Option<NodeId>,
+    },
+    /// And restarts, with this version of its disk.
+    Crash {
+        version: usize,
+        down: Option<NodeId>,
+    },
+}
+
+impl Node {
+    pub fn core(&self) -> Option<&Core> {
+        match &self.program {
+            Program::FastPath(core) => Some(core),
+            Program::FullRaft(_) => None,
+        }
+    }
+
+    pub fn leads(&self) -> bool {
+        match &self.program {
+            Program::FastPath(core) => core.leader().is_some(),
+            Program::FullRaft(raft) => raft.leads,
+        }
+    }
+
+    pub fn term(&self) -> u64 {
+        self.disk.visible().vote.term
+    }
+
+    pub fn commit_index(&self) -> u64 {
+        self.core()
+            .map_or(self.disk.visible().applied, |core| core.log.committed.index)
+    }
+
+    pub fn waits_for(&self, call: Call) -> bool {
+        self.opening == call.opening && self.core().is_some()
+    }
+
+    /// Whether a request changes nothing here, now or later, unless the replica is opened again.
+    pub fn ignores(&self, request: &Body) -> bool {
+        self.core().is_none()
+            && match request {
+                Body::Append(request, _) => request.term < self.term(),
+                Body::Vote(..) => true,
+                Body::Answer(..) | Body::FullRaft(_) => false,
+            }
+    }
+
+    pub fn has_work(&self) -> bool {
+        !self.deferred.is_empty() || !self.disk.completions.is_empty()
+    }
+
+    /// All but proposals and re-admissions, which depend on more than this node.
+    pub fn steps(&self, instance: &Instance) -> Vec<(Step, Cost)> {
+        let mut steps = Vec::new();
+        let mut add = |step, cost| steps.push((step, cost));
+        let is_fast = self.core().is_some();
+        let may_campaign = !self.leads() && self.term() < instance.terms;
+        if !self.disk.completions.is_empty() {
+            add(Step::Complete { is_locked: false }, Cost::Free);
+            if instance.has_late_tasks {
+                add(Step::Complete { is_locked: true }, Cost::Free);
+            }
+        }
+        for work in &self.deferred {
+            add(Step::Run(*work), Cost::Free);
+        }
+        if is_fast {
+            add(Step::FallBack, Cost::Fault(Fault::FallBack));
+        }
+        let others = VOTERS.into_iter().filter(|node| *node != self.id);
+        for down in others.clone().map(Some).chain([None]) {
+            if is_fast && may_campaign {
+                add(Step::Campaign { down }, Cost::Election);
+            }
+            add(Step::Hibernate { down }, Cost::Fault(Fault::Hibernation));
+            for version in 0..self.disk.versions.len() {
+                add(Step::Crash { version, down }, Cost::Fault(Fault::Crash));
+            }
+        }
+        for other in others {
+            if may_campaign {
+                add(Step::FullRaftCampaign { voter: other }, Cost::Election);
+            }
+            if !is_fast && self.leads() {
+                add(Step::FullRaftReplicate { to: other }, Cost::Free);
+            }
+        }
+        steps
+    }
+}

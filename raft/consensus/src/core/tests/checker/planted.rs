@@ -1,0 +1,157 @@
+//! Bugs that the checker must find. The core has no switches for them: a check is taken out by showing the core what
+//! passes it, and the shell breaks what the core relies on.
+
+use super::disk::Completion;
+use super::instance::Instance;
+use super::invariants::Invariant;
+use super::search::search;
+use crate::core::Action;
+use crate::core::Core;
+use crate::core::Declined;
+use crate::core::Event;
+use crate::core::Facts;
+use crate::core::FastAppend;
+use crate::core::Role;
+use crate::payload::BLANK;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    FollowerAnswersBeforeFsync,
+    LeaderCountsItselfBeforeFsync,
+    VoterAnswersBeforeFsync,
+    FollowerPresumesTheLeadersDisk,
+    NotificationCountsAsMatch,
+    VoterIgnoresTheLog,
+    VoterVotesTwice,
+    RefusalCountsAsVote,
+    FollowerTakesAnEarlierTerm,
+    CommitIndexIsTakenFromAnotherLog,
+    LeaderSendsAnotherPayload,
+    FallBackSkipsTheDrain,
+    /// The simulation has shown these two (docs/adr/0013).
+    LeaderResumesAfterCrash,
+    RestartDoesNotSyncWhatItFinds,
+    /// The product once had these two.
+    FullRaftClaimsToFindCommitsOut,
+    ReadmissionSendsNoNotification,
+}
+
+#[test]
+fn every_planted_bug_is_found() {
+    use Bug::*;
+    use Invariant::*;
+
+    #[rustfmt::skip]
+    let cases = [
+        (FollowerAnswersBeforeFsync, Durability, "entries=1"),
+        (LeaderCountsItselfBeforeFsync, Durability, "entries=1"),
+        (VoterAnswersBeforeFsync, ElectionSafety, "elections=1 terms=2 faults=2 crash"),
+        (FollowerPresumesTheLeadersDisk, Durability, "entries=1"),
+        (NotificationCountsAsMatch, Durability, "entries=1"),
+        (VoterIgnoresTheLog, LeaderCompleteness, "entries=1 elections=1"),
+        (VoterVotesTwice, OrderlyStore, "elections=1 faults=1 crash"),
+        (RefusalCountsAsVote, ElectionSafety, "elections=2 terms=2"),
+        (FollowerTakesAnEarlierTerm, OrderlyStore, "entries=1 elections=1"),
+        (CommitIndexIsTakenFromAnotherLog, StateMachineSafety, "entries=1 elections=1"),
+        (LeaderSendsAnotherPayload, LogMatching, "entries=1"),
+        (FallBackSkipsTheDrain, Durability, "entries=1 faults=1 fall_back"),
+        (LeaderResumesAfterCrash, LeaderCompleteness, "entries=2 faults=1 crash"),
+        (RestartDoesNotSyncWhatItFinds, Durability, "entries=1 faults=1 crash"),
+        (FullRaftClaimsToFindCommitsOut, Convergence, "entries=1 faults=1 fall_back"),
+        (ReadmissionSendsNoNotification, Convergence, "entries=1 faults=1 loss"),
+    ];
+    let missed = cases.into_iter().filter_map(|(bug, invariant, text)| {
+        let instance = Instance {
+            bug: Some(bug),
+            ..Instance::parse(text)
+        };
+        match search(&instance) {
+            Err(found) if found.invariant == invariant => None,
+            Err(found) => Some(format!("{bug:?} should break {invariant:?}, but {found}")),
+            Ok(states) => Some(format!("{bug:?} is in none of {states} states")),
+        }
+    });
+    let missed: Vec<String> = missed.collect();
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+impl Bug {
+    pub fn skips_fsync(self, completion: Completion) -> bool {
+        matches!(
+            (self, completion),
+            (Bug::FollowerAnswersBeforeFsync, Completion::Entries(..))
+                | (Bug::LeaderCountsItselfBeforeFsync, Completion::OwnEntry(_))
+                | (Bug::VoterAnswersBeforeFsync, Completion::Vote(_))
+        )
+    }
+
+    /// [`Core::handle`] with this bug.
+    pub fn handle(
+        self,
+        core: &mut Core,
+        mut event: Event<'_>,
+        facts: &dyn Facts,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Declined> {
+        let last = core.log.last;
+        match (self, &mut event, &mut core.role) {
+            (Bug::FollowerPresumesTheLeadersDisk, Event::Append(request), _) => {
+                let durable = request.last().unwrap_or(request.prev).index;
+                let request = FastAppend {
+                    durable,
+                    ..request.clone()
+                };
+                return core.handle(Event::Append(&request), facts, actions);
+            }
+            (
+                Bug::NotificationCountsAsMatch,
+                Event::Answered { by, sent, .. },
+                Role::Leader(leader),
+            ) if sent.upto.is_none() => {
+                leader.quorum_tracker.holds(*by, last.index);
+                if leader.quorum_tracker.committed() == last.index {
+                    core.log.commit(last);
+                }
+            }
+            (Bug::VoterIgnoresTheLog, Event::VoteRequest { request, .. }, _) => {
+                request.last = request.last.max(last)
+            }
+            (
+                Bug::VoterVotesTwice,
+                Event::VoteRequest { request, .. },
+                Role::Follower(follower),
+            ) if (request.term, request.last) == (follower.vote.term, last) => {
+                follower.vote.term -= 1
+            }
+            (Bug::RefusalCountsAsVote, Event::Vote { is_granted, .. }, _) => *is_granted = true,
+            (Bug::FollowerTakesAnEarlierTerm, Event::Append(request), Role::Follower(follower))
+                if request.term < follower.vote.term =>
+            {
+                follower.vote = request.vote()
+            }
+            (
+                Bug::CommitIndexIsTakenFromAnotherLog,
+                Event::VoteRequest { request, .. },
+                Role::Follower(_),
+            ) => drop(core.log.commit(request.commit)),
+            _ => {}
+        }
+        core.handle(event, facts, actions)?;
+        if let (Bug::LeaderSendsAnotherPayload, Some(Action::Send { request, .. })) =
+            (self, actions.last_mut())
+        {
+            request.payloads.fill(BLANK);
+        }
+        if let (
+            Bug::ReadmissionSendsNoNotification,
+            Event::Readmit { .. },
+            Role::Leader(leader),
+            2,
+        ) = (self, event, &mut core.role, actions.len())
+        {
+            actions.pop();
+            leader.under_way -= 1;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,417 @@
+//! What `driver` and `engine` do in the product, on a [`Disk`] and a list of messages: one step of one node.
+
+use accord_storage::Entry;
+use accord_storage::LogId;
+use accord_storage::Vote;
+use accord_transport::NodeId;
+use bytes::Bytes;
+
+use super::super::Given;
+use super::super::VOTERS;
+use super::disk::Completion;
+use super::disk::Disk;
+use super::instance::Instance;
+use super::invariants::Invariant;
+use super::message::Answer;
+use super::message::Body;
+use super::message::Call;
+use super::message::Message;
+use super::node::Node;
+use super::node::Program;
+use super::node::Step;
+use super::planted::Bug;
+use super::textbook::Textbook;
+use crate::core::Action;
+use crate::core::Core;
+use crate::core::Deferred;
+use crate::core::Event;
+use crate::core::FastAppend;
+use crate::core::Knowledge;
+use crate::core::LearnsOfCommits;
+use crate::core::Missed;
+use crate::core::Stored;
+
+/// The one node with listeners, so that a group has both kinds of followers.
+const LISTENING: NodeId = 2;
+
+pub struct Shell<'a> {
+    pub node: Node,
+    pub sent: Vec<Message>,
+    pub broken: Option<Invariant>,
+    instance: &'a Instance,
+    facts: Given,
+}
+
+impl<'a> Shell<'a> {
+    pub fn new(node: Node, instance: &'a Instance) -> Shell<'a> {
+        let facts = Given {
+            has_listeners: node.id == LISTENING,
+            ..Given::default()
+        };
+        Shell {
+            node,
+            sent: Vec::new(),
+            broken: None,
+            instance,
+            facts,
+        }
+    }
+
+    pub fn bootstrap(id: NodeId, instance: &Instance) -> Node {
+        let program = Program::FullRaft(Textbook { leads: false });
+        let node = Node {
+            id,
+            program,
+            disk: Disk::new(),
+            deferred: Vec::new(),
+            opening: 0,
+            is_fresh: true,
+        };
+        let mut shell = Shell::new(node, instance);
+        shell.open(true, None);
+        shell.node
+    }
+
+    pub fn take(&mut self, step: Step) {
+        match step {
+            Step::Propose(number) => self.propose(Bytes::from(vec![1, number])),
+            Step::Complete { is_locked } => {
+                let completion = self.node.disk.complete_next().unwrap();
+                self.complete(completion, is_locked);
+            }
+            Step::Run(work) => {
+                let place = self.node.deferred.iter().position(|it| *it == work);
+                self.node.deferred.remove(place.unwrap());
+                self.handle(Event::Due(work), None);
+            }
+            Step::Campaign { down } => {
+                self.facts.down.extend(down);
+                let replaces = self.node.disk.visible().vote.node;
+                self.handle(Event::Campaign { replaces }, None);
+            }
+            Step::Readmit { node, last } => {
+                let entries = self.node.disk.visible().from(last.index).to_vec();
+                let missed = &Missed {
+                    after: last,
+                    entries,
+                    purged: None,
+                };
+                if !self.handle(Event::Readmit { node, missed }, None) {
+                    self.fall_back();
+                }
+            }
+            Step::FallBack => drop(self.fall_back()),
+            Step::FullRaftCampaign { voter } => {
+                let rpc = Textbook::campaign(self.node.id, self.fall_back().1);
+                self.send(voter, Body::FullRaft(rpc));
+            }
+            Step::FullRaftReplicate { to } => {
+                self.send(to, Body::FullRaft(Textbook::replicate(&self.node.disk)));
+            }
+            Step::Hibernate { down } => {
+                let led = self.node.leads();
+                self.end();
+                self.open(led, down);
+            }
+            Step::Crash { version, down } => self.crash(version, down),
+        }
+        self.run_prompt_tasks();
+    }
+
+    pub fn receive(&mut self, message: &Message) {
+        let by = message.from;
+        match message.body {
+            Body::Append(ref request, call) => self.append(request, call),
+            Body::Vote(request, call) => {
+                // The worst case: a voter that sees its leader alive only refuses, as a lost request does.
+                let dead = Some(self.node.disk.visible().vote.node);
+                if !self.handle(Event::VoteRequest { request, dead }, call) {
+                    self.answer(call, Answer::Refused);
+                }
+            }
+            Body::Answer(call, answer) => {
+                self.facts
+                    .down
+                    .extend((answer == Answer::Lost).then_some(by));
+                let event = match (call.sent, answer) {
+                    (Some(sent), Answer::Taken(learns)) => Event::Answered { by, sent, learns },
+                    (Some(sent), _) => Event::Failed { to: by, sent },
+                    (None, _) => Event::Vote {
+                        by,
+                        is_granted: answer == Answer::Granted,
+                    },
+                };
+                self.handle(event, None);
+            }
+            Body::FullRaft(ref rpc) => {
+                let (raft, disk) = self.fall_back();
+                if let Some(answer) = raft.handle(rpc, disk) {
+                    self.send(by, Body::FullRaft(answer));
+                }
+            }
+        }
+        self.run_prompt_tasks();
+    }
+
+    fn propose(&mut self, batch: Bytes) {
+        if !self.handle(Event::Propose(&batch), None) {
+            Textbook::propose(batch, self.fall_back().1);
+        }
+    }
+
+    fn append(&mut self, request: &FastAppend, call: Option<Call>) {
+        if !self.handle(Event::Append(request), call) {
+            let learns = match self.has(Bug::FullRaftClaimsToFindCommitsOut) {
+                true => LearnsOfCommits::ByItself,
+                false => LearnsOfCommits::Notified,
+            };
+            let entries: Vec<Entry> = request.entries().collect();
+            let (raft, disk) = self.fall_back();
+            let matched = raft.append(
+                request.vote(),
+                request.prev,
+                &entries,
+                request.commit.index,
+                disk,
+            );
+            self.answer(
+                call,
+                matched.map_or(Answer::Refused, |_| Answer::Taken(learns)),
+            );
+        }
+        self.node.is_fresh &= request.is_empty() || call.is_none();
+    }
+
+    /// Runs the real core. Returns whether it took the event.
+    fn handle(&mut self, event: Event<'_>, call: Option<Call>) -> bool {
+        let Program::FastPath(core) = &mut self.node.program else {
+            return false;
+        };
+        let mut actions = Vec::new();
+        let handled = match self.instance.bug {
+            None => core.handle(event, &self.facts, &mut actions),
+            Some(bug) => bug.handle(core, event, &self.facts, &mut actions),
+        };
+        assert!(handled.is_ok() || actions.is_empty());
+        let learns = core.learns_of_commits();
+        for action in actions {
+            self.act(action, call, learns);
+        }
+        handled.is_ok()
+    }
+
+    fn act(&mut self, action: Action, call: Option<Call>, learns: LearnsOfCommits) {
+        let (caller, opening) = (self.node.id, self.node.opening);
+        let new_call = |sent| {
+            Some(Call {
+                caller,
+                opening,
+                sent,
+            })
+        };
+        match action {
+            Action::Append(entry) => {
+                self.node.is_fresh = false;
+                let last = self.store_entries(vec![entry]);
+                self.after_write(Completion::OwnEntry(last));
+            }
+            Action::AppendThenAnswer(entries) => {
+                let last = self.store_entries(entries);
+                self.after_write(Completion::Entries(last, learns, call));
+            }
+            Action::Answer => self.answer(call, Answer::Taken(self.when_answering(learns))),
+            Action::Send { request, to, sent } => {
+                for to in to.among(&VOTERS) {
+                    self.send(to, Body::Append(request.clone(), new_call(Some(sent))));
+                }
+            }
+            Action::Follow(vote) => self.store_vote(vote, Completion::Vote(None)),
+            Action::GrantThenAnswer(vote) => self.store_vote(vote, Completion::Vote(call)),
+            Action::VoteForSelf(vote) => self.store_vote(vote, Completion::OwnVote),
+            Action::RequestVote { request, to } => {
+                self.send(to, Body::Vote(request, new_call(None)))
+            }
+            Action::ConfirmVote => drop(self.node.disk.write(|it| it.vote.committed = true)),
+            Action::Apply(entries) => self.apply(&entries),
+            Action::Defer(work) => self.node.deferred.push(work),
+            Action::FallBack => drop(self.fall_back()),
+            Action::Lead { .. } | Action::BackPressure(_) => {}
+        }
+    }
+
+    fn store_entries(&mut self, entries: Vec<Entry>) -> LogId {
+        let (before, first) = (self.node.disk.visible(), entries[0].log_id);
+        let follows = first.index == before.last().index + 1 && first.term == before.vote.term;
+        self.require(follows, Invariant::OrderlyStore);
+        self.node.disk.write(|it| it.log.extend(entries));
+        self.node.disk.visible().last()
+    }
+
+    fn store_vote(&mut self, vote: Vote, completion: Completion) {
+        self.require(vote.term > self.node.term(), Invariant::OrderlyStore);
+        self.node.disk.write(|it| it.vote = vote);
+        self.after_write(completion);
+    }
+
+    fn apply(&mut self, entries: &[Entry]) {
+        let (before, last) = (
+            self.node.disk.visible(),
+            entries.last().unwrap().log_id.index,
+        );
+        let are_next = before.from(before.applied + 1).starts_with(entries);
+        self.require(
+            are_next && last <= self.node.commit_index(),
+            Invariant::StateMachineSafety,
+        );
+        self.node.disk.write(|it| it.applied = last);
+        self.after_write(Completion::Rows);
+    }
+
+    fn after_write(&mut self, completion: Completion) {
+        match self
+            .instance
+            .bug
+            .is_some_and(|bug| bug.skips_fsync(completion))
+        {
+            true => self.complete(completion, true),
+            false => self.node.disk.after_last_write(completion),
+        }
+    }
+
+    fn complete(&mut self, completion: Completion, is_locked: bool) {
+        match completion {
+            Completion::OwnEntry(last) => self.durable(last, is_locked),
+            Completion::Entries(last, learns, call) => {
+                let learns = self.when_answering(learns);
+                if learns == LearnsOfCommits::ByItself {
+                    self.durable(last, is_locked);
+                }
+                self.answer(call, Answer::Taken(learns));
+            }
+            Completion::OwnVote => drop(self.handle(
+                Event::Vote {
+                    by: self.node.id,
+                    is_granted: true,
+                },
+                None,
+            )),
+            Completion::Vote(call) => self.answer(call, Answer::Granted),
+            Completion::Rows => drop(self.handle(Event::Applied, None)),
+        }
+    }
+
+    fn durable(&mut self, last: LogId, is_locked: bool) {
+        match is_locked {
+            true => self.node.deferred.push(Deferred::Durable(last)),
+            false => drop(self.handle(Event::Durable(last), None)),
+        }
+    }
+
+    /// See [`Instance::has_late_tasks`].
+    fn run_prompt_tasks(&mut self) {
+        if self.instance.has_late_tasks {
+            return;
+        }
+        self.node
+            .deferred
+            .retain(|work| *work != Deferred::NotifyListening);
+        let is_prompt =
+            |work: &&Deferred| work.delay().is_none() || !self.instance.has_late_answers;
+        if let Some(work) = self.node.deferred.iter().find(is_prompt) {
+            self.take(Step::Run(*work));
+        } else if let Some((_, Completion::Rows)) = self.node.disk.completions.front() {
+            self.take(Step::Complete { is_locked: false });
+        }
+    }
+
+    fn fall_back(&mut self) -> (&mut Textbook, &mut Disk) {
+        if self.node.core().is_some() {
+            let led = self.node.leads();
+            if self.has(Bug::FallBackSkipsTheDrain) {
+                self.drop_completions();
+            }
+            self.end();
+            self.node.program = Program::FullRaft(Textbook::start(led, &mut self.node.disk));
+        }
+        let Program::FullRaft(raft) = &mut self.node.program else {
+            unreachable!("it was just started");
+        };
+        (raft, &mut self.node.disk)
+    }
+
+    /// Ends the program, and waits for its writes.
+    fn end(&mut self) {
+        self.node.program = Program::FullRaft(Textbook { leads: false });
+        self.node.deferred.clear();
+        self.node.is_fresh = true;
+        while let Some(completion) = self.node.disk.complete_next() {
+            self.complete(completion, false);
+        }
+    }
+
+    fn crash(&mut self, version: usize, down: Option<NodeId>) {
+        self.drop_completions();
+        self.end();
+        if !self.has(Bug::RestartDoesNotSyncWhatItFinds) {
+            self.node.disk = Disk::holding(self.node.disk.versions[version].clone());
+        }
+        self.open(self.has(Bug::LeaderResumesAfterCrash), down);
+    }
+
+    fn drop_completions(&mut self) {
+        for (_, completion) in std::mem::take(&mut self.node.disk.completions) {
+            if let Completion::Entries(.., call) | Completion::Vote(call) = completion {
+                self.answer(call, Answer::Lost);
+            }
+        }
+    }
+
+    fn open(&mut self, may_resume: bool, down: Option<NodeId>) {
+        self.facts.down.extend(down);
+        self.node.opening += 1;
+        let (id, contents) = (self.node.id, self.node.disk.visible());
+        let stored = Stored {
+            voters: VOTERS.to_vec(),
+            vote: contents.vote,
+            applied: contents.id_at(contents.applied).unwrap(),
+            last: contents.last(),
+            unapplied: contents.from(contents.applied + 1).to_vec(),
+        };
+        let resumes = Knowledge::new(id, Some(contents.vote), may_resume).resumes;
+        self.node.program = match Core::open(id, stored, may_resume, &self.facts) {
+            Some(core) => Program::FastPath(Box::new(core)),
+            None => Program::FullRaft(Textbook::start(resumes, &mut self.node.disk)),
+        };
+        if self.node.core().is_some_and(Core::must_campaign) {
+            let has_term = self.node.term() < self.instance.terms;
+            if !has_term || !self.handle(Event::Campaign { replaces: id }, None) {
+                self.fall_back();
+            }
+        }
+    }
+
+    fn when_answering(&self, learns: LearnsOfCommits) -> LearnsOfCommits {
+        learns.when_answering(self.facts.has_listeners, self.node.core().is_some())
+    }
+
+    fn answer(&mut self, call: Option<Call>, answer: Answer) {
+        self.sent
+            .extend(call.map(|call| Message::answer(self.node.id, call, answer)));
+    }
+
+    fn send(&mut self, to: NodeId, body: Body) {
+        self.sent.push(Message {
+            from: self.node.id,
+            to,
+            body,
+        });
+    }
+
+    fn require(&mut self, holds: bool, invariant: Invariant) {
+        self.broken = self.broken.or((!holds).then_some(invariant));
+    }
+
+    fn has(&self, bug: Bug) -> bool {
+        self.instance.bug == Some(bug)
+    }
+}

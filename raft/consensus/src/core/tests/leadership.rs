@@ -1,0 +1,52 @@
+use super::Leadership::*;
+use super::*;
+
+/// What full Raft reports on node 2.
+fn report(term: u64, leader: Option<NodeId>) -> Option<FullRaftView> {
+    Some(FullRaftView {
+        vote: vote(term, leader.unwrap_or(0), leader.is_some()),
+        leader,
+        leads: leader == Some(2),
+    })
+}
+
+#[test]
+fn another_leader_is_confirmed_only_by_acting() {
+    let mut knowledge = Knowledge::new(2, Some(vote(1, 1, true)), false);
+    assert_eq!(
+        knowledge.leadership(report(1, Some(1))),
+        FromDisk { node: 1, term: 1 }
+    );
+    assert_eq!(
+        knowledge.leadership(report(2, Some(3))),
+        Confirmed { node: 3, term: 2 }
+    );
+    knowledge.is_on_fast_path = true;
+    knowledge.voted(vote(2, 3, true));
+    knowledge.voted(vote(3, 3, false));
+    assert_eq!(knowledge.leadership(None), Confirmed { node: 3, term: 3 });
+    knowledge.voted(vote(4, 1, false));
+    assert_eq!(knowledge.leadership(None), FromDisk { node: 1, term: 4 });
+}
+
+#[test]
+fn a_leader_that_falls_back_is_unconfirmed_until_a_quorum_answers() {
+    let mut knowledge = Knowledge::new(2, Some(vote(1, 2, true)), false);
+    assert_eq!(knowledge.leadership(None), Unknown { term: 1 }, "restarted");
+    knowledge.is_on_fast_path = true;
+    knowledge.elected(2);
+    assert_eq!(knowledge.leadership(None), ThisNode { node: 2, term: 2 });
+    knowledge.is_on_fast_path = false;
+    for view in [None, report(0, None), report(2, Some(2))] {
+        assert_eq!(
+            knowledge.leadership(view),
+            ThisNodeUnconfirmed { node: 2, term: 2 }
+        );
+    }
+    assert_eq!(knowledge.leadership(report(3, None)), Unknown { term: 3 });
+    knowledge.resumes = false;
+    assert_eq!(
+        knowledge.leadership(report(2, Some(2))),
+        ThisNode { node: 2, term: 2 }
+    );
+}
