@@ -85,7 +85,7 @@ impl Driver {
         voters: &[NodeId],
         may_resume: bool,
     ) -> io::Result<Option<Arc<Driver>>> {
-        let Some(stored) = read_stored(&parts.group, voters)? else {
+        let Some(stored) = read_stored(&parts.group, parts.options.node, voters)? else {
             return Ok(None);
         };
         let surroundings = Surroundings::new(parts, voters);
@@ -190,7 +190,16 @@ impl Driver {
         let locked = self.lock();
         let group = &self.parts.group;
         let range = last.index..last.index.saturating_add(READ_ENTRIES_MAX + 1);
-        let Ok(entries) = group.entries(range, MISSED_BYTES_MAX) else {
+        // The core declines a follower that has missed more, so the store's writer need not wait for that read.
+        let is_near = group
+            .log_state()
+            .last
+            .is_some_and(|own| range.contains(&own.index));
+        let entries = match is_near && locked.core.detached().contains(&node) {
+            true => group.entries(range, MISSED_BYTES_MAX),
+            false => Ok(Vec::new()),
+        };
+        let Ok(entries) = entries else {
             return false;
         };
         let missed = &Missed {
@@ -315,21 +324,27 @@ impl Driver {
     }
 }
 
-fn read_stored(group: &storage::Group, voters: &[NodeId]) -> io::Result<Option<Stored>> {
+fn read_stored(
+    group: &storage::Group,
+    node: NodeId,
+    voters: &[NodeId],
+) -> io::Result<Option<Stored>> {
     let (Some(vote), Some(applied), Some(last)) =
         (group.vote(), group.applied(), group.log_state().last)
     else {
         return Ok(None);
     };
-    if last.index.saturating_sub(applied.index) > READ_ENTRIES_MAX {
-        return Ok(None);
-    }
-    let unapplied = group.entries(applied.index + 1..last.index + 1, UNAPPLIED_BYTES_MAX);
-    Ok(Some(Stored {
+    let mut stored = Stored {
         voters: voters.to_vec(),
         vote,
         applied,
         last,
-        unapplied: unapplied.map_err(io::Error::other)?,
-    }))
+        unapplied: Vec::new(),
+    };
+    if !stored.is_settled(node) || last.index.saturating_sub(applied.index) > READ_ENTRIES_MAX {
+        return Ok(None);
+    }
+    let unapplied = group.entries(applied.index + 1..last.index + 1, UNAPPLIED_BYTES_MAX);
+    stored.unapplied = unapplied.map_err(io::Error::other)?;
+    Ok(Some(stored))
 }

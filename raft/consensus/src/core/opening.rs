@@ -24,6 +24,13 @@ pub(crate) struct Stored {
     pub(crate) unapplied: Vec<Entry>,
 }
 
+impl Stored {
+    /// A leader would have to find out which followers hold the entries that it has not applied.
+    pub(crate) fn is_settled(&self, node: NodeId) -> bool {
+        self.vote.committed && (self.vote.node != node || self.applied == self.last)
+    }
+}
+
 impl Core {
     /// None if the replica needs full Raft.
     ///
@@ -35,6 +42,7 @@ impl Core {
         may_resume: bool,
         facts: &dyn Facts,
     ) -> Option<Core> {
+        let is_settled = stored.is_settled(node);
         let Stored {
             voters,
             vote,
@@ -48,8 +56,6 @@ impl Core {
             .into_iter()
             .take_while(|entry| is_plain(&entry.payload));
         plain.for_each(|entry| log.push(entry));
-        // A leader would have to find out which followers hold the entries that it has not applied.
-        let is_settled = vote.committed && (vote.node != node || applied == last);
         if !is_voter || !is_settled || log.last != last {
             return None;
         }
