@@ -61,6 +61,8 @@ declare class AccordError extends Error {
     status: number;
     /** The problem's type, such as `/problems/forbidden`. */
     problem: string;
+    /** @type {string | undefined} The key or nonce of a write that may have taken effect all the same. */
+    key: string | undefined;
 }
 
 type Options = {
@@ -392,9 +394,10 @@ declare class Channel extends Emitter<ChannelEvents> {
      * Has the cluster post a message later.
      * @param {string} text
      * @param {Date | number} at
+     * @param {Pick<RequestOptions, "key" | "signal">} [options]
      * @returns {Promise<Scheduled>}
      */
-    schedule(text: string, at: Date | number): Promise<Scheduled>;
+    schedule(text: string, at: Date | number, options?: Pick<RequestOptions, "key" | "signal">): Promise<Scheduled>;
     /**
      * `accord.request` below this channel's path: `/scheduled`, `/jobs`, `/presence` …
      * @template [T=any]

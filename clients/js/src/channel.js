@@ -116,13 +116,17 @@ export class Channel extends Emitter {
    * Has the cluster post a message later.
    * @param {string} text
    * @param {Date | number} at
+   * @param {Pick<RequestOptions, "key" | "signal">} [options]
    * @returns {Promise<Scheduled>}
    */
-  async schedule(text, at) {
+  async schedule(text, at, options) {
     // NaN would become `null`, which posts at once.
     checkIntegers({ at: Number(at) }, 1);
     const { username } = this.#host.connection.state;
-    return this.request("/messages", { body: { username, message: text, deliver_at: Number(at) } });
+    return this.request("/messages", {
+      ...options,
+      body: { username, message: text, deliver_at: Number(at) },
+    });
   }
 
   /**

@@ -1,6 +1,7 @@
 // Keeps one socket to some node, with a valid token, until a close code says that trying is useless.
 
 import { AccordError } from "./error.js";
+import { isUnready } from "./rest.js";
 import { backoffMs, isTransient, Timer } from "./retry.js";
 import { ABNORMAL, Socket } from "./socket.js";
 
@@ -43,6 +44,7 @@ export class Connection {
   #token;
   #retry = new Timer();
   #renewal = new Timer();
+  #readiness = new Timer();
   #isWaiting = false;
   #failures = 0;
   #refusals = 0;
@@ -133,6 +135,7 @@ export class Connection {
   #receive(frame, url) {
     if (frame.type === "hello") {
       this.#refusals = 0;
+      this.#watch(url);
       this.#retry.set(STABLE_MS, () => {
         this.#failures = 0;
       });
@@ -146,6 +149,21 @@ export class Connection {
     } else {
       this.routes.get(frame.channel)?.onFrame(frame);
     }
+  }
+
+  /**
+   * A node that is cut off from its peers still answers pings. One 503 may be only an election.
+   * @param {string} url
+   */
+  #watch(url, wasUnready = false) {
+    const { nodes, pingMs, timeoutMs } = this.#settings;
+    const socket = this.#socket;
+    this.#readiness.set(pingMs, async () => {
+      const isUnreadyNow = nodes.urls.length > 1 && (await isUnready(url, timeoutMs));
+      if (socket !== this.#socket) return;
+      this.#watch(url, isUnreadyNow);
+      if (wasUnready && isUnreadyNow) this.failOver();
+    });
   }
 
   /**
@@ -181,6 +199,7 @@ export class Connection {
     const { nodes, tokens } = this.#settings;
     this.#socket = undefined;
     this.#renewal.clear();
+    this.#readiness.clear();
     if (FINAL_CODES.includes(code)) this.close(code, reason);
     if (code === UNAUTHENTICATED) {
       tokens.discard(this.#token);

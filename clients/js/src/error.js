@@ -12,6 +12,8 @@ export class AccordError extends Error {
     this.status = status;
     /** The problem's type, such as `/problems/forbidden`. */
     this.problem = problem;
+    /** @type {string | undefined} The key or nonce of a write that may have taken effect all the same. */
+    this.key = undefined;
   }
 }
 
@@ -47,4 +49,13 @@ export function checkIntegers(values, min, max = Number.MAX_SAFE_INTEGER) {
 export function parseId(id) {
   checkArgument(/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(id), `"${id}" is not an id (a UUID).`);
   return id.toLowerCase();
+}
+
+/**
+ * A copy that reports an unknown outcome: one error can end several writes.
+ * @param {AccordError} error
+ * @param {string} key
+ */
+export function withKey({ message, status, problem }, key) {
+  return Object.assign(new AccordError(message, status, problem), { key });
 }

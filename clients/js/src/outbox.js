@@ -18,12 +18,15 @@ export class Outbox {
   #callers = new Map();
   /** @type {Saved | undefined} */
   #saved;
+  /** @type {WeakMap<Pending, number>} Attempts that may have posted the message. */
+  #attempts = new WeakMap();
 
   /** @param {Saved} saved Used from the first call on; what it holds goes first. */
   restore(saved) {
     if (this.#saved) return;
     this.#saved = saved;
     const restored = saved.load();
+    for (const pending of restored) this.#attempts.set(pending, 1);
     for (const pending of this.pending) saved.add(pending);
     this.pending = [...restored, ...this.pending];
   }
@@ -43,6 +46,17 @@ export class Outbox {
     this.pending = [...this.pending, pending];
     this.#saved?.add(pending);
     return new Promise((resolve, reject) => this.#callers.set(pending, { resolve, reject }));
+  }
+
+  /** @param {1 | -1} change 1 when the first message is sent, -1 when that certainly had no effect. */
+  countAttempt(change) {
+    const [first] = this.pending;
+    this.#attempts.set(first, (this.#attempts.get(first) ?? 0) + change);
+  }
+
+  /** Whether the first message may have been posted. */
+  get isInDoubt() {
+    return Boolean(this.#attempts.get(this.pending[0]));
   }
 
   /** Whether the first message is too old to be sent safely. */

@@ -1,7 +1,7 @@
 // Requests that fail over. Each can be repeated: a POST carries the same key in every attempt.
 
-import { AccordError, checkArgument } from "./error.js";
-import { abortable, backoffMs, isTransient, randomKey } from "./retry.js";
+import { AccordError, checkArgument, withKey } from "./error.js";
+import { abortable, backoffMs, isTransient, mayHaveApplied, randomKey } from "./retry.js";
 
 /** How often each node is tried. */
 const ROUNDS = 3;
@@ -18,9 +18,28 @@ const RETRY_AFTER_MS_MAX = 10_000;
 export async function request(settings, path, options) {
   // Anything else could extend the host's name, and send the token there.
   checkArgument(path[0] === "/", 'A path must begin with "/".');
-  const { nodes, tokens } = settings;
   const { signal = new AbortController().signal } = options;
   const init = prepare(options, settings.cookie);
+  const key = init.headers.get("Idempotency-Key");
+  let isInDoubt = false;
+  try {
+    return await tryNodes(settings, path, init, signal, (error) => {
+      isInDoubt ||= mayHaveApplied(error);
+    });
+  } catch (error) {
+    throw key && isInDoubt && error instanceof AccordError ? withKey(error, key) : error;
+  }
+}
+
+/**
+ * @param {import("./connection.js").Settings} settings
+ * @param {string} path
+ * @param {RequestInit & {headers: Headers}} init
+ * @param {AbortSignal} signal
+ * @param {(error: AccordError) => void} onFailure
+ */
+async function tryNodes(settings, path, init, signal, onFailure) {
+  const { nodes, tokens } = settings;
   let mayRenew = tokens.isRenewable;
   for (let attempts = 1; ; attempts++) {
     const token = await abortable(tokens.get(), signal);
@@ -29,6 +48,7 @@ export async function request(settings, path, options) {
     const deadline = AbortSignal.any([signal, AbortSignal.timeout(settings.timeoutMs + LEADER_WAIT_MS)]);
     const { body, error, retryAfterMs = 0 } = await attempt(url + path, { ...init, signal: deadline });
     if (!error) return body;
+    onFailure(error);
     signal.throwIfAborted();
     if (error.status === 401 && mayRenew) {
       mayRenew = false;
@@ -85,4 +105,16 @@ async function attempt(url, init) {
       error: new AccordError("No node answers, or this origin is not allowed.", 0, "/problems/unreachable"),
     };
   }
+}
+
+/**
+ * Only 503 counts: a proxy may keep this path to itself, and pings find a dead node.
+ * @param {string} url
+ * @param {number} timeoutMs
+ */
+export async function isUnready(url, timeoutMs) {
+  const { error } = await attempt(`${url}/readyz`, {
+    signal: AbortSignal.timeout(timeoutMs + LEADER_WAIT_MS),
+  });
+  return error?.status === 503;
 }

@@ -15,7 +15,12 @@ export function backoffMs(failures) {
 export function isTransient({ status, problem }) {
   // These last until a user cancels something, and `/cancel` would wait behind the retries.
   if (/too-many-(jobs|scheduled)$/.test(problem)) return false;
-  return [0, 408, 429, 500, 502, 503, 504].includes(status);
+  return [0, 408, 429, 500, 502, 503, 504, 507].includes(status);
+}
+
+/** @param {import("./error.js").AccordError} error */
+export function mayHaveApplied({ status, problem }) {
+  return [0, 500, 502, 504].includes(status) || problem === "/problems/outcome-unknown";
 }
 
 /** 128 random bits. `crypto.randomUUID` is missing on pages served over plain HTTP. */

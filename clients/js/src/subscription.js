@@ -4,9 +4,9 @@
 // message is under way, since a node that refuses one send still accepts the next.
 
 import { STATUS_CODES } from "./connection.js";
-import { AccordError, errorOf } from "./error.js";
+import { AccordError, errorOf, withKey } from "./error.js";
 import { Outbox } from "./outbox.js";
-import { backoffMs, isTransient, randomKey, Timer } from "./retry.js";
+import { backoffMs, isTransient, mayHaveApplied, randomKey, Timer } from "./retry.js";
 import { Saved } from "./saved.js";
 
 /** @import { ServerFrame } from "./frames.js" */
@@ -186,12 +186,14 @@ export class Subscription {
     } else if (this.#isJoined && !this.#isSending) {
       const { nonce, message, reply_to } = pending[0];
       this.#isSending = true;
+      this.#outbox.countAttempt(1);
       this.#connection.send({ type: "send", channel: this.#target.channel, nonce, message, reply_to });
     }
   }
 
   /** @param {AccordError} error */
   #refused(error) {
+    if (!mayHaveApplied(error)) this.#outbox.countAttempt(-1);
     if (!mayPass(error)) return this.#settle(error);
     this.#retryAfter(error, () => {
       this.#isSending = false;
@@ -212,7 +214,8 @@ export class Subscription {
 
   /** @param {AccordError} error */
   #fail(error, staysSaved = false) {
-    this.#owner.failed(this.#outbox.settle(error, staysSaved), error);
+    const outcome = this.#outbox.isInDoubt ? withKey(error, this.#outbox.pending[0].nonce) : error;
+    this.#owner.failed(this.#outbox.settle(outcome, staysSaved), outcome);
   }
 
   /**

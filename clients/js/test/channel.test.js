@@ -147,3 +147,27 @@ it("typing is throttled, omits the user, and fades", async (t) => {
   await tick(5000);
   assert.deepEqual(channel.state.typing, []);
 });
+
+for (const [status, problem, isInDoubt] of [
+  [507, "disk-full", false],
+  [503, "outcome-unknown", true],
+]) {
+  it(`a send is repeated after ${problem}, and a later refusal tells whether it may be posted`, async (t) => {
+    const { join, receive, sent, tick } = await scripted(t);
+    const failed = (await join()).send("once").catch((error) => error);
+    const [{ nonce }] = sent("send");
+    await receive("error", { nonce, status, problem: `/problems/${problem}` });
+    await tick(1000);
+    assert.equal(sent("send")[1].nonce, nonce);
+    await receive("error", { nonce, status: 403 });
+    assert.equal((await failed).key, isInDoubt ? nonce : undefined);
+  });
+}
+
+it("a final close leaves only the unanswered send in doubt", async (t) => {
+  const { join, close, sent } = await scripted(t);
+  const channel = await join();
+  const keys = ["sent", "queued"].map((text) => channel.send(text).catch(({ key }) => key));
+  close(4401);
+  assert.deepEqual(await Promise.all(keys), [sent("send")[0].nonce, undefined]);
+});

@@ -126,3 +126,29 @@ it("bad arguments are named", async (t) => {
   await assert.rejects(accord.channel(ID, ID).schedule("later", new Date("soon")), /at must/);
   assert.throws(() => accord.channel(ID, ID, { after: 1 }), /open already/);
 });
+
+it("a refused POST reports its key if an earlier attempt may have taken effect", async (t) => {
+  const { accord, answers } = await scripted(t);
+  for (const [status, key] of [
+    [504, "sample"],
+    [507, undefined],
+  ]) {
+    answers.push(Response.json({}, { status }), Response.json({}, { status: 403 }));
+    await assert.rejects(accord.createServer("Sample", { key: "sample" }), { status: 403, key });
+  }
+});
+
+it("a reader leaves a node that is not ready twice in a row", async (t) => {
+  const { accord, answers, fetches, hello, receive, tick } = await scripted(t);
+  await hello();
+  for (const status of [503, 200, 404, 404, 503, 503]) {
+    assert.equal(accord.state.status, "connected");
+    await receive("pong");
+    answers.push(new Response(null, { status }));
+    await tick(10_000);
+  }
+  assert.deepEqual(
+    [fetches()[0], accord.state.reason],
+    [`${URLS[0]}/readyz`, "the node cannot serve requests"],
+  );
+});
