@@ -22,8 +22,10 @@ export class App {
    * @param {import("./site.js").Site} site
    * @param {import("./session.js").Identity} identity
    * @param {() => void} restart Begins a new session with the remembered name or token.
+   * @param {Map<string, import("./chat/room.js").Unsent>} unsent Of the session before, by the channel's id.
    */
-  constructor(site, identity, restart) {
+  constructor(site, identity, restart, unsent = new Map()) {
+    this.unsent = unsent;
     this.restart = restart;
     this.session = new Session(site, identity);
     this.monitor = new Monitor(this.session);
@@ -75,13 +77,16 @@ export class App {
     const isDue = room !== this.room && room?.channel.state.status === "closed";
     if (isDue || room?.channel.server !== server) {
       room?.channel.leave();
-      room = new Room(this.session, server, id, (ms) => this.monitor.history.acknowledged(ms));
+      const unsent = this.unsent.get(id) ?? { draft: "", refused: [] };
+      this.unsent.set(id, unsent);
+      room = new Room(this.session, server, id, unsent, (ms) => this.monitor.history.acknowledged(ms));
     }
     this.rooms.delete(id);
     this.rooms.set(id, room);
     for (const { channel } of [...this.rooms.values()].slice(0, -ROOMS_MAX)) {
       channel.leave();
       this.rooms.delete(channel.id);
+      this.unsent.delete(channel.id);
     }
     return room;
   }

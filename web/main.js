@@ -21,8 +21,10 @@ let app;
  */
 function begin(site) {
   const identity = identify(site);
+  // After signing out, the next user of this tab must not see the drafts.
+  const isSignOut = app?.session.identity.token && !identity?.token;
   app?.close();
-  app = identity && new App(site, identity, () => begin(site));
+  app = identity && new App(site, identity, () => begin(site), isSignOut ? undefined : app?.unsent);
   redraw();
 }
 

@@ -51,7 +51,7 @@ export function offerFocus() {
  * @param {string} text
  */
 export function setDraft(room, text) {
-  room.draft = text;
+  room.unsent.draft = text;
   drawNow();
   document.querySelector("textarea")?.focus();
 }
@@ -61,13 +61,13 @@ export function setDraft(room, text) {
  * @param {string} name
  */
 function editor(room, name) {
-  const isBlank = !room.draft.trim();
+  const isBlank = !room.unsent.draft.trim();
   /** @param {Event} event */
   const onInput = (event) => {
     // The field may have grown already, which must not count as scrolling away from the end.
     if (!room.isScrolledUp) scrollToEnd();
     setDraft(room, typed(event));
-    if (room.draft) room.channel.sendTyping();
+    if (room.unsent.draft) room.channel.sendTyping();
   };
   /** @param {KeyboardEvent} event */
   const onKey = (event) => {
@@ -79,7 +79,7 @@ function editor(room, name) {
   return html`
     <form class="editor" @submit=${submitted(() => send(room))}>
       <textarea rows="1" dir="auto" aria-label="Message" placeholder="Message #${name}" enterkeyhint="send"
-        .value=${room.draft} @input=${onInput} @keydown=${onKey}></textarea>
+        .value=${room.unsent.draft} @input=${onInput} @keydown=${onKey}></textarea>
       <button type="button" class="quiet square" aria-label="Send later" title="Send later"
         ?disabled=${isBlank} @click=${() => sendLater(room)}>${icon("clock")}</button>
       <button class="primary square" aria-label="Send" title="Send" ?disabled=${isBlank}>${icon("send")}</button>
@@ -92,7 +92,7 @@ function editor(room, name) {
  */
 function suggestions(room, commands) {
   const buttons = commands
-    .filter((command) => room.draft && command.startsWith(room.draft))
+    .filter((command) => room.unsent.draft && command.startsWith(room.unsent.draft))
     .map((command) => html`<button class="small" @click=${() => setDraft(room, `${command} `)}>${command}</button>`);
   if (buttons.length === 0) return nothing;
   return html`<div class="commands row wrap" role="group" aria-label="Commands">${buttons}</div>`;
@@ -107,8 +107,8 @@ function typists(users) {
 
 /** @param {Room} room */
 function send(room) {
-  if (!room.draft.trim()) return;
-  room.send(room.draft.trimEnd());
+  if (!room.unsent.draft.trim()) return;
+  room.send(room.unsent.draft.trimEnd());
   scrollToEnd();
   setDraft(room, "");
 }
@@ -120,13 +120,14 @@ function sendLater(room) {
   const value = new Date(Number(soon) - soon.getTimezoneOffset() * MINUTE_MS).toISOString().slice(0, 16);
   const hint = "The cluster keeps the message and posts it on time, also with this window closed.";
   const question = { title: "Send later", hint, label: "When", verb: "Schedule", type: "datetime-local", value };
-  prompt(question, async (when) => {
+  prompt(question, async (when, signal) => {
     const at = new Date(when);
     if (!(Number(at) > Date.now())) throw new Error("Choose a time in the future.");
-    await room.schedule(room.draft.trimEnd(), at);
-    const done = `Scheduled for ${minute(at)}.`;
+    const text = room.unsent.draft;
+    const made = await room.schedule(text.trimEnd(), at, signal);
+    const done = `Scheduled for ${minute(made.deliver_at ?? at)}.`;
     room.note("clock", done);
     room.session.announce(done);
-    setDraft(room, "");
+    if (room.unsent.draft === text) setDraft(room, "");
   });
 }

@@ -13,6 +13,8 @@ import { setDraft } from "./composer.js";
 
 /** Messages of one user within this time stand under one name. */
 const GROUP_MS = 5 * 60_000;
+/** @type {WeakMap<Entry, unknown>} Each keystroke draws all messages, but need not parse them. */
+const parsed = new WeakMap();
 
 /** @param {Room} room */
 export function messagesView(room) {
@@ -32,7 +34,7 @@ export function messagesView(room) {
       const before = pending[index - 1] ?? (answers.length > 0 ? undefined : messages.at(-1));
       return entryView(entry, beginsGroup(room, entry, before), onItsWay);
     }),
-    room.refused.map((entry) => refused(room, entry)),
+    room.unsent.refused.map((entry) => refused(room, entry)),
   ];
 }
 
@@ -76,13 +78,13 @@ function growing({ session, channel }, { job, agent, text, ended }) {
 function refused(room, entry) {
   const edit = () => {
     room.discard(entry);
-    setDraft(room, [room.draft, entry.pending.message].filter(Boolean).join("\n"));
+    setDraft(room, [room.unsent.draft, entry.pending.message].filter(Boolean).join("\n"));
   };
   const state = html`
-    <span class="state bad">${icon("alert")}Not sent: ${entry.error.message}</span>
+    <span class="state bad">${icon("alert")}${entry.verdict}</span>
     <button class="small" @click=${edit}>Edit</button>
     <button class="small" @click=${() => room.discard(entry)}>Discard</button>`;
-  return entryView({ ...entry.pending, username: room.session.username }, true, state);
+  return entryView({ ...entry.pending, username: entry.username }, true, state);
 }
 
 /**
@@ -91,7 +93,9 @@ function refused(room, entry) {
  * @param {unknown} state
  * @param {Message} [quoted]
  */
-function entryView({ username, message, timestamp, agent, seq }, isFirst, state, quoted) {
+function entryView(entry, isFirst, state, quoted) {
+  const { username, message, timestamp, agent, seq } = entry;
+  if (!parsed.has(entry)) parsed.set(entry, fenced(message));
   return html`
     <article class="message ${isFirst ? "first" : ""}" data-seq=${seq ?? nothing}>
       ${isFirst ? avatar(username) : nothing}
@@ -101,7 +105,7 @@ function entryView({ username, message, timestamp, agent, seq }, isFirst, state,
         <time>${time(timestamp)}</time>
       </div>
       ${quoted && html`<small class="quote clip"><bdi>${quoted.username}</bdi>: ${quoted.message}</small>`}
-      <div class="row wrap"><div class="text" dir="auto">${fenced(message)}</div>${state}</div>
+      <div class="row wrap"><div class="text" dir="auto">${parsed.get(entry)}</div>${state}</div>
     </article>`;
 }
 

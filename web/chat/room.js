@@ -2,17 +2,23 @@
 
 import { redraw } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
+import { forgetPending } from "../ui/storage.js";
 
 /** @import { Message, Pending, Scheduled } from "../../accord.js" */
 /** @typedef {{after: number, icon: import("../ui/icons.js").IconName, text: string}} Note */
-/** @typedef {{pending: Pending, error: Error}} Refused */
+/** @typedef {{pending: Pending, error: Error, username: string, verdict: string}} Refused */
+/**
+ * @typedef {object} Unsent What the user wrote in a channel. It outlives the session.
+ * @property {string} draft
+ * @property {Refused[]} refused
+ * @property {{text: string, key: string}} [scheduling] An attempt that may have taken effect.
+ */
 
 const HISTORY = 50;
 /** Of notes, of refused messages, and of timings. */
 const KEPT_MAX = 200;
 
 export class Room {
-  draft = "";
   unread = 0;
   isShown = false;
   /** Whether the user has scrolled away from the newest message. */
@@ -20,8 +26,6 @@ export class Room {
   historyError = "";
   /** @type {Note[]} Each stands after the message with its `seq`. */
   notes = [];
-  /** @type {Refused[]} */
-  refused = [];
   /** @type {Scheduled[]} */
   scheduled = [];
   /** @type {Map<string, number>} Milliseconds from sending to the acknowledgement, by the message's id. */
@@ -32,17 +36,25 @@ export class Room {
    * @param {import("../session.js").Session} session
    * @param {string} server
    * @param {string} id
+   * @param {Unsent} unsent
    * @param {(ms: number) => void} onAcknowledged
    */
-  constructor(session, server, id, onAcknowledged) {
+  constructor(session, server, id, unsent, onAcknowledged) {
+    this.unsent = unsent;
     this.session = session;
     this.#onAcknowledged = onAcknowledged;
     this.channel = session.client.channel(server, id, { history: HISTORY });
-    this.channel.on("state", redraw);
+    this.channel.on("state", ({ pending }) => {
+      // The client has taken up again what an earlier session of this user left.
+      unsent.refused = unsent.refused.filter((entry) => !pending.some(({ nonce }) => nonce === entry.pending.nonce));
+      redraw();
+    });
     this.channel.on("message", (message) => this.#received(message));
-    this.channel.on("failed", (refused) => {
-      this.refused = [...this.refused, refused].slice(-KEPT_MAX);
-      session.announce(`Not sent: ${refused.error.message}`);
+    this.channel.on("failed", ({ pending, error }) => {
+      const cause = error.problem === "/problems/closed" ? "The session ended." : error.message;
+      const verdict = `${error.key ? "May have been sent" : "Not sent"}: ${cause}`;
+      unsent.refused = [...unsent.refused, { pending, error, verdict, username: session.username }].slice(-KEPT_MAX);
+      session.announce(verdict);
     });
   }
 
@@ -81,14 +93,15 @@ export class Room {
       }
     } catch (error) {
       // After the event `failed`, which reports all but the messages that the client did not even queue.
-      if (!this.refused.some((refused) => refused.error === error)) this.session.showError(error);
+      if (!this.unsent.refused.some((refused) => refused.error === error)) this.session.showError(error);
     }
     redraw();
   }
 
   /** @param {Refused} refused */
   discard(refused) {
-    this.refused = this.refused.filter((other) => other !== refused);
+    forgetPending(refused.pending.nonce);
+    this.unsent.refused = this.unsent.refused.filter((other) => other !== refused);
     redraw();
   }
 
@@ -111,16 +124,31 @@ export class Room {
   /**
    * @param {string} text
    * @param {Date} at
+   * @param {AbortSignal} signal
    */
-  async schedule(text, at) {
-    const made = await this.channel.schedule(text, at);
-    this.#setScheduled([...this.scheduled, made]);
+  async schedule(text, at, signal) {
+    const { unsent } = this;
+    if (unsent.scheduling?.text !== text) {
+      unsent.scheduling = { text, key: crypto.getRandomValues(new Uint32Array(4)).join("-") };
+    }
+    try {
+      const made = await this.channel.schedule(text, at, { key: unsent.scheduling.key, signal });
+      unsent.scheduling = undefined;
+      this.#setScheduled([...this.scheduled.filter(({ id }) => id !== made.id), made]);
+      return made;
+    } catch (error) {
+      // The request may have arrived. The list then shows the message, and can cancel it.
+      this.#loadScheduled().catch(() => {});
+      throw error;
+    }
   }
 
   /** @param {string} id */
   async unschedule(id) {
+    const text = this.scheduled.find((entry) => entry.id === id)?.message;
     try {
       await this.channel.request(`/scheduled/${id}`, { method: "DELETE" });
+      if (this.unsent.scheduling?.text === text) this.unsent.scheduling = undefined;
     } finally {
       await this.#loadScheduled();
     }

@@ -156,3 +156,58 @@ test("behind a port-forward the page uses that address alone, and has no buttons
     assert.deepEqual(new Set(asked), new Set([origin]));
   });
 });
+
+test("only closed fences make code", async () => {
+  const channel = await cluster.channel();
+  const unclosed = "```a\n".repeat(500).trim();
+  await cluster.post(channel, ["before", "```js", "one", "two", "```", unclosed].join("\n"));
+  await browse(browser, linkTo(channel), async (page) => {
+    assert.equal(await committed(page).locator("pre").textContent(), "one\ntwo");
+    assert.equal(await committed(page).textContent(), `before\none\ntwo${unclosed}`);
+  });
+});
+
+test("Cancel aborts scheduling, and a second attempt makes no second message", async () => {
+  const channel = await cluster.channel();
+  const when = new Date(Date.now() + 86_400_000).toISOString().slice(0, 16);
+  const scheduled = async () => (await cluster.request(`${channel.path}/scheduled`)).length;
+  await browse(browser, linkTo(channel), async (page) => {
+    let requests = 0;
+    // The first request arrives, but its answer does not.
+    await page.route("**/messages", (route) => (requests++ ? route.continue() : route.fetch()));
+    await editor(page).fill("once");
+    await click(page, "Send later");
+    await answerDialog(page, when);
+    await until("the first attempt", scheduled);
+    await click(page, "Cancel");
+    await see(page.getByRole("list", { name: "Scheduled" }), "once");
+    assert.equal(await editor(page).inputValue(), "once");
+    await click(page, "Send later");
+    await answerDialog(page, when);
+    await see(page, "Scheduled for");
+    assert.equal(await scheduled(), 1);
+  });
+});
+
+test("a change of name keeps the draft and what is not confirmed", async () =>
+  browse(browser, linkTo(await cluster.channel()), async (page) => {
+    await say(page, "hello");
+    const name = await page.locator(".account .clip").textContent();
+    await page.evaluate(() => {
+      const { send } = WebSocket.prototype;
+      WebSocket.prototype.send = function (text) {
+        if (text.includes("lost once")) WebSocket.prototype.send = send;
+        else send.call(this, text);
+      };
+    });
+    await write(page, "lost once");
+    await editor(page).fill("draft");
+    await click(page, "Change name");
+    await answerDialog(page, "ada");
+    await see(page.getByRole("log"), "May have been sent");
+    assert.equal(await editor(page).inputValue(), "draft");
+    await click(page, "Change name");
+    await answerDialog(page, name);
+    await see(committed(page), "lost once");
+    assert.equal(await page.getByText("May have been sent").count(), 0);
+  }));

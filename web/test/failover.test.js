@@ -1,7 +1,7 @@
 // The first minutes with `accord dev`, from the link that it prints.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, before, beforeEach, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { startDev } from "./support/dev.js";
@@ -25,6 +25,15 @@ before(async () => {
   browser = await launchBrowser();
   dev = await startDev();
 });
+// The test before may have just restarted node 1.
+beforeEach(() =>
+  until("node 1 to be ready", () =>
+    fetch(`${dev.link}readyz`).then(
+      ({ ok }) => ok,
+      () => false,
+    ),
+  ),
+);
 after(() => Promise.all([browser?.close(), dev?.stop()]));
 
 async function rename(page, name) {

@@ -3,7 +3,7 @@
 import { html } from "./draw.js";
 
 const SPAN = /(`[^`\n]+`|\*\*[^*\n]+\*\*|https?:\/\/[^\s<>"]*[^\s<>".,;:!?)])/;
-const FENCE = /^```.*\n([\s\S]*?)\n```$\n?/m;
+const FENCE = "```";
 
 /**
  * Code, bold, and links, which always show their address.
@@ -24,7 +24,7 @@ export function inline(text) {
  * @param {(text: string) => unknown} [between]
  */
 export function fenced(text, between = inline) {
-  return text.split(FENCE).map((part, index) => (index % 2 ? html`<pre>${part}</pre>` : between(part)));
+  return splitAtFences(text).map((part, index) => (index % 2 ? html`<pre>${part}</pre>` : between(part)));
 }
 
 /**
@@ -48,4 +48,25 @@ function blocks(text) {
         items.length > 0 ? html`<ul>${items.map((item) => html`<li>${inline(item)}</li>`)}</ul>` : "",
       ];
     });
+}
+
+/**
+ * Text and code in turns. A regular expression would search to the end anew for each unclosed fence.
+ * @param {string} text
+ */
+function splitAtFences(text) {
+  const parts = [];
+  let taken = 0;
+  let opening;
+  for (const { 0: line, index } of text.matchAll(/^```.*\n?/gm)) {
+    const end = index + line.length;
+    if (!opening) {
+      opening = { index, end };
+    } else if (line.trimEnd() === FENCE && index > opening.end) {
+      parts.push(text.slice(taken, opening.index), text.slice(opening.end, index - 1));
+      taken = end;
+      opening = undefined;
+    }
+  }
+  return [...parts, text.slice(taken)];
 }

@@ -6,10 +6,11 @@ import { failure } from "./parts.js";
 
 /**
  * @param {{title: string, hint: string, label: string, verb: string, type?: string, value?: string}} question
- * @param {(value: string) => unknown} action Throws to refuse the value.
+ * @param {(value: string, signal: AbortSignal) => unknown} action Throws to refuse the value. Closing aborts it.
  */
 export function prompt({ title, hint, label, verb, type = "text", value = "" }, action) {
   const dialog = document.createElement("dialog");
+  const closing = new AbortController();
   let isBusy = false;
 
   /** @param {FormData} fields */
@@ -18,7 +19,7 @@ export function prompt({ title, hint, label, verb, type = "text", value = "" }, 
     isBusy = true;
     draw("");
     try {
-      await action(String(fields.get("value")).trim());
+      await action(String(fields.get("value")).trim(), closing.signal);
       dialog.close();
     } catch (error) {
       isBusy = false;
@@ -44,7 +45,10 @@ export function prompt({ title, hint, label, verb, type = "text", value = "" }, 
 
   draw("");
   dialog.ariaLabel = title;
-  dialog.addEventListener("close", () => dialog.remove());
+  dialog.addEventListener("close", () => {
+    closing.abort();
+    dialog.remove();
+  });
   document.body.prepend(dialog);
   dialog.showModal();
   dialog.querySelector("input")?.select();

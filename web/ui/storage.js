@@ -27,3 +27,10 @@ export function remember(key, value) {
   memory.set(key, value);
   storage?.setItem(`accord.page.${key}`, value);
 }
+
+/** @param {string} nonce Of a message that the client has saved, and would send when its author returns. */
+export function forgetPending(nonce) {
+  for (const key of Object.keys(storage ?? {})) {
+    if (key.endsWith(`:${nonce}`)) storage?.removeItem(key);
+  }
+}

@@ -25,6 +25,11 @@ export async function browse(browser, url, body) {
       throw new Error(`CSP: ${violatedDirective} ${blockedURI}`);
     }),
   );
+  // `[web] dir` does not replace the embedded client.
+  if (process.env.WEB_LIVE) {
+    const path = join(import.meta.dirname, "../../../clients/js/accord.js");
+    await context.route("**/accord.js", (route) => route.fulfill({ path }));
+  }
   const page = await context.newPage();
   try {
     await page.goto(url);
