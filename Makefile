@@ -44,6 +44,7 @@ help: ## List the targets and variables
 	@echo "                    (bench-channels) [100000, bench-out/channels.jsonl]"
 	@echo "  TARGET, TIME      fuzz targets, and seconds for each [all, 60s] (fuzz)"
 	@echo "  SEEDS             which lives to simulate, from..to (sim, same-lives) [0..24]"
+	@echo "  INSTANCE          the bounds of the search (schedules) [those of make test]"
 	@echo "  BASE              the commit to compare with (same-lives) [HEAD]"
 	@echo "  ACCORD_CACHE      what all checkouts share [~/.cache/accord]"
 	@echo "  CARGO_TARGET_DIR  what cargo builds [target]"
@@ -86,6 +87,11 @@ planted: setup ## Check that the fault tests catch planted bugs
 .PHONY: sim
 sim: setup ## Simulate clusters under faults, one life for each seed of SEEDS
 	@$(WITH_ENV) $(SIMULATED) ACCORD_SIM_SEEDS=$(SEEDS) cargo test -p accord-raft --features sim --test sim $(LOCKED) -- --nocapture $(ARGS)
+
+INSTANCE ?=
+.PHONY: schedules
+schedules: setup ## Check the fast path in every schedule: make schedules INSTANCE='entries=2 elections=2'
+	@$(WITH_ENV) ACCORD_CHECKER='$(INSTANCE)' cargo test -p accord-consensus --lib $(LOCKED) every_schedule -- --nocapture
 
 BASE ?= HEAD
 .PHONY: same-lives

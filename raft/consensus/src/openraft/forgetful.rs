@@ -323,7 +323,7 @@ fn entries() -> Vec<Entry> {
 /// The answer to a heartbeat says what the answer to an append request has said already, and is read
 /// when the follower holds everything again.
 #[tokio::test]
-async fn a_loss_that_is_told_again_after_it_was_mended_does_not_stop_the_leader() {
+async fn a_loss_that_is_reported_again_after_it_was_mended_does_not_stop_the_leader() {
     let cluster = Cluster::start(None).await;
     let last = cluster.write().await;
     let loses_all: Keeps = Box::new(move |third, asked| {

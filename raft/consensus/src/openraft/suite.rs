@@ -213,8 +213,8 @@ impl Commits for HeadFirst {
     fn announce(&self) {}
 
     fn skipped(&self, head: u64) {
-        let told = self.progress.get().unwrap().borrow().head;
-        self.skips.lock().unwrap().push((head, told));
+        let published = self.progress.get().unwrap().borrow().head;
+        self.skips.lock().unwrap().push((head, published));
     }
 
     fn outlook(&self, _: &Outlook) {}

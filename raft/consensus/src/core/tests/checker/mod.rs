@@ -18,13 +18,23 @@ use instance::Instance;
 /// Names an instance to run in place of the usual ones.
 const INSTANCE: &str = "ACCORD_CHECKER";
 
-const USUAL: &[&str] = &["entries=1"];
+/// Each is deep in one direction: one more entry, election or fault means 8 to 70 times the states.
+const USUAL: &[&str] = &[
+    "entries=3",
+    "entries=2 faults=1",
+    "entries=1 faults=2",
+    "entries=2 elections=1",
+    "entries=1 elections=2",
+    "entries=1 elections=1 faults=1",
+    "entries=1 elections=1 late_answers",
+    "entries=1 faults=1 late_answers late_tasks",
+];
 
 #[test]
 fn every_schedule_keeps_the_invariants() {
     match std::env::var(INSTANCE) {
-        Ok(text) => check(&text),
-        Err(_) => USUAL.iter().copied().for_each(check),
+        Ok(text) if !text.is_empty() => check(&text),
+        _ => USUAL.iter().copied().for_each(check),
     }
 }
 
