@@ -54,7 +54,7 @@ help: ## List the targets and variables
 
 .PHONY: run
 run: setup ## Build what runs soonest, and start a local three-node cluster (accord dev)
-	@$(WITH_ENV) cargo build --profile quick $(LOCKED) --bin accord
+	@$(WITH_ENV) cargo build --profile quick --no-default-features $(LOCKED) --bin accord
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/quick/accord" dev $(ARGS)
 
 .PHONY: install

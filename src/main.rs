@@ -53,6 +53,7 @@ use target::Target;
 /// Also for RocksDB. Chosen by measurement: after 12,000 channels were written to and
 /// woken a node kept 294 MiB with glibc's allocator, and 123 with this one, which gives memory back to
 /// the system within seconds of a burst.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
