@@ -24,8 +24,10 @@ use crate::api::Page;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Server;
+use crate::disk_space;
 use crate::feed;
 use crate::group::Group;
+use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::hibernation::unopened_head;
 use crate::history;
@@ -263,30 +265,22 @@ impl Node {
     /// See [`ReadError`].
     pub async fn attach(&self, channel: &Arc<Channel>) -> Result<Attachment, ReadError> {
         let group = self.group(channel);
-        let (hold, held) = tokio::sync::oneshot::channel();
-        if group.serves_here() {
-            // Listening is no reason to wake a channel.
-            if let Some(head) = unopened_head::of(&group).await {
-                return Ok(Attachment { head, _hold: None });
+        let serves_here = group.serves_here();
+        let head = match serves_here {
+            true => own_head(&group).await?,
+            false => {
+                let head = self.head(channel, Consistency::Linearizable);
+                match tokio::time::timeout(ATTACH_WAIT, head).await {
+                    Ok(Ok(head)) => head,
+                    Ok(Err(_)) | Err(_) => self.head(channel, Consistency::Stale).await?,
+                }
             }
-            // It delivers as the channel that its record names, now and whenever it wakes.
-            let replica = group.replica().await?;
-            // A socket must not be shown as new what was acknowledged before it connected; without a leader this
-            // node's own head has to do.
-            let caught_up = group.caught_up(Consistency::Linearizable);
-            let _ = tokio::time::timeout(ATTACH_WAIT, caught_up).await;
-            return Ok(Attachment {
-                head: replica.tap.head(),
-                _hold: None,
-            });
+        };
+        // A replica on a full disk serves while no other can, and falls behind as soon as they go on.
+        if serves_here && !disk_space::is_full(self.ctx(), self.id()) {
+            return Ok(Attachment { head, _hold: None });
         }
-        let head =
-            match tokio::time::timeout(ATTACH_WAIT, self.head(channel, Consistency::Linearizable))
-                .await
-            {
-                Ok(Ok(head)) => head,
-                Ok(Err(_)) | Err(_) => self.head(channel, Consistency::Stale).await?,
-            };
+        let (hold, held) = tokio::sync::oneshot::channel();
         let following = feed::run(Arc::clone(self.ctx()), Arc::clone(channel), head, held);
         tokio::spawn(vital::task("feed", following));
         Ok(Attachment {
@@ -294,4 +288,17 @@ impl Node {
             _hold: Some(hold),
         })
     }
+}
+
+/// After which seq this node's replica delivers to a new socket.
+async fn own_head(group: &GroupHandle) -> Result<u64, ReadError> {
+    // Listening is no reason to wake a channel.
+    if let Some(head) = unopened_head::of(group).await {
+        return Ok(head);
+    }
+    let replica = group.replica().await?;
+    // A socket must not be shown as new what was acknowledged before it connected; without a leader this node's own
+    // head has to do.
+    let _ = tokio::time::timeout(ATTACH_WAIT, group.caught_up(Consistency::Linearizable)).await;
+    Ok(replica.tap.head())
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use accord_raft::NodeId;
 use accord_storage::Space;
+use accord_storage::sim::Loss;
 
 use crate::run::shape;
 use crate::world::Shape;
@@ -116,4 +117,39 @@ fn two_full(seed: u64, space: Space) -> Result<(), String> {
     world.set_space(2, Space::Ample);
     world.quieten(&world.ids());
     world.until("all replicas are even", WAIT_MS_MAX, World::is_even)
+}
+
+#[test]
+fn a_socket_that_connects_to_a_full_node_while_it_is_cut_off_gets_what_comes_later() {
+    for seed in SEEDS {
+        for space in [Space::Scarce, Space::Full] {
+            assert_eq!(
+                full_and_cut_off(seed, space),
+                Ok(()),
+                "seed {seed}, {space:?}"
+            );
+        }
+    }
+}
+
+fn full_and_cut_off(seed: u64, space: Space) -> Result<(), String> {
+    let mut world = World::new(Shape {
+        channels: 1,
+        ..small(seed)
+    });
+    world.acknowledge(20, WAIT_MS_MAX)?;
+    world.close_sockets();
+    world.crash(1, Loss::Nothing);
+    world.set_space(1, space);
+    world.cut_off(1);
+    world.restart(1);
+    world.pass(SOON_MS_MAX)?;
+    world.open_sockets();
+    world.pass(2 * SOON_MS_MAX)?;
+    world.join(1);
+    world.acknowledge(50, WAIT_MS_MAX)?;
+    world.quieten(&world.ids());
+    world.until("every node has delivered all", WAIT_MS_MAX, |world| {
+        world.common.checker.borrow().untold().is_none()
+    })
 }

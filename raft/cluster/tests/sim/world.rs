@@ -516,6 +516,14 @@ impl World {
         followed.unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// Ends that.
+    pub fn open_sockets(&self) {
+        let channels = self.common.channels.borrow();
+        let groups = channels.iter().map(|channel| GroupId(channel.group));
+        let followed = self.common.followed.lock();
+        *followed.unwrap_or_else(PoisonError::into_inner) = groups.collect();
+    }
+
     /// How often replicas were opened and closed so far.
     pub fn naps(&self) -> Naps {
         let nodes = self.common.nodes.borrow();
