@@ -55,6 +55,8 @@ struct Agenda {
     scheduled: BTreeMap<[u8; 16], u64>,
     /// Where each command was answered.
     replies: BTreeMap<[u8; 16], u64>,
+    /// Until when each command was put off last.
+    retries: BTreeMap<[u8; 16], u64>,
 }
 
 /// The committed log of one group, as the first replica to apply each entry had it.
@@ -253,7 +255,12 @@ impl Checker {
             let (received, may_repeat) = (&mut state.delivered, state.may_repeat);
             match &delivered {
                 Delivered::Attached { group, head } => {
-                    received.entry(*group).or_insert(Known::UpTo(*head));
+                    let known = received.entry(*group).or_insert(Known::UpTo(*head));
+                    // A feed begins at the others' head, wherever this node's replica stopped before it had sockets.
+                    if may_repeat {
+                        let (Known::UpTo(before) | Known::Delivered(before)) = *known;
+                        *known = Known::Delivered(before.max(*head));
+                    }
                     (*group, *head, false)
                 }
                 Delivered::Skipped { group, head } => {
@@ -330,6 +337,7 @@ impl Checker {
             commands,
             scheduled,
             replies,
+            ..
         } = &log.agenda;
         let commands = commands.iter().filter(|id| !replies.contains_key(*id));
         let scheduled = scheduled.keys().filter(|id| !log.ids.contains_key(*id));
@@ -350,6 +358,18 @@ impl Checker {
             let open = open.find(|id| !log.agenda.replies.contains_key(*id))?;
             Some(format!("command {open:x?} of group {group} has no answer"))
         })
+    }
+
+    /// The time of the last retry, if nothing is unserved but commands that were put off beyond `now_ms`.
+    pub fn put_off_until(&self, now_ms: u64) -> Option<u64> {
+        let mut last = None;
+        for (group, log) in &self.logs {
+            for id in self.pending(*group) {
+                let until_ms = log.agenda.retries.get(&id).filter(|at| **at > now_ms)?;
+                last = last.max(Some(*until_ms));
+            }
+        }
+        last
     }
 
     /// A reply is about a command, and the only one.
@@ -533,9 +553,14 @@ impl Checker {
                 }
                 None => {
                     log.entries.push(found);
-                    for id in messages_of(group, &entry.payload) {
-                        log.messages.entry(id).or_insert(index);
-                    }
+                    for_each_command(group, &entry.payload, |command| {
+                        if let Some(id) = command.message_id() {
+                            log.messages.entry(id).or_insert(index);
+                        }
+                        if let Command::Retry { job, until_ms, .. } = command {
+                            log.agenda.retries.insert(job, until_ms);
+                        }
+                    });
                     self.coverage.entries += 1;
                     self.trace
                         .note(format_args!("commit {node} {group} {index} {found:x?}"));
@@ -721,17 +746,16 @@ fn goes_back(before: Option<Vote>, now: Option<Vote>) -> bool {
     }
 }
 
-/// The ids of the messages that an entry proposes.
-fn messages_of(group: u64, payload: &[u8]) -> Vec<[u8; 16]> {
+/// Visits what an entry of a channel proposes.
+fn for_each_command(group: u64, payload: &[u8], visit: impl FnMut(Command<'_>)) {
     if group == 0 || payload.first() != Some(&BATCH) {
-        return Vec::new();
+        return;
     }
     let Ok(batch) = Batch::read(payload) else {
-        return Vec::new();
+        return;
     };
     let commands = batch.parts().iter().filter_map(|part| part.commands());
     commands
         .flat_map(|commands: Vec<Command<'_>>| commands)
-        .filter_map(|command| command.message_id())
-        .collect()
+        .for_each(visit);
 }

@@ -1,6 +1,8 @@
 //! What goes wrong: crashes with and without a loss of power, partitions, slow and full disks, slow links,
 //! clocks that jump. All of it falls as the seed says.
 
+use std::collections::BTreeSet;
+
 use accord_raft::NodeId;
 use accord_storage::Space;
 use accord_storage::sim::Fsync;
@@ -41,6 +43,8 @@ pub struct Nemesis {
     next_ms: u64,
     /// Whose clock has jumped.
     wrong: Option<NodeId>,
+    /// Whose clocks were ever ahead.
+    were_ahead: BTreeSet<NodeId>,
     /// How many faults there were.
     pub faults: u64,
 }
@@ -74,6 +78,11 @@ impl Nemesis {
             world.restart(node);
         }
         world.note(format_args!("healed"));
+    }
+
+    /// The last reading of a clock outlasts its repair, and makes a majority with the next wrong one (docs/adr/0029).
+    pub fn may_have_moved_the_time(&self) -> bool {
+        self.were_ahead.len() > 1
     }
 
     fn begin(&mut self, world: &mut World) {
@@ -164,13 +173,13 @@ impl Nemesis {
                 self.add(until_ms, Fault::FullDisk(one));
             }
             _ => {
-                // One at a time: the time is right while most clocks that are known are. If it was not, an answer
-                // may be due in an hour.
+                // One at a time: the time is right while most clocks that are known are.
                 if let Some(before) = self.wrong.replace(one) {
                     accord_raft::sim::set_clock(before, 0);
                 }
                 let span = JUMP_MS_MAX.unsigned_abs() * 2 + 1;
                 let ahead = i64::try_from(random() % span).unwrap_or(0) - JUMP_MS_MAX;
+                self.were_ahead.extend((ahead > 0).then_some(one));
                 world.note(format_args!("clock {one} {ahead}"));
                 accord_raft::sim::set_clock(one, ahead);
             }
