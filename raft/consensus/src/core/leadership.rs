@@ -67,7 +67,7 @@ pub(crate) struct FullRaftView {
 }
 
 /// What [`Leadership`] is made of, besides the report of full Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Knowledge {
     node: NodeId,
     /// The last vote before full Raft began. A candidate's own is noted when it has won.

@@ -40,15 +40,18 @@ pub enum Fault {
     FallBack,
     /// At any moment, which is more than the product does.
     Hibernation,
+    /// A follower is re-admitted by an end that its log no longer has.
+    StaleEnd,
 }
 
-const FAULTS: [(&str, Fault); 6] = [
+const FAULTS: [(&str, Fault); 7] = [
     ("loss", Fault::Loss),
     ("reordering", Fault::Reordering),
     ("duplicate", Fault::Duplicate),
     ("crash", Fault::Crash),
     ("fall_back", Fault::FallBack),
     ("hibernation", Fault::Hibernation),
+    ("stale_end", Fault::StaleEnd),
 ];
 
 #[derive(Clone, Copy, Debug)]

@@ -7,6 +7,7 @@ use accord_storage::LogId;
 use accord_transport::NodeId;
 
 use super::node::Node;
+use crate::core::Role;
 
 const MAJORITY: usize = 2;
 
@@ -22,9 +23,11 @@ pub enum Invariant {
     StateMachineSafety,
     /// What any node takes for committed, and so may acknowledge, is durable on a majority from then on.
     Durability,
-    /// The core saves one vote a term, and appends without a gap, in the term of its vote.
+    /// The core saves one vote a term, leads only by a durable one, and appends without a gap, in its term.
     OrderlyStore,
-    /// When nothing is under way, a leader knows that, and its followers have applied what it has committed.
+    /// `Leadership` names this node exactly while it leads, and then with its term.
+    TrueLeadership,
+    /// When nothing is under way, no campaign is open, a leader is idle, and its followers have applied its commits.
     Convergence,
 }
 
@@ -115,27 +118,33 @@ impl History {
     }
 }
 
+pub fn check_leadership(node: &Node) -> Result<(), Invariant> {
+    let told = node.leadership();
+    let is_true = told.is_this_node().then(|| told.term()) == node.leads().then(|| node.term());
+    require(is_true, Invariant::TrueLeadership)
+}
+
 /// For a state without messages. The fast path has no heartbeats, so what is missing now stays missing.
 pub fn check_convergence(nodes: [&Node; 3]) -> Result<(), Invariant> {
     if nodes.iter().any(|node| node.has_work()) {
         return Ok(());
     }
-    for core in nodes
-        .iter()
-        .filter(|node| !node.is_fresh)
-        .filter_map(|node| node.core())
-    {
-        let Some(leader) = core.leader() else {
+    for node in nodes {
+        let Some(core) = node.core() else {
             continue;
         };
-        let is_owed = |node: &&&Node| {
-            node.term() == leader.term && !node.is_fresh && !core.detached().contains(&node.id)
+        let is_owed = |other: &&&Node| {
+            other.term() == node.term() && !other.is_fresh && !core.detached().contains(&other.id)
         };
-        let has_applied = |node: &&Node| node.disk.visible().applied >= core.log.committed.index;
-        require(
-            core.is_idle() && nodes.iter().filter(is_owed).all(has_applied),
-            Invariant::Convergence,
-        )?;
+        let has_applied = |other: &&Node| other.disk.visible().applied >= core.log.committed.index;
+        let has_converged = match core.role {
+            Role::Follower(_) => true,
+            Role::Leader(_) => {
+                core.is_idle() && (node.is_fresh || nodes.iter().filter(is_owed).all(has_applied))
+            }
+            Role::Candidate(_) | Role::Ended => false,
+        };
+        require(has_converged, Invariant::Convergence)?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use super::instance::Instance;
 use super::invariants::History;
 use super::invariants::Invariant;
 use super::invariants::Observed;
+use super::invariants::check_leadership;
 use super::message::Message;
 use super::node::Node;
 use super::node::Step;
@@ -69,6 +70,7 @@ impl Memo {
             Input::Message(message) => shell.receive(&self.messages[message]),
         }
         shell.broken.map_or(Ok(()), Err)?;
+        check_leadership(&shell.node)?;
         let sent = shell
             .sent
             .into_iter()

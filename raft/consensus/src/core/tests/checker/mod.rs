@@ -27,6 +27,7 @@ const USUAL: &[&str] = &[
     "entries=1 elections=2",
     "entries=1 elections=1 faults=1",
     "entries=1 elections=1 late_answers",
+    "entries=1 elections=1 late_tasks",
     "entries=1 faults=1 late_answers late_tasks",
 ];
 

@@ -13,11 +13,15 @@ use super::message::Call;
 use super::textbook::Textbook;
 use crate::core::Core;
 use crate::core::Deferred;
+use crate::core::FullRaftView;
+use crate::core::Knowledge;
+use crate::core::Leadership;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
     pub id: NodeId,
     pub program: Program,
+    pub knowledge: Knowledge,
     pub disk: Disk,
     pub deferred: Vec<Deferred>,
     /// See [`Call::opening`].
@@ -82,6 +86,21 @@ impl Node {
         }
     }
 
+    /// What the rest of the node is told.
+    pub fn leadership(&self) -> Leadership {
+        let vote = self.disk.visible().vote;
+        let view = self.core().is_none().then(|| FullRaftView {
+            vote,
+            leader: vote.committed.then_some(vote.node),
+            leads: self.leads(),
+        });
+        self.knowledge.leadership(view)
+    }
+
+    pub fn detached(&self) -> &[NodeId] {
+        self.core().map_or(&[], Core::detached)
+    }
+
     pub fn term(&self) -> u64 {
         self.disk.visible().vote.term
     }
@@ -109,7 +128,7 @@ impl Node {
         !self.deferred.is_empty() || !self.disk.completions.is_empty()
     }
 
-    /// All but proposals and re-admissions, which depend on more than this node.
+    /// All but proposals and re-admissions by the true end of a log, which depend on more than this node.
     pub fn steps(&self, instance: &Instance) -> Vec<(Step, Cost)> {
         let mut steps = Vec::new();
         let mut add = |step, cost| steps.push((step, cost));
@@ -126,6 +145,12 @@ impl Node {
         }
         if is_fast {
             add(Step::FallBack, Cost::Fault(Fault::FallBack));
+        }
+        for &node in self.detached() {
+            // An end that is not in this log is declined, whichever it is.
+            for last in self.disk.visible().log.iter().map(|entry| entry.log_id) {
+                add(Step::Readmit { node, last }, Cost::Fault(Fault::StaleEnd));
+            }
         }
         let others = VOTERS.into_iter().filter(|node| *node != self.id);
         for down in others.clone().map(Some).chain([None]) {

@@ -19,6 +19,7 @@ pub enum Bug {
     FollowerAnswersBeforeFsync,
     LeaderCountsItselfBeforeFsync,
     VoterAnswersBeforeFsync,
+    CandidateLeadsBeforeFsync,
     FollowerPresumesTheLeadersDisk,
     NotificationCountsAsMatch,
     VoterIgnoresTheLog,
@@ -27,6 +28,9 @@ pub enum Bug {
     FollowerTakesAnEarlierTerm,
     CommitIndexIsTakenFromAnotherLog,
     LeaderSendsAnotherPayload,
+    ReadmissionCountsAsMatch,
+    WinnerIsNotAnnounced,
+    LoserDoesNotFallBack,
     FallBackSkipsTheDrain,
     /// The simulation has shown these two (docs/adr/0013).
     LeaderResumesAfterCrash,
@@ -46,6 +50,7 @@ fn every_planted_bug_is_found() {
         (FollowerAnswersBeforeFsync, Durability, "entries=1"),
         (LeaderCountsItselfBeforeFsync, Durability, "entries=1"),
         (VoterAnswersBeforeFsync, ElectionSafety, "elections=1 terms=2 faults=2 crash"),
+        (CandidateLeadsBeforeFsync, OrderlyStore, "elections=1"),
         (FollowerPresumesTheLeadersDisk, Durability, "entries=1"),
         (NotificationCountsAsMatch, Durability, "entries=1"),
         (VoterIgnoresTheLog, LeaderCompleteness, "entries=1 elections=1"),
@@ -54,6 +59,9 @@ fn every_planted_bug_is_found() {
         (FollowerTakesAnEarlierTerm, OrderlyStore, "entries=1 elections=1"),
         (CommitIndexIsTakenFromAnotherLog, StateMachineSafety, "entries=1 elections=1"),
         (LeaderSendsAnotherPayload, LogMatching, "entries=1"),
+        (ReadmissionCountsAsMatch, Durability, "entries=2 elections=1 faults=1 stale_end"),
+        (WinnerIsNotAnnounced, TrueLeadership, "elections=1"),
+        (LoserDoesNotFallBack, Convergence, "elections=1"),
         (FallBackSkipsTheDrain, Durability, "entries=1 faults=1 fall_back"),
         (LeaderResumesAfterCrash, LeaderCompleteness, "entries=2 faults=1 crash"),
         (RestartDoesNotSyncWhatItFinds, Durability, "entries=1 faults=1 crash"),
@@ -82,6 +90,7 @@ impl Bug {
             (Bug::FollowerAnswersBeforeFsync, Completion::Entries(..))
                 | (Bug::LeaderCountsItselfBeforeFsync, Completion::OwnEntry(_))
                 | (Bug::VoterAnswersBeforeFsync, Completion::Vote(_))
+                | (Bug::CandidateLeadsBeforeFsync, Completion::OwnVote)
         )
     }
 
@@ -113,6 +122,11 @@ impl Bug {
                     core.log.commit(last);
                 }
             }
+            (
+                Bug::ReadmissionCountsAsMatch,
+                Event::Readmit { node, missed },
+                Role::Leader(leader),
+            ) => leader.quorum_tracker.holds(*node, missed.after.index),
             (Bug::VoterIgnoresTheLog, Event::VoteRequest { request, .. }, _) => {
                 request.last = request.last.max(last)
             }
@@ -137,6 +151,17 @@ impl Bug {
             _ => {}
         }
         core.handle(event, facts, actions)?;
+        actions.retain(|action| {
+            !matches!(
+                (self, event, action),
+                (Bug::WinnerIsNotAnnounced, _, Action::Lead { .. })
+                    | (
+                        Bug::LoserDoesNotFallBack,
+                        Event::Vote { .. },
+                        Action::FallBack
+                    )
+            )
+        });
         if let (Bug::LeaderSendsAnotherPayload, Some(Action::Send { request, .. })) =
             (self, actions.last_mut())
         {

@@ -148,7 +148,7 @@ impl Search<'_> {
             if node.leads() {
                 add(Step::Propose(world.budget.entries), Cost::Entry);
             }
-            for &node in node.core().map_or(&[][..], |core| core.detached()) {
+            for &node in node.detached() {
                 let last = self.memo.nodes[world.nodes[place_of(node)]]
                     .disk
                     .visible()

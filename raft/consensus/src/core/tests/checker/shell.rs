@@ -62,6 +62,7 @@ impl<'a> Shell<'a> {
         let node = Node {
             id,
             program,
+            knowledge: Knowledge::new(id, None, false),
             disk: Disk::new(),
             deferred: Vec::new(),
             opening: 0,
@@ -109,7 +110,7 @@ impl<'a> Shell<'a> {
                 self.send(to, Body::FullRaft(Textbook::replicate(&self.node.disk)));
             }
             Step::Hibernate { down } => {
-                let led = self.node.leads();
+                let led = self.node.leadership().is_this_node();
                 self.end();
                 self.open(led, down);
             }
@@ -225,8 +226,8 @@ impl<'a> Shell<'a> {
                     self.send(to, Body::Append(request.clone(), new_call(Some(sent))));
                 }
             }
-            Action::Follow(vote) => self.store_vote(vote, Completion::Vote(None)),
-            Action::GrantThenAnswer(vote) => self.store_vote(vote, Completion::Vote(call)),
+            Action::Follow(vote) => self.vote_for_other(vote, None),
+            Action::GrantThenAnswer(vote) => self.vote_for_other(vote, call),
             Action::VoteForSelf(vote) => self.store_vote(vote, Completion::OwnVote),
             Action::RequestVote { request, to } => {
                 self.send(to, Body::Vote(request, new_call(None)))
@@ -235,7 +236,8 @@ impl<'a> Shell<'a> {
             Action::Apply(entries) => self.apply(&entries),
             Action::Defer(work) => self.node.deferred.push(work),
             Action::FallBack => drop(self.fall_back()),
-            Action::Lead { .. } | Action::BackPressure(_) => {}
+            Action::Lead { term } => self.lead(term),
+            Action::BackPressure(_) => {}
         }
     }
 
@@ -245,6 +247,20 @@ impl<'a> Shell<'a> {
         self.require(follows, Invariant::OrderlyStore);
         self.node.disk.write(|it| it.log.extend(entries));
         self.node.disk.visible().last()
+    }
+
+    fn lead(&mut self, term: u64) {
+        let vote = self.node.disk.durable().vote;
+        self.require(
+            (vote.term, vote.node) == (term, self.node.id),
+            Invariant::OrderlyStore,
+        );
+        self.node.knowledge.elected(term);
+    }
+
+    fn vote_for_other(&mut self, vote: Vote, call: Option<Call>) {
+        self.node.knowledge.voted(vote);
+        self.store_vote(vote, Completion::Vote(call));
     }
 
     fn store_vote(&mut self, vote: Vote, completion: Completion) {
@@ -326,17 +342,22 @@ impl<'a> Shell<'a> {
 
     fn fall_back(&mut self) -> (&mut Textbook, &mut Disk) {
         if self.node.core().is_some() {
-            let led = self.node.leads();
             if self.has(Bug::FallBackSkipsTheDrain) {
                 self.drop_completions();
             }
             self.end();
-            self.node.program = Program::FullRaft(Textbook::start(led, &mut self.node.disk));
+            self.start_full_raft();
         }
         let Program::FullRaft(raft) = &mut self.node.program else {
             unreachable!("it was just started");
         };
         (raft, &mut self.node.disk)
+    }
+
+    fn start_full_raft(&mut self) {
+        let node = &mut self.node;
+        node.knowledge.is_on_fast_path = false;
+        node.program = Program::FullRaft(Textbook::start(node.knowledge.resumes, &mut node.disk));
     }
 
     /// Ends the program, and waits for its writes.
@@ -377,11 +398,12 @@ impl<'a> Shell<'a> {
             last: contents.last(),
             unapplied: contents.from(contents.applied + 1).to_vec(),
         };
-        let resumes = Knowledge::new(id, Some(contents.vote), may_resume).resumes;
-        self.node.program = match Core::open(id, stored, may_resume, &self.facts) {
-            Some(core) => Program::FastPath(Box::new(core)),
-            None => Program::FullRaft(Textbook::start(resumes, &mut self.node.disk)),
+        self.node.knowledge = Knowledge::new(id, Some(contents.vote), may_resume);
+        let Some(core) = Core::open(id, stored, may_resume, &self.facts) else {
+            return self.start_full_raft();
         };
+        self.node.knowledge.is_on_fast_path = true;
+        self.node.program = Program::FastPath(Box::new(core));
         if self.node.core().is_some_and(Core::must_campaign) {
             let has_term = self.node.term() < self.instance.terms;
             if !has_term || !self.handle(Event::Campaign { replaces: id }, None) {
