@@ -81,3 +81,4 @@ pub use recovery::recover::Inventory;
 pub use recovery::recover::RecoverError;
 pub use recovery::recover::RecoverOptions;
 pub use recovery::recover::Recoverable;
+pub use witness::ChannelEra;

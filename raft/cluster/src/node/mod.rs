@@ -46,6 +46,7 @@ use crate::handover::hand_over;
 use crate::kind;
 use crate::services::Services;
 use crate::witness;
+use crate::witness::ChannelEra;
 use pending::Pending;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
@@ -166,6 +167,11 @@ impl Node {
     /// Unix time in milliseconds, by the clocks of all nodes.
     pub fn now_ms(&self) -> u64 {
         self.ctx().clocks.now_ms()
+    }
+
+    /// Returns the channel's era from memory, without waking the channel.
+    pub fn era(&self, channel: &Channel) -> ChannelEra {
+        self.services().witness.channel_era(GroupId(channel.group))
     }
 
     /// The feature level in force.

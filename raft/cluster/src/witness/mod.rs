@@ -34,6 +34,7 @@ use accord_machine::DIRECTORY;
 use accord_machine::directory::FIRST_LEVEL;
 use accord_runtime::lock::lock;
 use accord_storage as storage;
+use accord_storage::GroupId;
 use accord_storage::Store;
 use accord_storage::vital;
 use accord_transport::CallError;
@@ -45,6 +46,7 @@ use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::recovery::state::Recovery;
+pub use era::ChannelEra;
 use era::Era;
 use history::History;
 pub use levels::Levels;
@@ -206,6 +208,10 @@ impl Witness {
 
     fn era(&self) -> Era {
         *lock(&self.era)
+    }
+
+    pub(crate) fn channel_era(&self, _group: GroupId) -> ChannelEra {
+        ChannelEra::new(self.era())
     }
 
     /// The one node that this one gets everything from, where an operator has decided so: nobody else has
@@ -541,8 +547,10 @@ pub(crate) fn begin_era(
     }
     store.forget_fact(REPLACED_FACT)?;
     store.forget_fact(VERDICT_FACT)?;
+    let previous: Era = fact(store, ERA_FACT)?.unwrap_or_default();
     let era = Era {
-        since_ms,
+        // Later than the previous era even if the clock went back.
+        since_ms: since_ms.max(previous.since_ms + 1),
         source: node,
     };
     // Last: what was forgotten before it only asks for more caution.
