@@ -17,44 +17,18 @@ pub(super) const OTHERS_MIN: usize = 2;
 /// After so long a node that can ask nobody believes that its clock was set for a reason.
 const BELIEVED_AFTER_US: i64 = 60_000_000;
 
-/// Where the median of all clocks lies, whatever this node's own shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Middle {
-    low: i64,
-    high: i64,
+/// The offset that this node goes by: its own, unless that is too far from the agreed one.
+pub(super) fn usable(own: i64, agreed: Option<i64>) -> i64 {
+    agreed
+        .filter(|agreed| own.abs_diff(*agreed) > WRONG_US)
+        .unwrap_or(own)
 }
 
-impl Default for Middle {
-    /// Nothing is known of any other clock.
-    fn default() -> Self {
-        Middle::of(Vec::new())
-    }
-}
-
-impl Middle {
-    fn of(mut others: Vec<i64>) -> Middle {
-        others.sort_unstable();
-        // Of an even number, this node's included, the lower of the two in the middle.
-        let place = others.len() / 2;
-        let below = place.checked_sub(1).and_then(|place| others.get(place));
-        Middle {
-            low: below.copied().unwrap_or(i64::MIN),
-            high: others.get(place).copied().unwrap_or(i64::MAX),
-        }
-    }
-
-    pub(super) fn median(&self, own: i64) -> i64 {
-        own.clamp(self.low, self.high)
-    }
-
-    /// What this node goes by: its own clock, unless that is wrong.
-    pub(super) fn agreed(&self, own: i64) -> i64 {
-        let median = self.median(own);
-        match own.abs_diff(median) <= WRONG_US {
-            true => own,
-            false => median,
-        }
-    }
+/// Of an even number of clocks, the lower of the two in the middle.
+fn median(own: i64, others: impl Iterator<Item = i64>) -> i64 {
+    let mut all: Vec<_> = others.chain([own]).collect();
+    all.sort_unstable();
+    all[(all.len() - 1) / 2]
 }
 
 /// Remembers what was agreed.
@@ -76,22 +50,26 @@ impl Judge {
         }
     }
 
-    /// `others`: the clocks that are known, without this node's. `now_us`: by the monotonic clock.
-    pub(super) fn judge(&mut self, own: i64, others: &[i64], now_us: i64) -> Middle {
+    /// The median as of the last call of [`Judge::judge`]; `None` while this node can compare its clock with nothing.
+    pub(super) fn agreed(&self) -> Option<i64> {
+        self.agreed
+    }
+
+    /// Updates the agreed offset and returns it. `others`: the known clocks, without this node's. `now_us`: by the
+    /// monotonic clock.
+    pub(super) fn judge(&mut self, own: i64, others: &[i64], now_us: i64) -> Option<i64> {
         if others.is_empty() && self.is_believed(own, now_us) {
             // A node that has not read another clock yet has no agreed time.
             self.agreed = self.is_alone.then_some(own);
         }
-        let missing = OTHERS_MIN.saturating_sub(others.len());
-        let remembered = self.agreed.into_iter();
-        let remembered = remembered.flat_map(|agreed| iter::repeat_n(agreed, missing));
-        let middle = Middle::of(others.iter().copied().chain(remembered).collect());
         if !others.is_empty() {
+            let missing = OTHERS_MIN.saturating_sub(others.len());
+            let remembered = iter::repeat_n(self.agreed, missing).flatten();
             self.strayed_us = None;
             // Not this node's clock, which may be off by a little: it would lead the median away step by step.
-            self.agreed = Some(middle.median(own));
+            self.agreed = Some(median(own, others.iter().copied().chain(remembered)));
         }
-        middle
+        self.agreed
     }
 
     /// Whether a node that can ask nobody goes by its clock: not at once if it was set.
@@ -145,18 +123,18 @@ mod tests {
     #[test]
     fn a_clock_that_jumps_is_not_used_and_one_that_is_a_little_off_is() {
         let mut judge = Judge::new(false);
-        let middle = judge.judge(0, &[-3, 5], 0);
+        let agreed = judge.judge(0, &[-3, 5], 0);
         for own in [0, 10 * SECOND, -10 * SECOND] {
-            assert_eq!(middle.agreed(own), own);
+            assert_eq!(usable(own, agreed), own);
         }
-        assert_eq!(middle.agreed(DAY), 5);
-        assert_eq!(middle.agreed(-DAY), -3);
+        assert_eq!(usable(DAY, agreed), 0);
+        assert_eq!(usable(-DAY, agreed), 0);
     }
 
     #[test]
     fn of_two_clocks_that_nobody_can_compare_the_lower_counts_on_both_nodes() {
-        assert_eq!(Judge::new(false).judge(DAY, &[0], 0).agreed(DAY), 0);
-        assert_eq!(Judge::new(false).judge(0, &[DAY], 0).agreed(0), 0);
+        assert_eq!(usable(DAY, Judge::new(false).judge(DAY, &[0], 0)), 0);
+        assert_eq!(usable(0, Judge::new(false).judge(0, &[DAY], 0)), 0);
     }
 
     #[test]
@@ -167,12 +145,12 @@ mod tests {
         // The third node has died, and one of the two clocks jumps, one way or the other.
         for now_us in 1..100 {
             for jump in [DAY, -DAY] {
-                assert_eq!(ahead.judge(jump, &[0], now_us * SECOND).agreed(jump), 0);
-                assert_eq!(other.judge(0, &[jump], now_us * SECOND).agreed(0), 0);
+                assert_eq!(usable(jump, ahead.judge(jump, &[0], now_us * SECOND)), 0);
+                assert_eq!(usable(0, other.judge(0, &[jump], now_us * SECOND)), 0);
             }
         }
         // Both are set at once: they agree.
-        assert_eq!(other.judge(DAY, &[DAY], 100 * SECOND).agreed(DAY), DAY);
+        assert_eq!(usable(DAY, other.judge(DAY, &[DAY], 100 * SECOND)), DAY);
     }
 
     #[test]
@@ -180,22 +158,26 @@ mod tests {
         let mut judge = Judge::new(true);
         judge.judge(0, &[], 0);
         for glitch in [DAY, 0, -DAY, 0] {
-            assert_eq!(judge.judge(glitch, &[], SECOND).agreed(glitch), 0);
+            assert_eq!(usable(glitch, judge.judge(glitch, &[], SECOND)), 0);
         }
         let jump_at = 5 * SECOND;
-        assert_eq!(judge.judge(DAY, &[], jump_at).agreed(DAY), 0);
-        let middle = judge.judge(DAY, &[], jump_at + BELIEVED_AFTER_US - 1);
-        assert_eq!(middle.agreed(DAY), 0);
-        let middle = judge.judge(DAY, &[], jump_at + BELIEVED_AFTER_US);
-        assert_eq!(middle.agreed(DAY), DAY);
-        assert_eq!(middle.agreed(0), DAY, "the clock that was left is the jump");
+        assert_eq!(usable(DAY, judge.judge(DAY, &[], jump_at)), 0);
+        let agreed = judge.judge(DAY, &[], jump_at + BELIEVED_AFTER_US - 1);
+        assert_eq!(usable(DAY, agreed), 0);
+        let agreed = judge.judge(DAY, &[], jump_at + BELIEVED_AFTER_US);
+        assert_eq!(usable(DAY, agreed), DAY);
+        assert_eq!(
+            usable(0, agreed),
+            DAY,
+            "the clock that was left is the jump"
+        );
     }
 
     #[test]
     fn a_node_that_knows_no_other_clock_has_nothing_to_hold_against_them() {
         let mut judge = Judge::new(false);
-        assert_eq!(judge.judge(DAY, &[], 0).agreed(DAY), DAY);
-        assert_eq!(judge.judge(DAY, &[0], SECOND).agreed(DAY), 0);
+        assert_eq!(usable(DAY, judge.judge(DAY, &[], 0)), DAY);
+        assert_eq!(usable(DAY, judge.judge(DAY, &[0], SECOND)), 0);
     }
 
     #[test]
@@ -223,12 +205,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_median(own: i64, others in proptest::collection::vec(any::<i64>(), 0..8)) {
-            let median = Middle::of(others.clone()).median(own);
-            let mut all = others;
-            all.push(own);
-            all.sort_unstable();
-            prop_assert_eq!(median, all[(all.len() - 1) / 2]);
+        fn it_is_the_lower_median(own: i64, others in proptest::collection::vec(any::<i64>(), 0..8)) {
+            let median = median(own, others.iter().copied());
+            let all = || others.iter().chain([&own]);
+            prop_assert!(2 * all().filter(|offset| **offset < median).count() <= others.len());
+            prop_assert!(2 * all().filter(|offset| **offset <= median).count() > others.len());
         }
 
         /// Any wrong clocks, this node's among them, as long as most are right.
@@ -246,8 +227,8 @@ mod tests {
             let mut all = wrong.clone();
             all.resize(2 * wrong.len() + right, 0);
             let own = if own_is_wrong { all.remove(0) } else { all.pop().unwrap() };
-            let middle = judge.judge(own, &all, SECOND);
-            prop_assert!(middle.agreed(own).unsigned_abs() <= WRONG_US);
+            let agreed = judge.judge(own, &all, SECOND);
+            prop_assert!(usable(own, agreed).unsigned_abs() <= WRONG_US);
         }
 
         /// Two nodes that once had a third: one clock at a time is wrong, for as long as it likes.
@@ -259,7 +240,7 @@ mod tests {
             judge.judge(0, &[0, 0], 0);
             for (step, (own_is_wrong, error)) in (1..).zip(steps) {
                 let (own, other) = if own_is_wrong { (error, 0) } else { (0, error) };
-                let agreed = judge.judge(own, &[other], step * SECOND).agreed(own);
+                let agreed = usable(own, judge.judge(own, &[other], step * SECOND));
                 prop_assert!(agreed.unsigned_abs() <= WRONG_US, "{}", agreed);
             }
         }

@@ -1,7 +1,7 @@
 //! What time it is, by the clocks of all nodes: one that is wrong stamps no message.
 //!
 //! ```text
-//! run ─ asks the other nodes ─▶ reading ─▶ judge ─▶ Clocks ─▶ timestamps and timers
+//! run ─ asks the other nodes ─▶ reading ─▶ survey ─▶ judge ─▶ Clocks ─▶ timestamps and timers
 //! ```
 //!
 //! What a channel remembers and what it has yet to do goes by its timestamps, which never go back. A leader whose
@@ -12,6 +12,7 @@
 mod judge;
 mod reading;
 pub(crate) mod run;
+mod survey;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -22,7 +23,7 @@ use accord_transport::NodeId;
 use tokio::sync::Notify;
 
 use judge::Accuracy;
-use judge::Middle;
+use judge::usable;
 
 const MICROS_PER_SECOND: f64 = 1_000_000.0;
 
@@ -37,7 +38,8 @@ pub(crate) struct Clocks {
 /// As of the last answers.
 #[derive(Default)]
 struct Known {
-    middle: Middle,
+    /// The offset of the median clock.
+    agreed: Option<i64>,
     /// How much more the other nodes' clocks show than this node's monotonic one, in microseconds.
     others: BTreeMap<NodeId, i64>,
     /// This node's as well.
@@ -74,7 +76,7 @@ impl Clocks {
         if known.others.is_empty() {
             return Vec::new();
         }
-        let median = known.middle.median(own);
+        let median = known.agreed.unwrap_or(own);
         let mut all = known.others.clone();
         all.insert(self.node, own);
         let ahead = |(node, offset): (NodeId, i64)| (node, seconds(offset.saturating_sub(median)));
@@ -94,7 +96,7 @@ impl Clocks {
     fn missing_us(&self, wall_us: i64) -> i64 {
         let own = offset_us(wall_us);
         let known = lock(&self.known);
-        let missing_us = known.middle.agreed(own).saturating_sub(own);
+        let missing_us = usable(own, known.agreed).saturating_sub(own);
         if missing_us != 0 && known.accuracy(self.node) != Accuracy::Wrong {
             self.strayed.notify_one();
         }

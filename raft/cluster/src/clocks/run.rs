@@ -1,7 +1,6 @@
 //! Asks the other nodes what their clocks show, warns operators of those that are wrong, and gives up what this node
 //! leads if its own is.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,6 @@ use accord_runtime::clock;
 use accord_runtime::lock::lock;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
-use accord_transport::Peer;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -22,6 +20,9 @@ use super::judge::OTHERS_MIN;
 use super::offset_us;
 use super::reading::Reading;
 use super::seconds;
+use super::survey::Answer;
+use super::survey::Question;
+use super::survey::Survey;
 use crate::context::Context;
 use crate::kind;
 
@@ -38,48 +39,55 @@ pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
     };
     let mut sights = links.alive_changes();
     let mut stopping = ctx.stopping.subscribe();
-    let mut survey = Survey::new(&ctx, give_up);
+    let mut monitor = Monitor::new(&ctx, give_up);
     let mut questions = FuturesUnordered::new();
     let mut next = Instant::now();
     loop {
-        let peers = tokio::select! {
+        tokio::select! {
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            Some((node, reading)) = questions.next(), if !questions.is_empty() => {
-                survey.answered(node, reading);
-                Vec::new()
+            Some((question, answer)) = questions.next(), if !questions.is_empty() => {
+                monitor.survey.record(question, answer);
             }
-            Ok(()) = sights.changed() => survey.ask_new(),
-            () = ctx.clocks.strayed.notified() => survey.ask_all(),
+            Ok(()) = sights.changed() => {}
+            () = ctx.clocks.strayed.notified() => {}
             () = tokio::time::sleep_until(next) => {
                 next = ctx.next_beat(ASK_EVERY);
-                survey.give_up();
-                survey.ask_all()
+                monitor.give_up();
+                monitor.survey.start_period();
             }
-        };
-        questions.extend(peers.into_iter().map(ask));
-        survey.judge(questions.is_empty());
+        }
+        // Read once: the judge must not see a jump that the survey has not seen.
+        let own = offset_us(clock::wall_us());
+        let mut up = ctx.nodes();
+        up.retain(|node| ctx.peer(*node).is_some_and(|peer| peer.is_up()));
+        let due = monitor.survey.poll(own, &up);
+        questions.extend(due.into_iter().map(|question| ask(&ctx, question)));
+        monitor.judge(own, questions.is_empty());
     }
 }
 
-/// What another node's clock shows; `None` if it does not say so in time. One of an older version does not
-/// know the question.
-async fn ask(peer: Peer) -> (NodeId, Option<Reading>) {
-    let asked_us = clock::monotonic_us();
+/// Reads another node's clock.
+async fn ask(ctx: &Context, question: Question) -> (Question, Answer) {
+    let Some(peer) = ctx.peer(question.node) else {
+        return (question, Answer::Failed);
+    };
+    let (began, asked_us) = (Instant::now(), clock::monotonic_us());
     let call = peer.call(kind::CLOCK, Bytes::new(), ASK_DEADLINE);
-    let answer = call.await.ok();
+    let reply = call.await.ok();
     let answered_us = clock::monotonic_us();
-    let shown_us = answer.and_then(|answer| i64::try_from(kind::number(&answer)?).ok());
-    let reading = shown_us.map(|shown_us| Reading::new(shown_us, asked_us, answered_us));
-    (peer.node(), reading)
+    let answer = match reply.and_then(|reply| i64::try_from(kind::number(&reply)?).ok()) {
+        Some(shown_us) => Answer::Read(Reading::new(shown_us, asked_us, answered_us)),
+        None if began.elapsed() >= ASK_DEADLINE => Answer::TimedOut,
+        None => Answer::Failed,
+    };
+    (question, answer)
 }
 
-/// What the other nodes have said.
-struct Survey<'a, F> {
+/// Publishes the agreed time, and reports clocks that are off.
+struct Monitor<'a, F> {
     ctx: &'a Context,
+    survey: Survey,
     judge: Judge,
-    readings: BTreeMap<NodeId, Reading>,
-    /// Those that have yet to answer.
-    asked: BTreeSet<NodeId>,
     began: Instant,
     /// Whose clocks were reported while too few were known to decide which one is wrong.
     undecided: BTreeSet<NodeId>,
@@ -88,13 +96,12 @@ struct Survey<'a, F> {
     give_up: F,
 }
 
-impl<'a, F: FnMut()> Survey<'a, F> {
+impl<'a, F: FnMut()> Monitor<'a, F> {
     fn new(ctx: &'a Context, give_up: F) -> Self {
-        Survey {
+        Monitor {
             ctx,
+            survey: Survey::default(),
             judge: Judge::new(ctx.nodes().len() == 1),
-            readings: BTreeMap::new(),
-            asked: BTreeSet::new(),
             began: Instant::now(),
             undecided: BTreeSet::new(),
             was_wrong: false,
@@ -102,58 +109,26 @@ impl<'a, F: FnMut()> Survey<'a, F> {
         }
     }
 
-    fn ask_all(&mut self) -> Vec<Peer> {
-        self.ask(|_| true)
-    }
-
-    /// Only those of which nothing is known: they have just come up.
-    fn ask_new(&mut self) -> Vec<Peer> {
-        let ctx = self.ctx;
-        self.readings.retain(|node, _| ctx.is_up(*node));
-        let known: Vec<_> = self.readings.keys().copied().collect();
-        self.ask(|node| !known.contains(&node))
-    }
-
-    fn ask(&mut self, is_meant: impl Fn(NodeId) -> bool) -> Vec<Peer> {
-        let nodes = self.ctx.nodes().into_iter();
-        let peers = nodes.filter_map(|node| self.ctx.peer(node));
-        let mut asked: Vec<_> = peers
-            .filter(|peer| peer.is_up() && is_meant(peer.node()))
-            .collect();
-        asked.retain(|peer| self.asked.insert(peer.node()));
-        asked
-    }
-
-    fn answered(&mut self, node: NodeId, reading: Option<Reading>) {
-        self.asked.remove(&node);
-        if let Some(newer) = reading {
-            let known = self.readings.get(&node);
-            let refined = known.map_or(newer, |known| known.refined_by(newer));
-            self.readings.insert(node, refined);
-        }
-    }
-
-    /// Has what is known now count. `is_complete`: nobody has yet to answer.
-    fn judge(&mut self, is_complete: bool) {
-        let own = offset_us(clock::wall_us());
-        let others = self.readings.iter();
-        let others: BTreeMap<_, _> = others.map(|(node, it)| (*node, it.offset_us())).collect();
-        let offsets: Vec<_> = others.values().copied().collect();
-        let middle = self.judge.judge(own, &offsets, clock::monotonic_us());
+    /// Updates the agreed time. `is_complete`: no question is in flight.
+    fn judge(&mut self, own: i64, is_complete: bool) {
+        let offsets = self.survey.offsets(self.judge.agreed());
+        let agreed = self.judge.judge(own, &offsets, clock::monotonic_us());
+        let readings = self.survey.readings();
+        let others = readings.map(|(node, it)| (node, it.offset_us())).collect();
         let mut known = lock(&self.ctx.clocks.known);
-        (known.middle, known.others) = (middle, others);
+        (known.agreed, known.others) = (agreed, others);
         drop(known);
         // Nodes that start together do not see each other at once. And before all have answered, a clock may
         // seem wrong only because others were set together with it.
         let is_early = !self.is_decided() && self.began.elapsed() < ASK_EVERY;
         if is_complete && !is_early {
-            self.compare(own, middle.median(own));
+            self.compare(own, agreed.unwrap_or(own));
         }
     }
 
     /// Whether enough clocks are known to tell which one is wrong.
     fn is_decided(&self) -> bool {
-        self.readings.len() >= OTHERS_MIN
+        self.survey.readings().count() >= OTHERS_MIN
     }
 
     /// Sees how far each clock is off the median, and logs what has changed.
@@ -161,8 +136,8 @@ impl<'a, F: FnMut()> Survey<'a, F> {
         let clocks = &self.ctx.clocks;
         let is_decided = self.is_decided();
         let this_node = (clocks.node, own, own.abs_diff(median));
-        let others = self.readings.iter();
-        let others = others.map(|(node, it)| (*node, it.offset_us(), it.off_us(median)));
+        let others = self.survey.readings();
+        let others = others.map(|(node, it)| (node, it.offset_us(), it.off_us(median)));
         for (node, offset, off_us) in others.chain([this_node]) {
             // It is kept of a node that is away, so that the end of a warning is logged, too.
             let before = clocks.accuracy(node);
@@ -171,7 +146,7 @@ impl<'a, F: FnMut()> Survey<'a, F> {
             let was_open = is_decided && self.undecided.remove(&node);
             if accuracy != before || (was_open && accuracy != Accuracy::Right) {
                 let ahead_s = seconds(offset.saturating_sub(median));
-                log_accuracy(node, accuracy, ahead_s, self.readings.len());
+                log_accuracy(node, accuracy, ahead_s, self.survey.readings().count());
                 if !is_decided {
                     self.undecided.insert(node);
                 }
