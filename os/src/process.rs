@@ -4,6 +4,7 @@
 //! anything that cannot be read is left out, so that the node also runs where there is no `/proc`.
 
 use std::fs;
+use std::sync::LazyLock;
 
 use rustix::process::Resource;
 use rustix::process::Rlimit;
@@ -14,13 +15,32 @@ use rustix::process::setrlimit;
 /// own rate.
 pub const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A moment's facts, in base units.
+/// Fields of `/proc/PID/stat`, numbered as in proc_pid_stat(5).
+const USER_TICKS: usize = 14;
+const SYSTEM_TICKS: usize = 15;
+const THREADS: usize = 20;
+const START_TICKS: usize = 22;
+const VIRTUAL_BYTES: usize = 23;
+
+/// Read once: the kernel's boot time moves when the clock is set, which would look like a restart.
+static START_SECONDS: LazyLock<Option<f64>> = LazyLock::new(|| {
+    let read = |path| fs::read_to_string(path).ok();
+    start_seconds(&read("/proc/stat")?, &read("/proc/self/stat")?)
+});
+
+/// The resources that a process uses, in base units.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 pub struct Usage {
     pub resident_bytes: Option<u64>,
+    pub virtual_bytes: Option<u64>,
+    /// `u64::MAX` without a limit.
+    pub virtual_bytes_max: Option<u64>,
     pub cpu_seconds: Option<f64>,
+    pub threads: Option<u64>,
     pub open_fds: Option<u64>,
     pub max_fds: Option<u64>,
+    /// Unix time.
+    pub start_seconds: Option<f64>,
 }
 
 impl Usage {
@@ -31,19 +51,22 @@ impl Usage {
                 .ok()
                 .map(|entries| entries.count() as u64),
             max_fds: getrlimit(Resource::Nofile).current,
+            virtual_bytes_max: Some(getrlimit(Resource::As).current.unwrap_or(u64::MAX)),
+            start_seconds: *START_SECONDS,
             ..Usage::of("self")
         }
     }
 
-    /// Memory and time of the process with this id, all its threads together.
+    /// Memory, CPU time and threads of the process with this id.
     pub fn of(process: &str) -> Usage {
-        let status = fs::read_to_string(format!("/proc/{process}/status")).ok();
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok();
+        let read = |file| fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default();
+        let stat = read("stat");
         Usage {
-            resident_bytes: status.as_deref().and_then(resident_bytes),
-            cpu_seconds: stat.as_deref().and_then(cpu_seconds),
-            open_fds: None,
-            max_fds: None,
+            resident_bytes: resident_bytes(&read("status")),
+            virtual_bytes: field(&stat, VIRTUAL_BYTES),
+            cpu_seconds: cpu_seconds(&stat),
+            threads: field(&stat, THREADS),
+            ..Usage::default()
         }
     }
 }
@@ -71,13 +94,23 @@ fn resident_bytes(status: &str) -> Option<u64> {
 }
 
 fn cpu_seconds(stat: &str) -> Option<f64> {
+    let ticks = field(stat, USER_TICKS)? + field(stat, SYSTEM_TICKS)?;
+    Some(ticks as f64 / TICKS_PER_SECOND)
+}
+
+fn start_seconds(system_stat: &str, stat: &str) -> Option<f64> {
+    let mut lines = system_stat.lines();
+    let boot = lines.find_map(|line| line.strip_prefix("btime "))?;
+    let boot_seconds: f64 = boot.trim().parse().ok()?;
+    Some(boot_seconds + field(stat, START_TICKS)? as f64 / TICKS_PER_SECOND)
+}
+
+fn field(stat: &str, number: usize) -> Option<u64> {
     // The second field is the program's name in parentheses and may hold anything, so counting
     // begins after the last one.
     let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) as f64 / TICKS_PER_SECOND)
+    let mut fields = fields.split_ascii_whitespace();
+    fields.nth(number - 3)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -89,8 +122,11 @@ mod tests {
         let status = "Name:\taccord\nVmPeak:\t  9 kB\nVmRSS:\t    1234 kB\nThreads:\t3\n";
         assert_eq!(resident_bytes(status), Some(1_234 * 1_024));
         assert_eq!(resident_bytes("VmRSS: many kB"), None);
-        let stat = "42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0";
+        let stat = "42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 7 0 150 4096";
         assert_eq!(cpu_seconds(stat), Some(3.0));
+        assert_eq!(field(stat, THREADS), Some(7));
+        assert_eq!(field(stat, VIRTUAL_BYTES), Some(4_096));
+        assert_eq!(start_seconds("ctxt 5\nbtime 1000\n", stat), Some(1_001.5));
         assert_eq!(cpu_seconds("42 (accord"), None);
     }
 

@@ -1,7 +1,7 @@
 //! `/metrics` in the text format of Prometheus.
 //!
-//! Names begin with `accord_`, units are base units, and no label takes values that grow in number
-//! with use.
+//! Names begin with `accord_`, apart from the standard `process_*` ones. Units are base units, and no label takes
+//! values that grow in number with use.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -29,7 +29,9 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
     of_clients(&mut text, &app);
     of_access(&mut text, &app);
     of_agents(&mut text, &app);
-    of_process(&mut text, &Usage::read());
+    let usage = Usage::read();
+    of_process(&mut text, &usage);
+    super::process_metrics::write(&mut text.0, &usage);
     of_store(&mut text, &app.node.metrics());
     let mut response = Response::new(Body::from(text.0));
     let value = HeaderValue::from_static(CONTENT_TYPE);

@@ -19,6 +19,7 @@ mod metrics;
 mod paging;
 mod presence;
 pub mod problem;
+mod process_metrics;
 pub mod query;
 mod routes;
 mod rules;

@@ -46,6 +46,27 @@ fn metrics_are_prometheus_text_without_labels_for_channels() {
 }
 
 #[test]
+fn the_standard_process_metrics_are_exported() {
+    run(60, async {
+        let (api, channel) = shared_channel().await;
+        let now_s = api.post(&channel, "ann", "now").await.unwrap().timestamp as f64 / 1e3;
+        let text = api.get("/metrics").await.unwrap().text();
+        let samples = parse_samples(&text);
+        let value = |name: &str| {
+            let name = format!("process_{name}");
+            let sample = samples.iter().find(|sample| sample.name == name);
+            sample.expect(&name).value
+        };
+        assert!(text.contains("# TYPE process_cpu_seconds_total counter\n"));
+        assert!(value("cpu_seconds_total") >= 0.0 && value("threads") > 1.0);
+        assert!((1.0..value("max_fds")).contains(&value("open_fds")));
+        let memory = value("resident_memory_bytes")..value("virtual_memory_max_bytes");
+        assert!(memory.start > 1e6 && memory.contains(&value("virtual_memory_bytes")));
+        assert!((now_s - 86_400.0..now_s + 1.0).contains(&value("start_time_seconds")));
+    });
+}
+
+#[test]
 fn the_cluster_describes_itself_alike_on_every_node() {
     run(60, async {
         for api in shared_apis().await {
