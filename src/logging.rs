@@ -7,6 +7,7 @@
 //! Lines may be lost, and nothing else comes of a log that cannot be written: all of them, those of panics too, leave
 //! by way of [`Lines`].
 
+mod file;
 pub mod lines;
 
 use std::backtrace::Backtrace;
@@ -16,12 +17,14 @@ use std::io::IsTerminal as _;
 use std::io::Write;
 use std::panic;
 use std::panic::PanicHookInfo;
+use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
 use rustix::stdio::stderr;
 use tracing_subscriber::EnvFilter;
 
+use file::LogFile;
 use lines::Lines;
 
 /// The engine below reports each of its own steps at `info`, and each attempt to reach a peer that is
@@ -39,6 +42,8 @@ const FINAL_FLUSH_MAX: Duration = Duration::from_millis(400);
 /// The same for a panic, which may go on to end the process at once. Mostly it does not, and others use the thread.
 const PANIC_MAX: Duration = Duration::from_millis(20);
 
+/// Set if standard error is a regular file.
+static FILE: OnceLock<LogFile> = OnceLock::new();
 static LINES: Lines = Lines::new();
 /// Those of the audit log, where it has a file of its own.
 pub static AUDIT_LINES: Lines = Lines::new();
@@ -63,6 +68,9 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), String> {
     };
     let filter = EnvFilter::try_new(&directives)
         .map_err(|error| format!("the log filter \"{directives}\" is not valid: {error}"))?;
+    if let Some(file) = LogFile::of_stderr() {
+        FILE.get_or_init(|| file);
+    }
     thread::Builder::new()
         .name("log".into())
         .spawn(write)
@@ -114,6 +122,16 @@ pub fn say(text: &str) {
     } else {
         // A reader that has closed stderr does not want the line.
         let _ = io::stderr().write_all(line.as_bytes());
+    }
+}
+
+/// Reopens the file that standard error was redirected to, if it has been rotated.
+pub fn reopen() {
+    if let Some(file) = FILE.get()
+        && let Err(error) = file.reopen()
+    {
+        let path = file.path.display();
+        tracing::warn!(%path, %error, "cannot reopen the log file; the old one stays in use");
     }
 }
 

@@ -3,6 +3,8 @@
 //! Stopping takes at most [`STOP_MAX`] and goes in this order: no new connections and not ready
 //! any more; leadership moved away; what sockets have sent is answered and they are closed with
 //! 1001; the store is closed. A second signal ends the process at once.
+//!
+//! SIGHUP never stops a node: it reopens the log file and reloads the certificates.
 
 use std::io;
 use std::io::Write as _;
@@ -46,8 +48,11 @@ use crate::delivery::Hub;
 use crate::listen;
 use crate::listen::address;
 use crate::listen::address::ListenError;
+use crate::logging;
 use crate::memory::Shares;
 use crate::presence::Presence;
+use crate::tls;
+use crate::tls::Port;
 use crate::tls::Tls;
 use crate::tls::TlsError;
 
@@ -92,6 +97,7 @@ pub async fn serve(
     writers: Handle,
 ) -> Result<(), ServeError> {
     let mut signals = Signals::new()?;
+    let hangups = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
     tracing::info!(
         version = env!("ACCORD_VERSION"),
         cluster = %config.cluster,
@@ -110,6 +116,9 @@ pub async fn serve(
     }
     let access_files = AccessFiles::open(&config.access)?;
     let tls = Tls::load(&config.tls, &own)?;
+    // Before the store is opened, which can take long.
+    let reloading = reload_on_hangup(hangups, tls.ports().cloned().collect());
+    tokio::spawn(vital::task("hangup", reloading));
     let agents = Agents::start(config.agents.clone(), config.access.is_open())?;
     let mut memory = config.memory(&own);
     if tls.clients.is_some() {
@@ -250,9 +259,19 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
     tracing::info!(took_ms, "stopped");
 }
 
+/// Handles SIGHUP. The audit log needs nothing: its file is opened for each write.
+async fn reload_on_hangup(mut hangups: Signal, ports: Vec<Arc<Port>>) {
+    while hangups.recv().await.is_some() {
+        // A panic has been logged, and leaves the old file in use.
+        let _ = tokio::task::spawn_blocking(logging::reopen).await;
+        tls::reload(&ports).await;
+        tracing::info!("SIGHUP: checked the log file and the certificates");
+    }
+}
+
 /// Keeps keys, rights and certificates up to date.
 async fn refresh_credentials(app: Arc<App>) {
-    tokio::join!(app.access.run(), app.tls.reload(&app.node));
+    tokio::join!(app.access.run(), app.tls.watch(&app.node));
 }
 
 /// Keeps the other nodes and this node's sockets up to date on who is here.

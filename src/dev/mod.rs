@@ -7,14 +7,18 @@
 //! Invariant: no child outlives the supervisor. Each holds a pipe from it as standard input and stops
 //! when that ends, however the supervisor ended; on the orderly way each is asked first and killed
 //! if it does not go.
+//!
+//! SIGHUP stops the cluster only if the terminal has been closed.
 
 pub mod child;
+mod hangup;
 mod keys;
 pub mod layout;
 mod ports;
 mod show;
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -98,6 +102,7 @@ pub async fn run(options: Options) -> Result<(), DevError> {
     layout.save()?;
     let mut terminate = signal(SignalKind::terminate()).map_err(DevError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(DevError::Signals)?;
+    let mut terminal_closed = pin!(hangup::terminal_closed().map_err(DevError::Signals)?);
     let (events, mut heard) = mpsc::channel(EVENTS_MAX);
     let (orders, mut ordered) = mpsc::channel(ORDERS_MAX);
     let keys = Keys::take(&events);
@@ -108,6 +113,7 @@ pub async fn run(options: Options) -> Result<(), DevError> {
             biased;
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
+            () = &mut terminal_closed => break Ok(()),
             event = heard.recv() => event,
             Some(order) = ordered.recv() => {
                 supervisor.obey(order);

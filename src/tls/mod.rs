@@ -47,6 +47,8 @@ pub struct Port {
     pub name: &'static str,
     files: Files,
     state: Mutex<PortState>,
+    /// Held during a reload, so that a slow one cannot overwrite a later one.
+    reloading: Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -123,21 +125,24 @@ impl Tls {
         problems
     }
 
-    /// Takes up files that have changed, for ever if there are any.
-    pub async fn reload(&self, node: &Node) {
+    /// Reloads changed files at each beat, for ever if there are any.
+    pub async fn watch(&self, node: &Node) {
         let ports: Vec<_> = self.ports().cloned().collect();
         if ports.is_empty() {
             return;
         }
         loop {
             tokio::time::sleep_until(node.next_beat()).await;
-            let ports = ports.clone();
-            // A panic over a file has been logged, and leaves the old certificate.
-            let _ =
-                tokio::task::spawn_blocking(move || ports.iter().for_each(|port| port.reload()))
-                    .await;
+            reload(&ports).await;
         }
     }
+}
+
+/// Reloads the certificates whose files have changed.
+pub async fn reload(ports: &[Arc<Port>]) {
+    let ports = ports.to_vec();
+    // A panic over a file has been logged, and leaves the old certificate.
+    let _ = tokio::task::spawn_blocking(move || ports.iter().for_each(|port| port.reload())).await;
 }
 
 impl Port {
@@ -173,6 +178,7 @@ impl Port {
             name,
             files,
             state: Mutex::new(state),
+            reloading: Mutex::default(),
         }))
     }
 
@@ -181,6 +187,7 @@ impl Port {
     }
 
     fn reload(&self) {
+        let _reloading = lock(&self.reloading);
         let digest = self.files.digest();
         if lock(&self.state).digest == digest {
             lock(&self.state).failure = None;

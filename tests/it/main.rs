@@ -31,6 +31,7 @@ mod disk;
 mod events;
 mod fast_path;
 mod full_disk;
+mod hangup;
 mod hibernation;
 mod http_manners;
 mod idempotency;
