@@ -30,6 +30,7 @@ type ServerFrame = {
 } | ({
     type: "joined";
     seq: number;
+    era?: string;
 } & Presence) | ({
     type: "left";
 } & (Problem | {
@@ -205,6 +206,10 @@ type ChannelOptions = {
      */
     after?: number | undefined;
     /**
+     * The `state.era` that `after` belongs to. If it has changed, `gap` is emitted.
+     */
+    era?: string | undefined;
+    /**
      * Bound of `state.messages`, which `loadOlder` raises. Default: 1,000.
      */
     keep?: number | undefined;
@@ -225,6 +230,10 @@ type ChannelState = {
      * Oldest first, without gaps.
      */
     messages: readonly Message[];
+    /**
+     * Changes when a recovery may have reused numbers. Store it with a `seq`.
+     */
+    era?: string | undefined;
     /**
      * Whether `loadOlder` has more.
      */
@@ -424,7 +433,8 @@ type ChannelEvents = {
         error: AccordError;
     };
     /**
-     * Missed messages are no longer kept; the channel begins anew.
+     * Missed messages are no longer kept, or the channel was recovered
+     * (`/problems/era-changed`) and has lost some. `state.messages` begins anew.
      */
     gap: AccordError;
 };

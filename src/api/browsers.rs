@@ -19,7 +19,7 @@ use crate::access::Refusal;
 use crate::access::origin::Origin;
 use crate::app::App;
 
-const EXPOSED: &str = "Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
+const EXPOSED: &str = "Accord-Era, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
 
 pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let origin = origin(&app, request.headers());

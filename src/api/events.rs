@@ -36,6 +36,7 @@ use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
+use super::era;
 use super::extract;
 use super::extract::ChannelIds;
 use super::problem::Kind;
@@ -66,7 +67,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// What a browser is told to wait before it reconnects, in milliseconds.
 const RETRY_MS: u32 = 1_000;
 
-/// `GET …/events?after=`, or with `Last-Event-ID`, which wins: a browser repeats the query of its
+/// `GET …/events?after=&era=`, or with `Last-Event-ID`, which wins: a browser repeats the query of its
 /// first request, but the header says what it has seen since.
 pub async fn stream(
     State(app): State<Arc<App>>,
@@ -77,7 +78,8 @@ pub async fn stream(
     Extension(client): Extension<Arc<Client>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let asked = Query::parse(query.as_deref())?.seq("after")?;
+    let query = Query::parse(query.as_deref())?;
+    let asked = query.seq("after")?;
     let after = extract::last_event_id(&headers)?.or(asked);
     if app.phase() != Phase::Running {
         return Err(Problem::stopping());
@@ -90,9 +92,11 @@ pub async fn stream(
         let detail = "This node has as many event streams as it may. Try another node.";
         Problem::new(Kind::Overloaded, detail)
     })?;
-    let (mut subscription, head) = socket::subscribe(&app, &channel, after).await?;
+    let (mut subscription, head) =
+        socket::subscribe(&app, &channel, after, query.text("era")?).await?;
+    let era = app.node.era(&channel);
     let mut out = Out::default();
-    let hello = frames::hello(head, app.node.id(), Uuid::now_v7());
+    let hello = frames::hello(head, era, app.node.id(), Uuid::now_v7());
     out.begin(&hello, subscription.cursor());
     for said in app.hub.with_events(&mut subscription) {
         out.event(&said, None);
@@ -114,7 +118,9 @@ pub async fn stream(
         let piece = events.next_piece().await?;
         Some((Ok::<_, std::convert::Infallible>(piece), events))
     });
-    Ok(answer(Body::from_stream(pieces.boxed())))
+    let mut response = answer(Body::from_stream(pieces.boxed()));
+    era::add_header(&mut response, era);
+    Ok(response)
 }
 
 /// Whether a path is that of [`stream()`].

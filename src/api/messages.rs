@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use super::conditions;
 use super::conditions::Heads;
+use super::era;
 use super::extract;
 use super::extract::ChannelIds;
 use super::extract::Json;
@@ -74,16 +75,20 @@ pub async fn list(
         .channel(ids.server, ids.channel)
         .await
         .map_err(of_read)?;
+    let era = era::check(&app.node, &channel, query.era.as_deref())?;
     let page = app
         .node
         .messages(&channel, query.range, query.consistency)
         .await
         .map_err(of_read)?;
-    // Messages do not change: at one head, one target has one answer.
-    let mut response = match conditions::is_known(&headers, page.head) {
+    // Once more: a repair may have begun during the read. The page keeps the earlier era, which is the safe one.
+    let era_now = era::check(&app.node, &channel, query.era.as_deref())?;
+    // The tag is the head alone, so after a recovery it may be that of other messages.
+    let mut response = match era::is_first(era_now) && conditions::is_known(&headers, page.head) {
         true => StatusCode::NOT_MODIFIED.into_response(),
         false => json(encode::array(&page.messages)),
     };
+    era::add_header(&mut response, era);
     let headers = response.headers_mut();
     headers.insert(ACCORD_SEQ, HeaderValue::from(page.head));
     headers.insert(header::ETAG, conditions::etag(page.head));
@@ -102,8 +107,10 @@ pub async fn post(
     Extension(scope): Extension<Scope>,
     ids: ChannelIds,
     headers: HeaderMap,
+    RawQuery(query): RawQuery,
     Json(post): Json<Post>,
 ) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref())?;
     let named = post.username.map(Username::parse).transpose()?;
     let missing =
         || Problem::bad_request("The JSON object does not fit: missing field `username`.");
@@ -123,6 +130,7 @@ pub async fn post(
         .channel(ids.server, ids.channel)
         .await
         .map_err(|error| Problem::of_read(error, Subject::Channel))?;
+    let era = era::check(&app.node, &channel, query.text("era")?)?;
     app.counters.messages_in.one();
     let repeat = Repeat::of_key(key.as_ref());
     let mut draft = Draft {
@@ -172,6 +180,7 @@ pub async fn post(
     view.write_object(&mut out);
     let mut response = json(out);
     *response.status_mut() = StatusCode::CREATED;
+    era::add_header(&mut response, era);
     let headers = response.headers_mut();
     headers.insert(header::LOCATION, location(ids, position.seq));
     headers.insert(header::ETAG, conditions::etag(position.seq));
@@ -196,9 +205,10 @@ fn location(ids: ChannelIds, seq: u64) -> HeaderValue {
 }
 
 /// Which messages are asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct MessagesQuery {
     range: Range,
+    era: Option<String>,
     consistency: Consistency,
 }
 
@@ -219,8 +229,11 @@ impl MessagesQuery {
                 });
             }
         };
-        let consistency = query.consistency()?;
-        Ok(MessagesQuery { range, consistency })
+        Ok(MessagesQuery {
+            range,
+            era: query.text("era")?.map(str::to_owned),
+            consistency: query.consistency()?,
+        })
     }
 
     /// The query of the page that follows, going the same way.
@@ -234,7 +247,10 @@ impl MessagesQuery {
             Consistency::Linearizable => "",
             Consistency::Stale => "&consistency=stale",
         };
-        more.then(|| format!("{name}={last}&limit={limit}{consistency}"))
+        // It has been checked to be the channel's, so it needs no encoding.
+        let era = self.era.as_ref().map(|era| format!("&era={era}"));
+        let era = era.unwrap_or_default();
+        more.then(|| format!("{name}={last}&limit={limit}{consistency}{era}"))
     }
 }
 

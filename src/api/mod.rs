@@ -8,6 +8,7 @@ mod browsers;
 mod channels;
 mod cluster;
 mod conditions;
+pub mod era;
 mod events;
 pub mod extract;
 mod guard;

@@ -78,6 +78,7 @@ pub enum Kind {
     UnknownServer,
     UnknownChannel,
     Gone,
+    EraChanged,
     UnknownJob,
     UnknownScheduled,
     JobOver,
@@ -148,6 +149,7 @@ impl Kind {
             Kind::UnknownServer => ("unknown-server", StatusCode::NOT_FOUND, "No such server"),
             Kind::UnknownChannel => ("unknown-channel", StatusCode::NOT_FOUND, "No such channel"),
             Kind::Gone => ("gone", StatusCode::GONE, "No longer kept"),
+            Kind::EraChanged => ("era-changed", StatusCode::GONE, "The channel was recovered"),
             Kind::UnknownJob => ("unknown-job", StatusCode::NOT_FOUND, "No such job"),
             Kind::UnknownScheduled => (
                 "unknown-scheduled",
@@ -490,7 +492,7 @@ impl Problem {
 
     /// How a socket ends that cannot go on because of it.
     pub fn close(&self) -> Close {
-        let code = match self.is_refusal() {
+        let code = match self.is_refusal() || self.status() == StatusCode::GONE {
             true => 4_000 + self.status().as_u16(),
             false => Close::TRY_AGAIN.code,
         };

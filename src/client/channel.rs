@@ -1,8 +1,11 @@
 //! A channel and its messages, as `tail`, `send` and `import` see them.
 
+use std::cell::RefCell;
 use std::time::Duration;
 use std::time::UNIX_EPOCH;
 
+use percent_encoding::NON_ALPHANUMERIC;
+use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 use serde::Serialize;
 use uuid::Uuid;
@@ -28,6 +31,8 @@ pub struct ChannelName {
 pub struct Channel<'a> {
     pub nodes: &'a Nodes,
     path: String,
+    /// Sent with every read once it is known, so that numbers of two eras are never mixed.
+    era: RefCell<Option<String>>,
 }
 
 #[derive(Serialize)]
@@ -40,7 +45,7 @@ pub struct Post<'a> {
 #[derive(Deserialize, Serialize)]
 pub struct Message {
     pub id: Uuid,
-    timestamp: u64,
+    pub timestamp: u64,
     pub username: String,
     pub message: String,
     pub seq: u64,
@@ -56,14 +61,42 @@ impl ChannelName {
         Ok(Channel {
             nodes,
             path: format!("{}/{id}", channels.path()),
+            era: RefCell::default(),
         })
     }
 }
 
 impl Channel<'_> {
     pub async fn head(&self) -> Result<u64, Error> {
-        let newest = self.messages("limit=1").await?;
-        Ok(newest.first().map_or(0, |message| message.seq))
+        Ok(self.newest().await?.map_or(0, |message| message.seq))
+    }
+
+    pub async fn newest(&self) -> Result<Option<Message>, Error> {
+        Ok(self.messages("limit=1").await?.pop())
+    }
+
+    /// Remembers the era, unless one is known. Nodes of an older version give none.
+    pub fn learn_era(&self, era: Option<String>) {
+        self.era.replace_with(|known| known.take().or(era));
+    }
+
+    /// Moves to the channel's current era, and returns the last seq up to `cursor` that the recovery kept.
+    /// `newest_ms` is the newest timestamp seen in the old era: messages of the new one were stamped later.
+    pub async fn change_era(&self, cursor: u64, newest_ms: u64) -> Result<u64, Error> {
+        let (mut before, mut era) = (cursor + 1, None);
+        let kept = loop {
+            let query = format!("before={before}&limit={PAGE_ITEMS}");
+            let page;
+            (page, era) = self.page(&query, era.as_deref()).await?;
+            let kept = page.iter().find(|message| message.timestamp <= newest_ms);
+            match (kept, page.last()) {
+                (Some(kept), _) => break kept.seq,
+                (None, Some(oldest)) if oldest.seq < before => before = oldest.seq,
+                (None, _) => break 0,
+            }
+        };
+        self.era.replace(era);
+        Ok(kept)
     }
 
     /// Visits the messages after `after` up to `head`, oldest first.
@@ -100,13 +133,35 @@ impl Channel<'_> {
     }
 
     pub fn events_call(&self, after: u64) -> Call {
-        Call::get(format!("{}/events?after={after}", self.path))
+        let era = era_parameter(self.era.borrow().as_deref());
+        Call::get(format!("{}/events?after={after}{era}", self.path))
     }
 
     async fn messages(&self, query: &str) -> Result<Vec<Message>, Error> {
-        let call = Call::get(format!("{}/messages?{query}", self.path));
-        Ok(self.nodes.fetch(&call).await?.into_body())
+        let known = self.era.borrow().clone();
+        let (messages, era) = self.page(query, known.as_deref()).await?;
+        self.learn_era(era);
+        Ok(messages)
     }
+
+    /// Reads messages, and returns them with their era.
+    async fn page(
+        &self,
+        query: &str,
+        era: Option<&str>,
+    ) -> Result<(Vec<Message>, Option<String>), Error> {
+        let era = era_parameter(era);
+        let call = Call::get(format!("{}/messages?{query}{era}", self.path));
+        let (head, messages) = self.nodes.fetch(&call).await?.into_parts();
+        let era = head.headers.get("accord-era");
+        let era = era.and_then(|value| value.to_str().ok());
+        Ok((messages, era.map(str::to_owned)))
+    }
+}
+
+fn era_parameter(era: Option<&str>) -> String {
+    era.map(|era| format!("&era={}", utf8_percent_encode(era, NON_ALPHANUMERIC)))
+        .unwrap_or_default()
 }
 
 impl Message {

@@ -40,6 +40,9 @@ pub enum Error {
 pub struct Problem {
     pub status: u16,
     pub detail: String,
+    /// An error frame has it in `problem`.
+    #[serde(default, rename = "type", alias = "problem")]
+    pub kind: String,
     #[serde(skip)]
     pub retry_after: Option<Duration>,
 }
@@ -54,6 +57,11 @@ impl Error {
             Error::Refused(problem) => Some(problem.status),
             _ => None,
         }
+    }
+
+    /// Whether the channel has been recovered since its era was read.
+    pub fn is_era_change(&self) -> bool {
+        matches!(self, Error::Refused(problem) if problem.kind == "/problems/era-changed")
     }
 
     /// Whether the same request may succeed later, or on another node.

@@ -141,11 +141,12 @@ impl Node {
         }
         let (head, body) = response.into_parts();
         let body = self.finish(link, body).await?;
-        let detail = match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) => problem.detail,
+        let (kind, detail) = match serde_json::from_slice::<Problem>(&body) {
+            Ok(problem) => (problem.kind, problem.detail),
             Err(_) => {
                 let text = String::from_utf8_lossy(&body);
-                format!("{}: {:.EXCERPT_CHARS_MAX$}", head.status, text.trim())
+                let detail = format!("{}: {:.EXCERPT_CHARS_MAX$}", head.status, text.trim());
+                (String::new(), detail)
             }
         };
         let retry_after = head.headers.get(header::RETRY_AFTER);
@@ -153,6 +154,7 @@ impl Node {
         Err(Error::Refused(Problem {
             status: head.status.as_u16(),
             detail,
+            kind,
             retry_after: retry_after_s.map(Duration::from_secs),
         }))
     }

@@ -1,6 +1,7 @@
 //! `accord tail`: history by pages, then a node's event stream.
 //!
-//! Invariant: each message that is printed has the seq after the one before it, whichever node it came from.
+//! Invariant: each message that is printed has the seq after the one before it, whichever node it came from. The
+//! only exception is a recovery of the channel, which is reported on standard error.
 
 use std::convert::Infallible;
 use std::io;
@@ -47,6 +48,9 @@ pub struct Options {
     /// Begin after this message; 0 is the whole history
     #[arg(long, value_name = "SEQ", conflicts_with = "last")]
     after: Option<u64>,
+    /// The era that --after belongs to (the header Accord-Era); fails if the channel was recovered since
+    #[arg(long, value_name = "ERA", requires = "after")]
+    era: Option<String>,
     /// End at the newest message
     #[arg(long)]
     no_follow: bool,
@@ -57,7 +61,9 @@ pub struct Options {
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
     let channel = options.channel.resolve(nodes).await?;
-    let head = channel.head().await?;
+    channel.learn_era(options.era);
+    let newest = channel.newest().await?;
+    let (head, newest_ms) = newest.map_or((0, 0), |message| (message.seq, message.timestamp));
     let after = options.after.unwrap_or(head.saturating_sub(options.last));
     let is_export = options.no_follow && !io::stdout().is_terminal();
     let mut progress = is_export.then(|| Progress::new("read", head.saturating_sub(after)));
@@ -75,6 +81,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         channel,
         output,
         cursor: head,
+        newest_ms,
         retry: nodes.endless_retry(),
         checked: Instant::now(),
         was_interrupted: false,
@@ -83,7 +90,13 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         let Err(error) = follower.stream().await;
         follower.was_interrupted = true;
         output.check_open()?;
-        follower.retry.after(error).await?;
+        let outcome = match error.is_era_change() {
+            true => follower.change_era().await,
+            false => Err(error),
+        };
+        if let Err(error) = outcome {
+            follower.retry.after(error).await?;
+        }
     }
 }
 
@@ -92,6 +105,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
 enum Event {
     Hello {
         node: u64,
+        era: Option<String>,
     },
     Message(Message),
     Error(Problem),
@@ -104,6 +118,8 @@ struct Follower<'a> {
     output: Output,
     /// The seq of the last message that was printed.
     cursor: u64,
+    /// The newest timestamp that was seen.
+    newest_ms: u64,
     retry: Retry<'a>,
     /// When the node last proved to be working.
     checked: Instant,
@@ -128,6 +144,23 @@ impl Follower<'_> {
         Err(Error::Protocol("an event has no end".to_owned()))
     }
 
+    /// Reports a recovery, and moves the cursor back to the last message that survived it.
+    async fn change_era(&mut self) -> Result<(), Error> {
+        let kept = self.channel.change_era(self.cursor, self.newest_ms).await?;
+        note(&match kept < self.cursor {
+            true => format!(
+                "the channel was recovered: messages {} to {} are lost, and their numbers are used again",
+                kept + 1,
+                self.cursor
+            ),
+            false => {
+                format!("the channel was recovered: any messages that followed {kept} may be lost")
+            }
+        });
+        self.cursor = kept;
+        Ok(())
+    }
+
     async fn next_chunk(&mut self, body: &mut Incoming) -> Result<Bytes, Error> {
         let began = Instant::now();
         while began.elapsed() < SILENCE_MAX {
@@ -150,16 +183,20 @@ impl Follower<'_> {
 
     fn handle(&mut self, event: Event) -> Result<(), Error> {
         match event {
-            Event::Hello { node } if self.was_interrupted => {
-                self.checked = Instant::now();
-                note(&format!(
-                    "continuing on node {node} after message {}",
-                    self.cursor
-                ));
+            Event::Hello { node, era } => {
+                self.channel.learn_era(era);
+                if self.was_interrupted {
+                    self.checked = Instant::now();
+                    note(&format!(
+                        "continuing on node {node} after message {}",
+                        self.cursor
+                    ));
+                }
             }
             Event::Message(message) if message.seq == self.cursor + 1 => {
                 self.output.print(&message, || message.to_text())?;
                 self.cursor = message.seq;
+                self.newest_ms = message.timestamp;
                 self.mark_working();
             }
             Event::Message(message) => {
@@ -169,7 +206,7 @@ impl Follower<'_> {
                 )));
             }
             Event::Error(problem) => return Err(Error::Refused(problem)),
-            Event::Hello { .. } | Event::Other => {}
+            Event::Other => {}
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The frames that a node sends, apart from those of messages, agents and presence, which all sockets share.
 
+use accord_raft::ChannelEra;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -11,20 +12,22 @@ use crate::delivery::encode::MessageView;
 use crate::delivery::encode::write_json;
 use crate::presence::Occupancy;
 
-/// The first frame of a rich socket: the channel's head, which node it is on, and its name in logs.
-pub fn hello(seq: u64, node: u64, session: Uuid) -> Bytes {
+/// The first frame of a rich socket: the channel's head and era, which node it is on, and its name in logs.
+pub fn hello(seq: u64, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
     #[derive(Serialize)]
     struct Hello {
         r#type: &'static str,
         seq: u64,
         node: u64,
         session: Uuid,
+        era: String,
     }
     encode(&Hello {
         r#type: "hello",
         seq,
         node,
         session,
+        era: era.to_string(),
     })
 }
 
@@ -36,18 +39,20 @@ pub fn multiplex_hello(node: u64, session: Uuid, username: &str) -> Bytes {
 }
 
 /// A channel is joined; `seq` is its head.
-pub fn joined(seq: u64, occupancy: Occupancy) -> Bytes {
+pub fn joined(seq: u64, era: ChannelEra, occupancy: Occupancy) -> Bytes {
     #[derive(Serialize)]
     struct Joined {
         r#type: &'static str,
         seq: u64,
         #[serde(flatten)]
         occupancy: Occupancy,
+        era: String,
     }
     encode(&Joined {
         r#type: "joined",
         seq,
         occupancy,
+        era: era.to_string(),
     })
 }
 
@@ -150,9 +155,9 @@ mod tests {
     #[test]
     fn server_frames() {
         golden(
-            &hello(7, 2, ID),
+            &hello(7, ChannelEra::default(), 2, ID),
             "{\"type\":\"hello\",\"seq\":7,\"node\":2,\
-             \"session\":\"00000000-0000-0000-0000-000000000007\"}",
+             \"session\":\"00000000-0000-0000-0000-000000000007\",\"era\":\"0-0\"}",
         );
         let view = MessageView {
             id: ID,

@@ -27,6 +27,7 @@ use accord_raft::names::Username;
 use axum::Extension;
 use axum::extract::Request;
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -39,6 +40,7 @@ use crate::access::Caller;
 use crate::access::Permit;
 use crate::access::rights::Right;
 use crate::access::rights::Scope;
+use crate::api::era;
 use crate::api::extract::ChannelIds;
 use crate::api::problem::Problem;
 use crate::api::problem::Subject;
@@ -67,7 +69,7 @@ const UPGRADE_MAX: Duration = Duration::from_secs(10);
 /// Refused sockets that wait for their client to read why, a second each. More are refused over HTTP.
 static REFUSING: Semaphore = Semaphore::const_new(512);
 
-/// `GET …/connect?username=&after=&receive=`.
+/// `GET …/connect?username=&after=&era=&receive=`.
 pub async fn connect(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -96,10 +98,14 @@ pub async fn connect(
     .await?;
     let slot = slot(&app)?;
     let (mut subscription, head) = match (asked.receive, upgrade.rich) {
-        (true, _) => {
-            let (subscription, head) = subscribe(&app, &channel, asked.after).await?;
-            (Some(subscription), head)
-        }
+        (true, _) => match subscribe(&app, &channel, asked.after, asked.era.as_deref()).await {
+            Ok((subscription, head)) => (Some(subscription), head),
+            // A browser could not read the status.
+            Err(problem) if problem.status() == StatusCode::GONE => {
+                return refuse(&app, upgrade, problem.close()).ok_or(problem);
+            }
+            Err(problem) => return Err(problem),
+        },
         // Only for its hello: this socket receives nothing.
         (false, true) => {
             let head = app.node.head(&channel, Consistency::Stale).await;
@@ -107,16 +113,25 @@ pub async fn connect(
         }
         (false, false) => (None, 0),
     };
+    let era = app.node.era(&channel);
     let (sender, mut out) = (Sender::new(app, asked.username, permit), Vec::new());
     if upgrade.rich {
-        out.push(frames::hello(head, sender.app.node.id(), Uuid::now_v7()));
+        out.push(frames::hello(
+            head,
+            era,
+            sender.app.node.id(),
+            Uuid::now_v7(),
+        ));
         if let Some(subscription) = &mut subscription {
             out.extend(sender.app.hub.with_events(subscription));
             sender.show(subscription);
         }
     }
     let single = Single::new(channel, upgrade.rich, subscription);
-    Ok(accept(upgrade, Session::new(sender, single, out, slot)))
+    let mut response = accept(upgrade, Session::new(sender, single, out, slot));
+    // A plain socket has no hello.
+    era::add_header(&mut response, era);
+    Ok(response)
 }
 
 /// `GET /api/connect?username=`. It speaks `accord.v1` also to a client that has not named the subprotocol.
@@ -208,6 +223,7 @@ pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
 struct Asked {
     username: Username,
     after: Option<u64>,
+    era: Option<String>,
     receive: bool,
 }
 
@@ -217,6 +233,7 @@ impl Asked {
         Ok(Asked {
             username: username(&query, own)?,
             after: query.seq("after")?,
+            era: query.text("era")?.map(str::to_owned),
             receive: query.flag("receive", true)?,
         })
     }

@@ -7,6 +7,9 @@ use uuid::Uuid;
 use crate::parse::object;
 use crate::parse::parse_id;
 
+/// A join keeps its era in memory while it waits. No real one is this long.
+const ERA_BYTES_MAX: usize = 128;
+
 /// What a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -23,6 +26,7 @@ pub enum Request {
     Join {
         server: Uuid,
         after: Option<u64>,
+        era: Option<String>,
     },
     Leave,
 }
@@ -97,6 +101,7 @@ struct Address {
     server: Value,
     channel: Value,
     after: Value,
+    era: Value,
 }
 
 /// Reads a frame of a socket of many channels.
@@ -127,9 +132,15 @@ fn join(address: &Address) -> Result<Request, FrameError> {
         let reason = "The field \"after\" must be a number: the seq of a message, or 0.";
         return Err(FrameError::Malformed(reason.to_owned()));
     }
+    let era = address.era.as_str();
+    if era.map_or(!address.era.is_null(), |era| era.len() > ERA_BYTES_MAX) {
+        let reason = "The field \"era\" must be a string, as \"joined\" gave it.";
+        return Err(FrameError::Malformed(reason.to_owned()));
+    }
     Ok(Request::Join {
         server: server.ok_or(FrameError::BadId("server"))?,
         after,
+        era: era.map(str::to_owned),
     })
 }
 

@@ -7,17 +7,21 @@ use accord_raft::Consistency;
 use accord_raft::ReadError;
 
 use super::upgrade::UpgradeError;
+use crate::api::era;
 use crate::api::problem::Problem;
 use crate::api::problem::Subject;
 use crate::app::App;
 use crate::delivery::Subscription;
 
-/// Follows the channel from `after`, or from now on. Answers with the channel's head too.
+/// Follows the channel from `after`, or from now on. Answers with the channel's head too. `era` is the one that
+/// the client expects.
 pub async fn subscribe(
     app: &Arc<App>,
     channel: &Arc<Channel>,
     after: Option<u64>,
+    era: Option<&str>,
 ) -> Result<(Subscription, u64), Problem> {
+    era::check(&app.node, channel, era)?;
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let mut subscription = app
         .hub
@@ -37,6 +41,8 @@ pub async fn subscribe(
             Err(error) => return Err(of_read(error)),
         },
     };
+    // Once more: a repair may have begun during the wait. A later one ends the subscription.
+    era::check(&app.node, channel, era)?;
     let cursor = after.unwrap_or(head);
     // A client that claims to have seen what does not exist has mixed up channels or clusters; waiting
     // for the channel to grow there would silently skip what comes until then.

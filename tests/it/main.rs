@@ -28,6 +28,7 @@ mod costs;
 mod creating;
 mod crowd;
 mod disk;
+mod eras;
 mod events;
 mod fast_path;
 mod full_disk;

@@ -22,6 +22,7 @@ RULES_BEYOND_SCHEMAS = [
     # They depend on the state, or on the clock.
     "beyond the channel's head",
     "The channel's head is",
+    "The channel was recovered",
     "key was used for another request",
     "days ahead",
     # Texts are judged after trimming and normalising, or by their bytes.

@@ -24,6 +24,8 @@ export class Room {
   /** Whether the user has scrolled away from the newest message. */
   isScrolledUp = false;
   historyError = "";
+  /** Why messages may have disappeared. It is shown until the user dismisses it. */
+  warning = "";
   /** @type {Note[]} Each stands after the message with its `seq`. */
   notes = [];
   /** @type {Scheduled[]} */
@@ -50,6 +52,7 @@ export class Room {
       redraw();
     });
     this.channel.on("message", (message) => this.#received(message));
+    this.channel.on("gap", (error) => this.#restarted(error));
     this.channel.on("failed", ({ pending, error }) => {
       const cause = error.problem === "/problems/closed" ? "The session ended." : error.message;
       const verdict = `${error.key ? "May have been sent" : "Not sent"}: ${cause}`;
@@ -163,6 +166,19 @@ export class Room {
     const delivered = new Set(this.channel.state.messages.map(({ id }) => id));
     this.scheduled = scheduled.filter(({ id }) => !delivered.has(id)).sort((a, b) => a.deliver_at - b.deliver_at);
     redraw();
+  }
+
+  /** @param {import("../../accord.js").AccordError} error Why the client loads the channel again. */
+  #restarted({ problem }) {
+    this.warning =
+      problem === "/problems/era-changed"
+        ? "This channel was recovered from an older copy. Recent messages may be lost."
+        : "Some messages of this channel are no longer kept.";
+    // They are placed by `seq`, which may now belong to other messages.
+    this.notes = [];
+    this.historyError = "";
+    this.session.announce(this.warning);
+    this.#loadScheduled().catch(() => {});
   }
 
   /** @param {Message} message */

@@ -4,6 +4,7 @@ import { mapView } from "../cluster/map.js";
 import { nodeList } from "../cluster/nodes.js";
 import { html, nothing, redraw, repeat } from "../ui/draw.js";
 import { minute, number } from "../ui/format.js";
+import { icon } from "../ui/icons.js";
 import { avatar, closeDrawer, failure, iconButton } from "../ui/parts.js";
 import { composerView } from "./composer.js";
 import { messagesView } from "./messages.js";
@@ -37,7 +38,7 @@ export function chatView(app, room) {
           <div class="log-start stack">${start(app, room, name)}</div>
           <div>${messagesView(room)}</div>
         </div>
-        ${composerView(app, room)}
+        ${warning(room)}${composerView(app, room)}
       </div>
       <section id="details" class="details drawer" popover aria-label="About this channel" tabindex="0">
         ${closeDrawer("details")}${nodes(app)}${presence(room)}${scheduled(room)}
@@ -68,6 +69,19 @@ function start({ session, directory, monitor }, room, name) {
     <p class="muted">
       ${session.site.settings.dev ? tour : "This is the beginning of the channel."}
       ${directory.commands?.length ? html`Type <code>/</code> to ask an agent.` : nothing}
+    </p>`;
+}
+
+/** @param {Room} room */
+function warning(room) {
+  if (!room.warning) return nothing;
+  const dismiss = () => {
+    room.warning = "";
+    redraw();
+  };
+  return html`
+    <p class="notice warn">
+      ${icon("alert")}<span class="grow">${room.warning}</span>${iconButton("close", "Dismiss warning", dismiss)}
     </p>`;
 }
 

@@ -3,20 +3,18 @@
 import { applyDelta, applyPresence, TYPING_INTERVAL_MS, Typists } from "./activity.js";
 import { Emitter } from "./emitter.js";
 import { AccordError, checkArgument, checkIntegers, parseId } from "./error.js";
-import { request } from "./rest.js";
-import { Subscription } from "./subscription.js";
+import { exchange, request } from "./rest.js";
+import { PAGE_MAX, Subscription } from "./subscription.js";
 
 /** @import { ChannelOptions, ChannelState, Message, Pending, RequestOptions, Scheduled } from "./types.js" */
-
-/** The most messages that a node returns at once. */
-export const PAGE_MAX = 1_000;
 
 /**
  * @typedef {object} ChannelEvents
  * @property {Message} message Each message once and in order: those of `history`, then all later ones.
  * @property {ChannelState} state
  * @property {{pending: Pending, error: AccordError}} failed A send was given up, a restored one too.
- * @property {AccordError} gap Missed messages are no longer kept; the channel begins anew.
+ * @property {AccordError} gap Missed messages are no longer kept, or the channel was recovered
+ *   (`/problems/era-changed`) and has lost some. `state.messages` begins anew.
  */
 
 /**
@@ -63,13 +61,13 @@ export class Channel extends Emitter {
     this.#keep = options.keep ?? PAGE_MAX;
     const target = { ...options, server, channel: id, storage: host.settings.storage };
     this.#subscription = new Subscription(host.connection, target, {
-      latest: (limit) => this.#page(`limit=${limit}`),
+      page: (query, era) => this.#page(query, era),
       update: (change) => this.#update(change),
       deliver: (messages) => this.#deliver(messages),
       activity: (frame) => this.#activity(frame),
       failed: (pending, error) => this.emit("failed", { pending, error }),
       gap: (error) => {
-        this.#update({ messages: [] });
+        this.#update({ messages: [], era: undefined });
         this.emit("gap", error);
       },
     });
@@ -137,7 +135,7 @@ export class Channel extends Emitter {
    * @returns {Promise<T>}
    */
   request(path, options = {}) {
-    return request(this.#host.settings, `/api/servers/${this.server}/channels/${this.id}${path}`, options);
+    return request(this.#host.settings, this.#path + path, options);
   }
 
   /** Undoes one `accord.channel()`; the last one closes the channel. Pending messages are still sent. */
@@ -145,6 +143,10 @@ export class Channel extends Emitter {
     if (this.#isClosed || !this.#host.release()) return;
     this.#update({ status: "closed", error: undefined });
     this.#subscription.leave();
+  }
+
+  get #path() {
+    return `/api/servers/${this.server}/channels/${this.id}`;
   }
 
   get #isClosed() {
@@ -162,18 +164,22 @@ export class Channel extends Emitter {
     // Raised first, so that new messages do not push out the one that the page must connect to.
     this.#keep = Math.max(this.#keep, this.#state.messages.length + limit + PAGE_MAX);
     const before = this.#firstSeq;
-    const older = await this.#page(`limit=${limit}&before=${before}`);
-    if (before !== this.#firstSeq) return [];
+    const { era } = this.#subscription;
+    const { messages: older } = await this.#page(`limit=${limit}&before=${before}`, era);
+    if (before !== this.#firstSeq || era !== this.#subscription.era) return [];
     this.#update({ messages: [...older, ...this.#state.messages] });
     return older;
   }
 
   /**
    * @param {string} query
-   * @returns {Promise<Message[]>}
+   * @param {string} [known] The era that the query's numbers belong to.
+   * @returns {Promise<import("./subscription.js").Page>}
    */
-  async #page(query) {
-    return (await this.request(`/messages?${query}`)).reverse();
+  async #page(query, known) {
+    const path = `${this.#path}/messages?${query}${known ? `&era=${encodeURIComponent(known)}` : ""}`;
+    const { body, era } = await exchange(this.#host.settings, path, {});
+    return { messages: body.reverse(), era };
   }
 
   /** @param {Message[]} messages */

@@ -1,9 +1,10 @@
-import { Channel, PAGE_MAX } from "./channel.js";
+import { Channel } from "./channel.js";
 import { Connection } from "./connection.js";
 import { Emitter } from "./emitter.js";
 import { checkArgument, checkIntegers, parseId } from "./error.js";
 import { Nodes } from "./nodes.js";
 import { request } from "./rest.js";
+import { PAGE_MAX } from "./subscription.js";
 import { Tokens } from "./tokens.js";
 
 /** @import { ChannelInfo, ChannelOptions, ConnectionState, Options, RequestOptions, ServerInfo } from "./types.js" */
@@ -59,7 +60,8 @@ export class Accord extends Emitter {
    */
   channel(serverId, channelId, options = {}) {
     const [server, id] = [serverId, channelId].map(parseId);
-    const { after, history, keep } = options;
+    const { after, era, history, keep } = options;
+    checkArgument(era === undefined || typeof era === "string", "era must be a string.");
     checkIntegers({ after }, 0);
     checkIntegers({ history }, 0, PAGE_MAX);
     checkIntegers({ keep }, 1);

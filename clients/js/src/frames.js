@@ -11,7 +11,7 @@
  * @typedef {{channel?: string, nonce?: string} & (
  *   | {type: "hello", node: number, username: string}
  *   | {type: "expiring", in_ms: number}
- *   | {type: "joined", seq: number} & Presence
+ *   | {type: "joined", seq: number, era?: string} & Presence
  *   | {type: "left"} & (Problem | {status?: undefined})
  *   | {type: "error"} & Problem
  *   | {type: "message" | "ack"} & Message

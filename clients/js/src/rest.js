@@ -16,6 +16,16 @@ const RETRY_AFTER_MS_MAX = 10_000;
  * @param {import("./types.js").RequestOptions} options
  */
 export async function request(settings, path, options) {
+  return (await exchange(settings, path, options)).body;
+}
+
+/**
+ * Like `request`, and returns the header `Accord-Era` too.
+ * @param {import("./connection.js").Settings} settings
+ * @param {string} path
+ * @param {import("./types.js").RequestOptions} options
+ */
+export async function exchange(settings, path, options) {
   // Anything else could extend the host's name, and send the token there.
   checkArgument(path[0] === "/", 'A path must begin with "/".');
   const { signal = new AbortController().signal } = options;
@@ -46,8 +56,8 @@ async function tryNodes(settings, path, init, signal, onFailure) {
     if (token) init.headers.set("Authorization", `Bearer ${token}`);
     const [url] = nodes.urls;
     const deadline = AbortSignal.any([signal, AbortSignal.timeout(settings.timeoutMs + LEADER_WAIT_MS)]);
-    const { body, error, retryAfterMs = 0 } = await attempt(url + path, { ...init, signal: deadline });
-    if (!error) return body;
+    const { body, era, error, retryAfterMs = 0 } = await attempt(url + path, { ...init, signal: deadline });
+    if (!error) return { body, era };
     onFailure(error);
     signal.throwIfAborted();
     if (error.status === 401 && mayRenew) {
@@ -94,7 +104,7 @@ async function attempt(url, init) {
     const { ok, status, headers } = response;
     const text = await response.text();
     const body = text && headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text || undefined;
-    if (ok) return { body };
+    if (ok) return { body, era: headers.get("Accord-Era") ?? undefined };
     return {
       error: new AccordError(body?.message ?? `The node answered ${status}.`, status, body?.type),
       retryAfterMs: Number(headers.get("Retry-After")) * 1000 || 0,

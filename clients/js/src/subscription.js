@@ -1,7 +1,7 @@
 // The protocol of one channel: joining, resuming and sending.
 //
-// Invariants: a message is delivered only if it directly follows the cursor. Only the outbox's first
-// message is under way, since a node that refuses one send still accepts the next.
+// Invariants: a message is delivered only if it directly follows the cursor, in the cursor's era.
+// Only the outbox's first message is under way, since a node that refuses one send still accepts the next.
 
 import { STATUS_CODES } from "./connection.js";
 import { AccordError, errorOf, withKey } from "./error.js";
@@ -12,9 +12,11 @@ import { Saved } from "./saved.js";
 /** @import { ServerFrame } from "./frames.js" */
 /** @import { ChannelOptions, ChannelState, Message, Pending, Store } from "./types.js" */
 
+/** @typedef {{messages: Message[], era?: string}} Page Oldest first. */
+
 /**
  * @typedef {object} Owner
- * @property {(limit: number) => Promise<Message[]>} latest Reads history, oldest first.
+ * @property {(query: string, era?: string) => Promise<Page>} page Reads history.
  * @property {(change: Partial<ChannelState>) => void} update
  * @property {(messages: Message[]) => void} deliver
  * @property {(frame: ServerFrame) => void} activity
@@ -22,19 +24,25 @@ import { Saved } from "./saved.js";
  * @property {(error: AccordError) => void} gap
  */
 
+/** The most messages that a node returns at once. */
+export const PAGE_MAX = 1_000;
 /** After so many failures in a row the node is suspected rather than the cluster. */
 const FAILURES_PER_NODE = 2;
 
 export class Subscription {
   /** @type {number | undefined} The last `seq` that was delivered or skipped. */
   cursor;
+  /** @type {string | undefined} The era of the cursor. Nodes of an older version give none. */
+  era;
+  /** @type {Message | undefined} The last message that was delivered. */
+  #last;
   #connection;
   #target;
   #owner;
   #outbox = new Outbox();
   #retry = new Timer();
   #failures = 0;
-  /** @type {{nonce: string, after?: number} | undefined} The latest join on this socket. */
+  /** @type {{nonce: string, after?: number, era?: string} | undefined} The latest join on this socket. */
   #attempt;
   #isJoined = false;
   #isSending = false;
@@ -50,6 +58,7 @@ export class Subscription {
     this.#target = target;
     this.#owner = owner;
     this.cursor = target.after;
+    if (target.after !== undefined) this.era = target.era;
   }
 
   start() {
@@ -126,27 +135,54 @@ export class Subscription {
 
   async #join() {
     const { server, channel, history } = this.#target;
-    const attempt = { nonce: randomKey(), after: this.cursor };
+    const attempt = { nonce: randomKey(), after: this.cursor, era: this.era };
     this.#attempt = attempt;
-    if (history && this.cursor === undefined) {
-      const page = await this.#owner.latest(history).catch((/** @type {AccordError} */ error) => error);
+    if (this.#needsHistory) {
+      const reading = history ? this.#owner.page(`limit=${history}`) : this.#findKept();
+      const page = await reading.catch((/** @type {AccordError} */ error) => error);
       if (attempt !== this.#attempt) return;
-      if (!Array.isArray(page)) return this.#interrupted(page);
-      this.#deliver(page);
+      if (page instanceof Error) return this.#interrupted(page);
+      this.era = page.era;
+      if (history) this.#deliver(page.messages);
+      else this.cursor = page.messages.at(-1)?.seq ?? 0;
       attempt.after = this.cursor;
+      attempt.era = this.era;
     }
     this.#connection.send({ type: "join", server, channel, ...attempt });
   }
 
+  /** Whether the cursor has to be read from the history before a join. */
+  get #needsHistory() {
+    return this.cursor === undefined && Boolean(this.#target.history || this.#last);
+  }
+
+  /**
+   * Finds the page that ends with the last delivered message that a recovery has kept. Messages of the new
+   * era were stamped later than all that were delivered.
+   * @returns {Promise<Page>}
+   */
+  async #findKept() {
+    const { seq, timestamp } = /** @type {Message} */ (this.#last);
+    /** @type {Page} */
+    let page = { messages: [] };
+    for (;;) {
+      const before = page.messages[0]?.seq ?? seq + 1;
+      page = await this.#owner.page(`limit=${PAGE_MAX}&before=${before}`, page.era);
+      const kept = page.messages.filter((message) => message.timestamp <= timestamp);
+      if (kept.length > 0 || page.messages.length === 0) return { ...page, messages: kept };
+    }
+  }
+
   /** @param {ServerFrame & {type: "joined"}} frame */
-  #joined({ seq, count, users }) {
+  #joined({ seq, count, users, era = this.era }) {
     // After a quick leave and join, the first `joined` answers the earlier join. It must neither
     // replace the history that is being read, nor leave a hole before the place where the later one begins.
-    if (!this.#attempt || (this.#target.history && this.cursor === undefined)) return;
+    if (!this.#attempt || this.#needsHistory || era !== (this.era ?? era)) return;
+    this.era = era;
     this.cursor ??= seq;
     if (this.#attempt.after === undefined && seq > this.cursor) return this.#rejoin();
     this.#isJoined = true;
-    this.#owner.update({ status: "joined", error: undefined, presence: { count, users }, answers: [] });
+    this.#owner.update({ status: "joined", era, error: undefined, presence: { count, users }, answers: [] });
     this.#flush();
   }
 
@@ -158,7 +194,8 @@ export class Subscription {
 
   /** @param {Message[]} messages */
   #deliver(messages) {
-    this.cursor = messages.at(-1)?.seq ?? 0;
+    this.#last = messages.at(-1);
+    this.cursor = this.#last?.seq ?? 0;
     if (!this.#isSending) this.#failures = 0;
     this.#owner.deliver(messages);
   }
@@ -166,7 +203,11 @@ export class Subscription {
   /** @param {AccordError} error Why the join failed, or the node ended the subscription. */
   #interrupted(error) {
     if (error.status === 410) {
-      this.cursor = undefined;
+      const isRecovery = error.problem === "/problems/era-changed";
+      // The beginning is the same in every era.
+      if (!isRecovery || this.cursor !== 0 || this.#target.history) this.cursor = undefined;
+      if (!isRecovery) this.#last = undefined;
+      this.era = undefined;
       this.#owner.gap(error);
     } else if (!mayPass(error)) {
       return this.#close(error, error.status === 401);

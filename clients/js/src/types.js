@@ -74,6 +74,7 @@
  * @typedef {object} ChannelOptions Without `history` and `after`, only new messages arrive.
  * @property {number} [history] Begin with so many of the latest messages, 1,000 at most.
  * @property {number} [after] Begin after this `seq`. Wins over `history`.
+ * @property {string} [era] The `state.era` that `after` belongs to. If it has changed, `gap` is emitted.
  * @property {number} [keep] Bound of `state.messages`, which `loadOlder` raises. Default: 1,000.
  */
 
@@ -82,6 +83,7 @@
  * @property {"joining" | "joined" | "closed"} status `closed` is final.
  * @property {import("./error.js").AccordError} [error] Why it is closed, or why joining or sending stalls.
  * @property {readonly Message[]} messages Oldest first, without gaps.
+ * @property {string} [era] Changes when a recovery may have reused numbers. Store it with a `seq`.
  * @property {boolean} hasOlder Whether `loadOlder` has more.
  * @property {readonly Pending[]} pending In sending order, with those restored from storage.
  * @property {Presence} presence

@@ -43,7 +43,7 @@ async def test_a_refused_send_does_not_stop_the_next(channel):
 
 async def test_a_slow_reader_loses_no_message_and_delays_no_other(channel, monkeypatch):
     monkeypatch.setattr("accord_client._feed.EVENTS_MAX", 5)
-    monkeypatch.setattr("accord_client._async.PAGE_ITEMS", 7)
+    monkeypatch.setattr("accord_client._history.PAGE_ITEMS", 7)
     async with channel.subscribe() as slow, channel.subscribe() as fast:
         sent = []
         for number in range(30):

@@ -89,7 +89,11 @@ impl Joined {
         // Before the users are listed, so that no change falls between.
         let deltas = sender.app.hub.with_events(&mut subscription);
         sender.show(&mut subscription);
-        out.push(named(&frames::joined(head, subscription.occupancy()), id));
+        let era = sender.app.node.era(subscription.channel());
+        out.push(named(
+            &frames::joined(head, era, subscription.occupancy()),
+            id,
+        ));
         out.extend(deltas);
         let index = self
             .channels

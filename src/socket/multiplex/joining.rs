@@ -69,6 +69,7 @@ pub struct Join {
     pub server: Uuid,
     pub channel: Uuid,
     pub after: Option<u64>,
+    pub era: Option<String>,
     pub nonce: Option<String>,
 }
 
@@ -225,7 +226,7 @@ impl Join {
         let channel = app.node.channel(self.server, self.channel).await;
         let channel =
             channel.map_err(|error| Failure::Other(Problem::of_read(error, Subject::Channel)))?;
-        subscribe(app, &channel, self.after)
+        subscribe(app, &channel, self.after, self.era.as_deref())
             .await
             .map_err(Failure::Other)
     }

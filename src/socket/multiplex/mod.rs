@@ -100,12 +100,13 @@ impl Multiplex {
                 );
                 Err(Problem::new(Kind::TooManyChannels, detail))
             }
-            (Request::Join { server, after }, None) => self.joining.begin(
+            (Request::Join { server, after, era }, None) => self.joining.begin(
                 sender,
                 Join {
                     server,
                     channel,
                     after,
+                    era,
                     nonce: nonce.clone(),
                 },
                 channels,

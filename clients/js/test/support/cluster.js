@@ -1,6 +1,6 @@
 // A real cluster of the program that $ACCORD names, on free ports and in a temporary folder.
 
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { createHmac, randomBytes, randomInt, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -97,6 +97,28 @@ class Cluster {
     return this.request(`${channel.path}/messages?after=0&limit=1000`);
   }
 
+  /** Stops node 2 once it has all that the channel holds now. */
+  async makeLag(channel) {
+    const headers = this.secret && { Authorization: `Bearer ${this.token("sample-reader")}` };
+    const read = () => fetch(`${this.node(2).url}${channel.path}/messages`, { headers });
+    await until("node 2 to catch up", async () => (await read()).ok);
+    await this.node(2).kill("SIGTERM");
+  }
+
+  /** Destroys nodes 1 and 3, and recovers from node 2. `meanwhile` runs before node 3 returns. */
+  async recover(meanwhile) {
+    for (const id of [1, 3]) {
+      await this.node(id).kill();
+      rmSync(join(this.folder, String(id)), { recursive: true });
+    }
+    this.node(2).run("recover", "--yes");
+    this.node(1).run("rejoin");
+    await Promise.all([this.node(1).start(), this.node(2).start()]);
+    await meanwhile();
+    this.node(3).run("rejoin");
+    await this.node(3).start();
+  }
+
   async heal() {
     await Promise.all(this.nodes.map((node) => node.start()));
   }
@@ -135,6 +157,10 @@ class Node {
     if (!this.#child) return;
     this.#child.kill(signal);
     await once(this.#child, "close");
+  }
+
+  run(command, ...flags) {
+    execFileSync(process.env.ACCORD, [command, "--config", this.file, "--node", this.id, ...flags]);
   }
 
   freeze() {

@@ -4,6 +4,7 @@ from ._async import AsyncAccord, AsyncChannel
 from ._errors import (
     AccordError,
     ClosedError,
+    EraChangedError,
     ForbiddenError,
     GoneError,
     NotFoundError,
@@ -35,6 +36,7 @@ __all__ = [
     "ChannelInfo",
     "ClosedError",
     "Connection",
+    "EraChangedError",
     "Event",
     "ForbiddenError",
     "GoneError",

@@ -9,13 +9,13 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from os import PathLike
 from typing import Self
-from urllib.parse import urlencode
 from uuid import uuid4
 from weakref import WeakValueDictionary
 
 from ._errors import AccordError, NotFoundError, UnavailableError
 from ._feed import Inbox
-from ._http import PAGE_ITEMS, Http
+from ._history import History
+from ._http import Http
 from ._models import ChannelInfo, Message, ServerInfo
 from ._retry import Nodes
 from ._socket import Socket
@@ -118,6 +118,7 @@ class AsyncChannel:
         self._socket = socket
         self._username = username
         self._path = f"/api/servers/{server_id}/channels/{channel_id}/messages"
+        self._history = History(http, self._path)
         self._sending = asyncio.Lock()
 
     async def send(
@@ -140,35 +141,43 @@ class AsyncChannel:
         return Message.from_json(posted)
 
     async def history(
-        self, *, before: int | None = None, after: int | None = None, limit: int = 50
+        self,
+        *,
+        before: int | None = None,
+        after: int | None = None,
+        limit: int = 50,
+        era: str | None = None,
     ) -> list[Message]:
         """Up to 1,000 messages, oldest first: the newest ones, or those before or after a seq."""
-        given = {"before": before, "after": after, "limit": limit}
-        query = urlencode({name: value for name, value in given.items() if value is not None})
-        page = await self._http.get(f"{self._path}?{query}")
-        return sorted(map(Message.from_json, page), key=lambda message: message.seq)
+        page = await self._history.read(before=before, after=after, limit=limit, era=era)
+        return page.messages
 
-    async def messages(self, *, after: int | None = None) -> AsyncGenerator[Message, None]:
-        """Every message after a seq (default: from the start of the loop), once and in order."""
-        async with self.subscribe(after=after) as events:
+    async def messages(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> AsyncGenerator[Message, None]:
+        """Every message after a seq (default: from the start of the loop), once and in order.
+
+        Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
+        """
+        async with self.subscribe(after=after, era=era) as events:
             async for event in events:
                 if isinstance(event, Message):
                     yield event
 
     @asynccontextmanager
-    async def subscribe(self, *, after: int | None = None) -> AsyncIterator[AsyncSubscription]:
+    async def subscribe(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> AsyncIterator[AsyncSubscription]:
         """Like `messages`, with all other events. The channel is joined when the block begins."""
-        newest = await self.history(limit=1)
-        head = newest[0].seq if newest else 0
+        newest = await self._history.read(limit=1, era=era)
+        head = newest.messages[0].seq if newest.messages else 0
         if after is None:
             after = head
         elif not 0 <= after <= head:
             raise ValueError(f"after={after} is not between 0 and the channel's last seq, {head}")
         inbox = Inbox()
         feed = self._socket.attach(self.server_id, self.id, inbox)
-        subscription = AsyncSubscription(
-            feed, inbox, after, lambda seq: self.history(after=seq, limit=PAGE_ITEMS)
-        )
+        subscription = AsyncSubscription(feed, inbox, self._history, after, newest)
         try:
             await self._wait_joined(inbox)
             yield subscription

@@ -4,6 +4,7 @@ import json
 
 from ._models import Json
 
+ERA_CHANGED = "/problems/era-changed"
 # How much is kept of an error page that is not Accord's.
 _EXCERPT_BYTES_MAX = 200
 # The client broke the protocol, and would do so again on a new socket.
@@ -38,6 +39,17 @@ class NotFoundError(AccordError):
 
 class GoneError(AccordError):
     """The next message is no longer kept."""
+
+
+class EraChangedError(GoneError):
+    """The channel was recovered: messages may be lost, and their numbers reused.
+
+    A subscription that raises it stays usable. `after` and `era` say where it continues: after the
+    last of its messages that was kept. They are None if a call was given an outdated `era`.
+    """
+
+    after: int | None = None
+    era: str | None = None
 
 
 class ClosedError(AccordError):
@@ -85,4 +97,6 @@ def _from_status(status: int, detail: str, problem: str | None = None) -> Accord
     if problem == "/problems/too-many-jobs":
         # Waiting would hold up the channel's later sends, even the `/cancel` that makes room.
         return AccordError(detail, status, problem)
+    if problem == ERA_CHANGED:
+        return EraChangedError(detail, status, problem)
     return _BY_STATUS.get(status, AccordError)(detail, status, problem)

@@ -23,6 +23,10 @@ class Inbox:
         self.events.append(event)
         self.changed.set()
 
+    def drop_messages(self) -> None:
+        others = (event for event in self.events if not isinstance(event, Message))
+        self.events = deque(others, maxlen=EVENTS_MAX)
+
     def fail(self, error: Exception) -> None:
         self.error = error
         self.changed.set()
@@ -33,8 +37,9 @@ class Feed:
         self.server = server
         self.channel = channel
         self.inboxes: set[Inbox] = set()
-        # The highest seq that is known to exist.
+        # The highest seq that is known to exist. It belongs to `era`, as all queued messages do.
         self.head = 0
+        self.era: str | None = None
         self.node: int | None = None
         self.presence = Presence(0, frozenset())
         self.join_backoff = Backoff()
@@ -54,6 +59,7 @@ class Feed:
     def handle(self, frame: Json, node: int | None) -> None:
         match frame["type"]:
             case "joined":
+                self._set_era(frame.get("era", self.era))
                 self.head = max(self.head, frame["seq"])
                 self.join_backoff = Backoff()
                 self.join_failures = 0
@@ -74,6 +80,13 @@ class Feed:
                 if users != before:
                     self.presence = Presence(len(users), users)
                     self._publish(self.presence)
+
+    def _set_era(self, era: str | None) -> None:
+        if self.era not in (None, era):
+            self.head = 0
+            for inbox in self.inboxes:
+                inbox.drop_messages()
+        self.era = era
 
     def _replace_presence(self, frame: Json) -> None:
         users = frame.get("users")

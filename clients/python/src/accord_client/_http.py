@@ -36,9 +36,10 @@ class Http:
     async def close(self) -> None:
         await self._client.aclose()
 
-    async def get(self, path: str) -> list[Json]:
-        items: list[Json] = _json(await self._request(path))
-        return items
+    async def get_messages(self, path: str) -> tuple[list[Json], str | None]:
+        """A page of messages and its era, which a node of an older version does not give."""
+        response = await self._request(path)
+        return _json(response), response.headers.get("Accord-Era")
 
     async def get_all_pages(self, path: str) -> list[Json]:
         items: list[Json] = []

@@ -38,10 +38,12 @@ class Backoff:
     def __init__(self) -> None:
         self._limit = _BACKOFF_S_FIRST
 
-    def delay(self, error: UnavailableError) -> float:
+    def delay(self, error: AccordError) -> float:
         jitter = random.uniform(0, self._limit)
         self._limit = min(self._limit * 2, _BACKOFF_S_MAX)
-        return jitter + (error.retry_after if error.status == 429 else 0)
+        if isinstance(error, UnavailableError) and error.status == 429:
+            return jitter + error.retry_after
+        return jitter
 
 
 class Retry:

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from websockets.asyncio.client import ClientConnection
 
-from ._errors import UnauthenticatedError, UnavailableError, from_frame
+from ._errors import EraChangedError, UnauthenticatedError, UnavailableError, from_frame
 from ._feed import Feed
 from ._http import Http
 from ._models import Json
@@ -105,6 +105,10 @@ class Session:
         if isinstance(error, UnauthenticatedError):
             raise error
         feed.set_node(None)
+        if isinstance(error, EraChangedError):
+            # The subscriptions learn of it from the era of the next `joined`.
+            self._tasks.create_task(self._join_later(feed, feed.join_backoff.delay(error)))
+            return
         if isinstance(error, UnavailableError):
             if error.status != 429:
                 feed.join_failures += 1

@@ -2,33 +2,36 @@
 
 The socket brings live messages only. Whatever lies between the cursor and them is read from the
 history, be it after a late start, a reconnect or slow reading. So one rule keeps the promise: a
-message is returned only if its seq follows the cursor.
+message is returned only if its seq follows the cursor, in the cursor's era.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
 from typing import Self
 
-from ._errors import ClosedError, GoneError, UnavailableError
+from ._errors import ERA_CHANGED, ClosedError, EraChangedError, GoneError, UnavailableError
 from ._feed import Feed, Inbox
+from ._history import History, Page
 from ._models import Event, Message, Presence
+
+# Between reads of the history while the socket is still on a node of an earlier era.
+_STALE_FEED_S = 1.0
 
 
 class AsyncSubscription:
     """A channel's events, from `AsyncChannel.subscribe`. Iteration ends when the client closes."""
 
     def __init__(
-        self,
-        feed: Feed,
-        inbox: Inbox,
-        after: int,
-        read_page: Callable[[int], Awaitable[list[Message]]],
+        self, feed: Feed, inbox: Inbox, history: History, after: int, newest: Page
     ) -> None:
         self._feed = feed
         self._inbox = inbox
+        self._history = history
         self._seq = after
-        self._read_page = read_page
+        self._era = newest.era
+        self._newest_ms = newest.messages[-1].timestamp if newest.messages else 0
+        # Raised once, before any message of the new era.
+        self._era_change: EraChangedError | None = None
         self._page: deque[Message] = deque()
         # A task of its own, so that a caller who polls with a short timeout still makes progress.
         self._reading: asyncio.Task[None] | None = None
@@ -39,17 +42,26 @@ class AsyncSubscription:
         return self._seq
 
     @property
+    def era(self) -> str | None:
+        """The era that `seq` belongs to. Store the two together."""
+        return self._era
+
+    @property
     def presence(self) -> Presence:
         """Who is in the channel, as last reported."""
         return self._feed.presence
 
     async def get(self, timeout: float | None = None) -> Event:
-        """The next event. Raises TimeoutError if none comes in time; cancelling loses none."""
+        """The next event. Raises TimeoutError if none comes in time; cancelling loses none.
+
+        Raises EraChangedError once after a recovery. The next call continues in the new era.
+        """
         async with asyncio.timeout(timeout):
             while (event := self._take()) is None:
                 if self._inbox.error:
                     raise self._inbox.error
-                if self._feed.head > self._seq and self._reading is None:
+                is_behind = self._feed.head > self._seq or not self._shares_era()
+                if is_behind and self._reading is None:
                     self._reading = asyncio.create_task(self._catch_up(self._seq))
                 self._inbox.changed.clear()
                 await self._inbox.changed.wait()
@@ -69,7 +81,16 @@ class AsyncSubscription:
         if self._reading:
             self._reading.cancel()
 
+    def _shares_era(self) -> bool:
+        self._era = self._era or self._feed.era
+        return self._feed.era in (None, self._era)
+
     def _take(self) -> Event | None:
+        if error := self._era_change:
+            self._era_change = None
+            raise error
+        if not self._shares_era():
+            self._inbox.drop_messages()
         while queue := self._page or self._inbox.events:
             event = queue[0]
             if not isinstance(event, Message):
@@ -79,15 +100,16 @@ class AsyncSubscription:
             queue.popleft()
             if event.seq == self._seq + 1:
                 self._seq = event.seq
+                self._newest_ms = max(self._newest_ms, event.timestamp)
                 return event
         return None
 
     async def _catch_up(self, after: int) -> None:
         try:
-            page = await self._read_page(after)
-            if not page or page[0].seq != after + 1:
-                raise GoneError(f"message {after + 1} is no longer kept", 410)
-            self._page.extend(page)
+            try:
+                await self._read_page(after)
+            except EraChangedError:
+                await self._change_era()
         except UnavailableError:
             pass  # A subscription outlasts any outage: `get` starts the next attempt.
         except Exception as error:
@@ -95,3 +117,20 @@ class AsyncSubscription:
         finally:
             self._reading = None
             self._inbox.changed.set()
+
+    async def _read_page(self, after: int) -> None:
+        must_exist = self._shares_era() and self._feed.head > after
+        messages = (await self._history.read(after=after, era=self._era)).messages
+        if messages and messages[0].seq == after + 1:
+            self._page.extend(messages)
+        elif messages or must_exist:
+            raise GoneError(f"message {after + 1} is no longer kept", 410)
+        else:
+            await asyncio.sleep(_STALE_FEED_S)
+
+    async def _change_era(self) -> None:
+        self._seq, self._era = await self._history.find_kept(self._seq, self._newest_ms)
+        detail = f"the channel was recovered; messages after {self._seq} may be lost"
+        error = EraChangedError(detail, 410, ERA_CHANGED)
+        error.after, error.era = self._seq, self._era
+        self._era_change = error

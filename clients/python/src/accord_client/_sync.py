@@ -80,20 +80,33 @@ class Channel:
         )
 
     def history(
-        self, *, before: int | None = None, after: int | None = None, limit: int = 50
+        self,
+        *,
+        before: int | None = None,
+        after: int | None = None,
+        limit: int = 50,
+        era: str | None = None,
     ) -> list[Message]:
         """Up to 1,000 messages, oldest first: the newest ones, or those before or after a seq."""
-        return self._loop.run(self._channel.history(before=before, after=after, limit=limit))
+        reading = self._channel.history(before=before, after=after, limit=limit, era=era)
+        return self._loop.run(reading)
 
-    def messages(self, *, after: int | None = None) -> Generator[Message, None, None]:
-        """Every message after a seq (default: from the start of the loop), once and in order."""
-        with self.subscribe(after=after) as events:
+    def messages(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> Generator[Message, None, None]:
+        """Every message after a seq (default: from the start of the loop), once and in order.
+
+        Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
+        """
+        with self.subscribe(after=after, era=era) as events:
             yield from (event for event in events if isinstance(event, Message))
 
     @contextmanager
-    def subscribe(self, *, after: int | None = None) -> Iterator["Subscription"]:
+    def subscribe(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> Iterator["Subscription"]:
         """Like `messages`, with all other events. The channel is joined when the block begins."""
-        context = self._channel.subscribe(after=after)
+        context = self._channel.subscribe(after=after, era=era)
         subscription = self._loop.run(context.__aenter__())
         try:
             yield Subscription(self._loop, subscription)
@@ -118,6 +131,11 @@ class Subscription:
     def seq(self) -> int:
         """The seq of the last message returned: the `after` with which to continue later."""
         return self._subscription.seq
+
+    @property
+    def era(self) -> str | None:
+        """The era that `seq` belongs to. Store the two together."""
+        return self._subscription.era
 
     @property
     def presence(self) -> Presence:

@@ -1,0 +1,41 @@
+//! Eras at the edge. A recovery can reuse a channel's sequence numbers, so a client names the era that its numbers
+//! belong to, and is refused if the channel is in another one (docs/protocol.md).
+
+use accord_raft::Channel;
+use accord_raft::ChannelEra;
+use accord_raft::Node;
+use axum::http::HeaderName;
+use axum::http::HeaderValue;
+use axum::response::Response;
+
+use super::problem::Kind;
+use super::problem::Problem;
+
+const ACCORD_ERA: HeaderName = HeaderName::from_static("accord-era");
+
+/// Returns the channel's era, unless the client expects another one.
+pub fn check(
+    node: &Node,
+    channel: &Channel,
+    expected: Option<&str>,
+) -> Result<ChannelEra, Problem> {
+    let era = node.era(channel);
+    match expected {
+        // Short enough for the reason of a close frame.
+        Some(expected) if expected != era.to_string() => Err(Problem::new(
+            Kind::EraChanged,
+            "The channel was recovered: messages may be lost and their numbers reused. Load it again.",
+        )),
+        Some(_) | None => Ok(era),
+    }
+}
+
+/// Whether the channel has never been recovered, so that a seq alone identifies a message.
+pub fn is_first(era: ChannelEra) -> bool {
+    era == ChannelEra::default()
+}
+
+pub fn add_header(response: &mut Response, era: ChannelEra) {
+    let value = HeaderValue::try_from(era.to_string()).expect("an era is visible ASCII");
+    response.headers_mut().insert(ACCORD_ERA, value);
+}
