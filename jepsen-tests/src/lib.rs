@@ -19,6 +19,7 @@ pub mod checker;
 pub mod cli;
 mod client;
 mod cluster;
+pub mod flood;
 pub mod history;
 pub mod nemesis;
 pub mod report;

@@ -13,8 +13,12 @@
 mod clocks;
 mod doze;
 mod minority;
+mod overload;
+mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod scenario;
+mod slow_nodes;
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};

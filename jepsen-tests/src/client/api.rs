@@ -145,6 +145,24 @@ impl Api {
         })
     }
 
+    /// A new server of this name with `count` new channels.
+    pub async fn new_channels(
+        &self,
+        name: &str,
+        count: usize,
+    ) -> Result<Vec<ChannelRef>, ApiError> {
+        let server = self.create_server(name).await?.id;
+        let mut channels = Vec::with_capacity(count);
+        for number in 0..count {
+            let name = format!("channel {number}");
+            channels.push(ChannelRef {
+                channel: self.create_channel(&server, &name).await?.id,
+                server: server.clone(),
+            });
+        }
+        Ok(channels)
+    }
+
     /// All servers, following every page.
     pub async fn servers(&self) -> Result<Vec<Server>, ApiError> {
         self.all_pages("/api/servers?limit=1000").await

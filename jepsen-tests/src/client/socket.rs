@@ -211,6 +211,16 @@ impl Socket {
         self.send_message(WsMessage::text(text)).await
     }
 
+    /// Sends `count` copies of a text frame with one flush.
+    pub async fn send_copies(&mut self, text: &str, count: usize) -> Result<(), SocketError> {
+        let copies = std::iter::repeat_n(WsMessage::text(text), count);
+        let mut copies = futures_util::stream::iter(copies.map(Ok));
+        tokio::time::timeout(FRAME_MAX, self.stream.send_all(&mut copies))
+            .await
+            .map_err(|_| SocketError::Silent)?
+            .map_err(|error| SocketError::Send(error.to_string()))
+    }
+
     pub async fn send_binary(&mut self, bytes: &[u8]) -> Result<(), SocketError> {
         self.send_message(WsMessage::binary(Bytes::copy_from_slice(bytes)))
             .await

@@ -24,6 +24,7 @@ pub(crate) mod rules;
 pub(crate) mod shim;
 mod sweep;
 mod switch;
+mod timer;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,6 +42,7 @@ use crate::wait::wait_until;
 
 use disk::Disk;
 use network::Network;
+pub use rules::LinkProfile;
 use rules::{Rule, Rules};
 use shim::Shim;
 
@@ -67,6 +69,8 @@ pub struct WorldOptions {
     /// The product. `None` means the file that `ACCORD_BIN` names.
     pub binary: Option<PathBuf>,
     pub network: NetworkKind,
+    /// The profile that all links start with. A plain network ignores it.
+    pub links: LinkProfile,
     /// Each node's data on a file system of its own, if we are root.
     pub own_disks: bool,
     /// Preload the library that bends clocks and breaks syncs, if there is gcc.
@@ -89,6 +93,7 @@ impl WorldOptions {
             seed: 0,
             binary: None,
             network: NetworkKind::Best,
+            links: LinkProfile::default(),
             own_disks: true,
             shim: true,
             raft: RaftOptions::default(),
@@ -227,6 +232,7 @@ impl World {
             probe: tokio::sync::Mutex::new(None),
             home,
         };
+        world.set_all_links(options.links);
         for node in world.cluster.ids() {
             world.cluster.start_node(node)?;
         }
@@ -289,10 +295,51 @@ impl World {
 
     /// From now on nothing travels between this node and the others, until [`World::heal`].
     pub fn cut_off(&self, node: u64) {
-        let links = self.rules().links().into_iter();
-        let own = links.filter(|(from, to)| *from == node || *to == node);
+        let own = self.rules().links_of(node).into_iter();
         self.rules()
             .add(own.map(|link| (link, Rule::CUT)).collect());
+    }
+
+    /// Sets the round trip and bandwidth between two nodes, also for open connections.
+    /// [`World::heal`] does not reset it.
+    pub fn set_link(&self, one: u64, other: u64, profile: LinkProfile) {
+        self.rules().set_profile((one, other), profile);
+        self.rules().set_profile((other, one), profile);
+    }
+
+    /// [`World::set_link`] between `node` and every other node.
+    pub fn set_links_of(&self, node: u64, profile: LinkProfile) {
+        for other in self.cluster.others(node) {
+            self.set_link(node, other, profile);
+        }
+    }
+
+    /// [`World::set_link`] for every pair of nodes.
+    pub fn set_all_links(&self, profile: LinkProfile) {
+        for link in self.rules().links() {
+            self.rules().set_profile(link, profile);
+        }
+    }
+
+    /// Bytes that the other nodes have sent to `node` so far.
+    pub fn bytes_to(&self, node: u64) -> u64 {
+        let mut links = self.rules().links();
+        links.retain(|(_, to)| *to == node);
+        self.rules().counts(&links).bytes
+    }
+
+    /// Bytes that all links have carried so far.
+    pub fn bytes_carried(&self) -> u64 {
+        self.rules().counts(&self.rules().links()).bytes
+    }
+
+    /// Adds `delay` to every fsync of this node, until [`World::heal`]. Returns false if this world
+    /// has no shim.
+    pub fn delay_syncs(&self, node: u64, delay: Duration) -> io::Result<bool> {
+        let Some(shim) = &self.shim else {
+            return Ok(false);
+        };
+        shim.control(node).delay_syncs(delay).map(|()| true)
     }
 
     /// From now on this node's wall clock is so many seconds ahead, until [`World::heal`]. False if there is

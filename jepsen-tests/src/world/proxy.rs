@@ -5,6 +5,9 @@
 //! once the link is whole again, unless the connection was reset; a lost chunk is late by a retransmission. Bytes
 //! from `i` to `j` meet the rule of that link whichever node dialled.
 //!
+//! On a link of limited bandwidth a proxy reads no faster than the link sends, and its sockets buffer
+//! little. So queues build at the sender, as on a real path.
+//!
 //! Invariants: no byte is lost, added or reordered within a connection; what a proxy holds back is
 //! bounded, and beyond that its sender waits.
 
@@ -14,24 +17,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use crate::cluster::NodePlace;
 use crate::cluster::ports::free_port;
 use crate::rng::Rng;
-use crate::wait::moment;
 
 use super::WorldError;
 use super::rules::{Fate, Link, Rule, Rules};
+use super::timer::Timer;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Chunks held back in one direction of one connection.
-const CHUNKS_MAX: usize = 64;
+/// Chunks and bytes in flight in one direction of one connection. The bytes act as TCP's window.
+const CHUNKS_MAX: usize = 4096;
+const WINDOW_BYTES: usize = 1 << 20;
+/// Ethernet's segment size. With loopback's 64 KiB, Linux gives a sender megabytes of buffer at once.
+const SEGMENT_BYTES: u32 = 1448;
+const RECEIVE_BUFFER_BYTES: u32 = 32 * 1024;
+/// A limited link is read in chunks of 5 ms, so that its connections share it fairly.
+const CHUNKS_PER_S: u64 = 200;
+/// How far reading may run ahead of a limited link: a router's queue.
+const QUEUE_MAX: Duration = Duration::from_millis(20);
+const LISTEN_BACKLOG: u32 = 128;
 /// How late a lost chunk is: about what Linux waits before it sends again.
 const RETRANSMISSION: Duration = Duration::from_millis(220);
 /// A node's own peer port may be taken over from a process that ended: its dialler tries again, so
@@ -63,12 +76,10 @@ impl Proxies {
             let target = place_of(&places, to)
                 .peer
                 .expect("every place was just given a peer address");
-            let listener = TcpListener::bind(loopback_port()?)
-                .await
-                .map_err(|source| WorldError::Io {
-                    what: format!("listening for the proxy from {from} to {to}"),
-                    source,
-                })?;
+            let listener = listen(loopback_port()?).map_err(|source| WorldError::Io {
+                what: format!("listening for the proxy from {from} to {to}"),
+                source,
+            })?;
             let seen = listener.local_addr().map_err(|source| WorldError::Io {
                 what: "asking a proxy for its address".to_owned(),
                 source,
@@ -84,6 +95,21 @@ impl Proxies {
 fn loopback_port() -> Result<SocketAddr, WorldError> {
     let port = free_port().ok_or(crate::cluster::ClusterError::NoPort)?;
     Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = small_socket()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
+}
+
+/// Both options must be set before the handshake, and a link may be limited at any time after it.
+fn small_socket() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    SockRef::from(&socket).set_tcp_mss(SEGMENT_BYTES)?;
+    Ok(socket)
 }
 
 fn place_of(places: &[NodePlace], node: u64) -> &NodePlace {
@@ -132,9 +158,9 @@ async fn carry(
         return Ok(());
     }
     // A handshake takes both directions.
-    pass(&rules, link, &mut rng).await;
-    pass(&rules, back, &mut rng).await;
-    let far = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(target)).await??;
+    pass(&rules, link, &mut rng).await?;
+    pass(&rules, back, &mut rng).await?;
+    let far = tokio::time::timeout(CONNECT_MAX, small_socket()?.connect(target)).await??;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
     let (near_read, near_write) = near.into_split();
@@ -160,29 +186,47 @@ async fn pump(
     mut rng: Rng,
 ) -> io::Result<()> {
     let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+    let window = &Semaphore::new(WINDOW_BYTES);
     let reading = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
+        let mut timer = Timer::new()?;
         loop {
-            let length = from.read(&mut buffer).await?;
+            from.readable().await?;
+            let length = from
+                .read(&mut buffer[..chunk_bytes(rules.of(link))])
+                .await?;
             if length == 0 {
                 // The writer writes what is still held back, then ends.
                 return io::Result::Ok(());
             }
-            let due = Instant::now() + lateness(rules, link, &mut rng);
+            let room = window.acquire_many(length as u32).await;
+            room.expect("the window is never closed").forget();
+            let sent = rules.transmit(link, length, Instant::now());
+            let due = sent + lateness(rules, link, &mut rng);
             if sender.send((due, buffer[..length].to_vec())).await.is_err() {
                 return Ok(());
             }
+            timer.until(sent - QUEUE_MAX).await?;
         }
     };
     let writing = async move {
+        let mut timer = Timer::new()?;
         while let Some((due, chunk)) = receiver.recv().await {
-            until(due).await;
+            timer.until(due).await?;
             until_whole(rules, link).await;
             to.write_all(&chunk).await?;
+            window.add_permits(chunk.len());
         }
         Ok(())
     };
     tokio::try_join!(reading, writing).map(|_| ())
+}
+
+fn chunk_bytes(rule: Rule) -> usize {
+    let bytes = rule
+        .bytes_per_s
+        .map_or(u64::MAX, |rate| rate / CHUNKS_PER_S);
+    bytes.clamp(u64::from(SEGMENT_BYTES), CHUNK_BYTES as u64) as usize
 }
 
 /// Judges one chunk, and says how late it is. A cut is not a matter of time: see `until_whole`.
@@ -196,16 +240,11 @@ fn lateness(rules: &Rules, link: Link, rng: &mut Rng) -> Duration {
     }
 }
 
-async fn pass(rules: &Rules, link: Link, rng: &mut Rng) {
-    until(Instant::now() + lateness(rules, link, rng)).await;
+async fn pass(rules: &Rules, link: Link, rng: &mut Rng) -> io::Result<()> {
+    let due = Instant::now() + lateness(rules, link, rng);
+    Timer::new()?.until(due).await?;
     until_whole(rules, link).await;
-}
-
-async fn until(due: Instant) {
-    let left = due.saturating_duration_since(Instant::now());
-    if !left.is_zero() {
-        moment(left).await;
-    }
+    Ok(())
 }
 
 async fn until_whole(rules: &Rules, link: Link) {
@@ -233,6 +272,7 @@ async fn until_rule(rules: &Rules, link: Link, wanted: impl Fn(Rule) -> bool) {
 mod tests {
     use super::*;
     use crate::wait::wait_until;
+    use crate::world::LinkProfile;
 
     const LONG: Duration = Duration::from_secs(10);
 
@@ -325,6 +365,25 @@ mod tests {
         rules.remove(id);
         let mut stream = TcpStream::connect(seen).await.unwrap();
         assert_eq!(exchange(&mut stream, b"again").await, b"again");
+    }
+
+    #[tokio::test]
+    async fn a_limited_link_paces_its_bytes_and_blocks_the_sender() {
+        let (_proxies, rules, seen) = echoing().await;
+        let profile = LinkProfile::round_trip_ms(100).mbit_per_s(2);
+        rules.set_profile((1, 2), profile);
+        let mut stream = TcpStream::connect(seen).await.unwrap();
+        let began = Instant::now();
+        exchange(&mut stream, &vec![7; 50_000]).await;
+        assert!(began.elapsed() >= Duration::from_millis(200 + 50));
+        assert_eq!(rules.counts(&[(1, 2)]).bytes, 50_000);
+
+        let (much, began) = (vec![7; 16 << 20], Instant::now());
+        let sending = tokio::time::timeout(Duration::from_millis(300), stream.write_all(&much));
+        assert!(sending.await.is_err(), "the proxy took everything");
+        let read = rules.counts(&[(1, 2)]).bytes - 50_000;
+        let allowed = (began.elapsed() + QUEUE_MAX * 2).as_secs_f64() * 250_000.0;
+        assert!(read as f64 <= allowed, "{read} bytes were read");
     }
 
     /// Zero once the other side has ended the connection, in whatever way.

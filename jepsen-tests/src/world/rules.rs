@@ -1,12 +1,13 @@
 //! What is wrong with the links between nodes, and how often it showed.
 //!
 //! Several faults may be on at once: each adds its own rules, and a link suffers the worst of all
-//! of them. A link is an ordered pair: what travels from the first node to the second.
+//! of them and of its own [`LinkProfile`]. A link is an ordered pair: what travels from the first
+//! node to the second.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -14,6 +15,39 @@ use crate::rng::Rng;
 
 /// What travels from the first node to the second.
 pub type Link = (u64, u64);
+
+/// The round trip and bandwidth between two nodes. The default adds no delay and no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LinkProfile {
+    pub round_trip: Duration,
+    /// In each direction.
+    pub bytes_per_s: Option<u64>,
+}
+
+impl LinkProfile {
+    pub const fn round_trip_ms(ms: u64) -> Self {
+        Self {
+            round_trip: Duration::from_millis(ms),
+            bytes_per_s: None,
+        }
+    }
+
+    pub const fn mbit_per_s(self, mbit: u64) -> Self {
+        Self {
+            bytes_per_s: Some(mbit * 125_000),
+            ..self
+        }
+    }
+
+    /// The rule for each of the two directions.
+    pub(crate) fn rule(self) -> Rule {
+        Rule {
+            delay: self.round_trip / 2,
+            bytes_per_s: self.bytes_per_s,
+            ..Rule::default()
+        }
+    }
+}
 
 /// What one link suffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,6 +60,8 @@ pub struct Rule {
     pub delay: Duration,
     /// Added to the delay, between nothing and this.
     pub jitter: Duration,
+    /// The bandwidth that all connections of the link share.
+    pub bytes_per_s: Option<u64>,
 }
 
 impl Rule {
@@ -35,6 +71,7 @@ impl Rule {
         loss_percent: 0,
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
+        bytes_per_s: None,
     };
 
     fn worst(self, other: Self) -> Self {
@@ -44,6 +81,7 @@ impl Rule {
             loss_percent: self.loss_percent.max(other.loss_percent),
             delay: self.delay.max(other.delay),
             jitter: self.jitter.max(other.jitter),
+            bytes_per_s: self.bytes_per_s.into_iter().chain(other.bytes_per_s).min(),
         }
     }
 
@@ -80,6 +118,8 @@ pub struct Counts {
     pub cut: u64,
     pub lost: u64,
     pub late: u64,
+    /// Bytes that were sent into the link.
+    pub bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +128,7 @@ struct Counters {
     cut: AtomicU64,
     lost: AtomicU64,
     late: AtomicU64,
+    bytes: AtomicU64,
 }
 
 /// Names a fault's rules until it takes them away.
@@ -98,6 +139,10 @@ pub struct RuleId(u64);
 struct Active {
     next: u64,
     rules: BTreeMap<RuleId, Vec<(Link, Rule)>>,
+    /// Not faults: healing leaves them.
+    profiles: BTreeMap<Link, LinkProfile>,
+    /// When a link of limited bandwidth will have sent all that it was given.
+    idle_at: BTreeMap<Link, Instant>,
 }
 
 /// The rules of all links among nodes 1 to `nodes`.
@@ -143,14 +188,41 @@ impl Rules {
         self.version.send_modify(|version| *version += 1);
     }
 
+    pub fn set_profile(&self, link: Link, profile: LinkProfile) {
+        self.active().profiles.insert(link, profile);
+    }
+
     pub fn of(&self, link: Link) -> Rule {
         let active = self.active();
+        let profile = active.profiles.get(&link).copied().unwrap_or_default();
         active
             .rules
             .values()
             .flatten()
             .filter(|(of, _)| *of == link)
-            .fold(Rule::default(), |worst, (_, rule)| worst.worst(*rule))
+            .fold(profile.rule(), |worst, (_, rule)| worst.worst(*rule))
+    }
+
+    /// Queues and counts `bytes`. Returns when the last of them will have left the sender; the
+    /// link's delay comes on top.
+    pub fn transmit(&self, link: Link, bytes: usize, now: Instant) -> Instant {
+        if let Some(counters) = self.counters(link) {
+            counters.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+        let Some(bytes_per_s) = self.of(link).bytes_per_s else {
+            return now;
+        };
+        let takes = Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64);
+        let mut active = self.active();
+        let idle_at = active.idle_at.entry(link).or_insert(now);
+        *idle_at = now.max(*idle_at) + takes;
+        *idle_at
+    }
+
+    /// How long the link needs to send what is queued.
+    pub fn backlog(&self, link: Link, now: Instant) -> Duration {
+        let idle_at = self.active().idle_at.get(&link).copied();
+        idle_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
     }
 
     /// Whether all links are whole.
@@ -186,6 +258,7 @@ impl Rules {
                 cut: sum.cut + load(&counters.cut),
                 lost: sum.lost + load(&counters.lost),
                 late: sum.late + load(&counters.late),
+                bytes: sum.bytes + load(&counters.bytes),
             },
         )
     }
@@ -198,6 +271,13 @@ impl Rules {
             .flat_map(|from| nodes.clone().map(move |to| (from, to)))
             .filter(|(from, to)| from != to)
             .collect()
+    }
+
+    /// The links from and to `node`.
+    pub fn links_of(&self, node: u64) -> Vec<Link> {
+        let mut links = self.links();
+        links.retain(|(from, to)| *from == node || *to == node);
+        links
     }
 
     fn counters(&self, (from, to): Link) -> Option<&Counters> {
@@ -265,6 +345,22 @@ mod tests {
             };
             assert!((20..=25).contains(&late.as_millis()), "{late:?}");
         }
+    }
+
+    #[test]
+    fn bytes_queue_at_the_lowest_bandwidth_and_a_profile_outlasts_faults() {
+        let (rules, now, second) = (Rules::new(2), Instant::now(), Duration::from_secs(1));
+        let mbit = |mbit| LinkProfile::default().mbit_per_s(mbit);
+        rules.set_profile((1, 2), mbit(8));
+        assert_eq!(rules.transmit((1, 2), 1_000_000, now), now + second);
+        rules.add(vec![((1, 2), mbit(4).rule())]);
+        assert_eq!(rules.transmit((1, 2), 1_000_000, now), now + second * 3);
+        assert_eq!(rules.backlog((1, 2), now + second), second * 2);
+        assert_eq!(rules.transmit((2, 1), 7, now), now);
+        assert_eq!(rules.counts(&rules.links()).bytes, 2_000_007);
+        rules.clear();
+        let later = now + second * 10;
+        assert_eq!(rules.transmit((1, 2), 1_000_000, later), later + second);
     }
 
     #[test]

@@ -23,6 +23,8 @@ use super::rules::{Fate, Link, Rules};
 pub const FRAME_BYTES_MAX: usize = 16 * 1024;
 /// Frames held back in all: at most 64 MiB.
 const LATE_FRAMES_MAX: usize = 4096;
+/// The queue of a link of limited bandwidth; frames beyond it are dropped.
+const QUEUE_MAX: Duration = Duration::from_millis(100);
 /// Frames taken from one node before the others have their turn.
 const BURST_FRAMES: usize = 32;
 
@@ -161,6 +163,7 @@ impl Fabric {
         for to in self.receivers(from, frame) {
             let link = (from, to);
             let mut fate = self.rules.of(link).fate(&mut self.rng);
+            fate = self.queue(link, frame.len(), fate);
             if fate == Fate::Passes && self.newest.contains_key(&link) {
                 // Its delay is over, and earlier frames are still on their way.
                 fate = Fate::Late(Duration::ZERO);
@@ -174,6 +177,21 @@ impl Fabric {
                 Fate::Late(late) => self.hold(link, late, frame),
                 Fate::Cut | Fate::Lost => {}
             }
+        }
+    }
+
+    /// Adds the time that a frame needs on a link of limited bandwidth, or drops the frame.
+    fn queue(&self, link: Link, bytes: usize, fate: Fate) -> Fate {
+        let now = Instant::now();
+        let delay = match fate {
+            Fate::Cut | Fate::Lost => return fate,
+            _ if self.rules.backlog(link, now) > QUEUE_MAX => return Fate::Lost,
+            Fate::Passes => Duration::ZERO,
+            Fate::Late(delay) => delay,
+        };
+        match self.rules.transmit(link, bytes, now) - now {
+            Duration::ZERO => fate,
+            queued => Fate::Late(queued + delay),
         }
     }
 
@@ -315,6 +333,24 @@ mod tests {
         let arrived: Vec<u8> = (0..=20).map(|_| content(&ends[1])).collect();
         assert_eq!(arrived, (0..=20).collect::<Vec<u8>>());
         assert!(started.elapsed() >= Duration::from_millis(20));
+    }
+
+    #[test]
+    fn a_limited_link_delays_frames_and_drops_those_beyond_its_queue() {
+        let (_switch, rules, ends) = switched();
+        // A frame of 15 bytes takes a second.
+        let narrow = Rule {
+            bytes_per_s: Some(15),
+            ..Rule::default()
+        };
+        rules.add(vec![((1, 2), narrow)]);
+        let started = Instant::now();
+        for number in 0..3 {
+            ends[0].send(&frame(address_of(2), number)).unwrap();
+        }
+        assert_eq!(content(&ends[1]), 0);
+        assert!(started.elapsed() >= Duration::from_secs(1));
+        assert!(rules.counts(&[(1, 2)]).lost > 0);
     }
 
     #[test]
