@@ -129,10 +129,10 @@ static void delay_sync(int file) {
         return;
     int kept = errno;
     if (is_data(file)) {
+        atomic_fetch_add(&orders->syncs_delayed, 1);
         struct timespec left = {(time_t)(delay_us / 1000000), (long)(delay_us % 1000000) * 1000};
         while (nanosleep(&left, &left) != 0 && errno == EINTR) {
         }
-        atomic_fetch_add(&orders->syncs_delayed, 1);
     }
     errno = kept;
 }

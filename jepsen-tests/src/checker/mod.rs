@@ -1,6 +1,6 @@
 //! Decides whether a history keeps the promises.
 //!
-//! One file for each property, P1 to P16; [`Property::statement`] says them in words. `F` is the
+//! One file for each property, P1 to P17; [`Property::statement`] says them in words. `F` is the
 //! final log of a channel, as read from every node after healing.
 //!
 //! Invariants:
@@ -30,6 +30,7 @@ mod p13_key;
 mod p14_healed;
 mod p15_answered;
 mod p16_asked;
+mod p17_live;
 mod report;
 
 pub use figures::{Counts, FaultCounts, Figures, Gap, Spread};
@@ -43,7 +44,7 @@ use facts::Facts;
 const KEYS_REMEMBERED: usize = 100_000;
 
 /// What needs F to be checked in full.
-const NEEDS_LOG: [Property; 12] = [
+const NEEDS_LOG: [Property; 13] = [
     Property::P1,
     Property::P2,
     Property::P3,
@@ -56,6 +57,7 @@ const NEEDS_LOG: [Property; 12] = [
     Property::P14,
     Property::P15,
     Property::P16,
+    Property::P17,
 ];
 
 /// Checks every property and counts the figures.
@@ -82,6 +84,7 @@ pub fn check(history: &History) -> Report {
     p14_healed::check(&facts, &mut report);
     p15_answered::check(&facts, &mut report);
     p16_asked::check(&facts, &mut report);
+    p17_live::check(&facts, &mut report);
     report
 }
 

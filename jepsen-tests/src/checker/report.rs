@@ -128,10 +128,11 @@ pub enum Property {
     P14,
     P15,
     P16,
+    P17,
 }
 
 impl Property {
-    pub const ALL: [Property; 16] = [
+    pub const ALL: [Property; 17] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -148,6 +149,7 @@ impl Property {
         Property::P14,
         Property::P15,
         Property::P16,
+        Property::P17,
     ];
 
     /// The promise in words.
@@ -174,6 +176,10 @@ impl Property {
                 "every command in F has one reply, after it, by the agent that it calls"
             }
             Property::P16 => "every reply in F answers a command in F",
+            Property::P17 => {
+                "a channel with a healthy majority is never 15 s without an append that is \
+                 acknowledged within 3 s"
+            }
         }
     }
 }

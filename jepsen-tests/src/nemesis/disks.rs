@@ -29,7 +29,10 @@ const FULL_WITHIN: Duration = Duration::from_secs(10);
 const SYNC_WITHIN: Duration = Duration::from_secs(10);
 /// A killed process may hold its files for a moment.
 const UNMOUNT_WITHIN: Duration = Duration::from_secs(10);
-const SLOW_SYNC_MS: (u64, u64) = (20, 400);
+const SLOW_SYNC_MS: (u64, u64) = (3_000, 6_000);
+/// One slow disk in this many is only a little slow.
+const MILD_EVERY: u64 = 4;
+const MILD_SYNC_MS: (u64, u64) = (20, 400);
 const EIO: i32 = 5;
 
 /// One, a majority or all nodes lose their power.
@@ -173,11 +176,13 @@ pub async fn fill(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     })
 }
 
-/// A node's syncs take long.
+/// The leader's syncs take long.
 pub async fn slow(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
-    let node = strike.shuffled()[0];
-    let (least, most) = SLOW_SYNC_MS;
-    let delay_ms = least + strike.rng.below(most - least + 1);
+    let node = strike.leader().await?;
+    let delay_ms = match strike.rng.below(MILD_EVERY) {
+        0 => strike.within(MILD_SYNC_MS),
+        _ => strike.within(SLOW_SYNC_MS),
+    };
     let control = strike.syncs_of(node)?;
     let before = control.done()?.syncs_delayed;
     strike.begin();

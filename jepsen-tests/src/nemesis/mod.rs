@@ -14,6 +14,7 @@ mod clocks;
 mod disks;
 mod networks;
 mod operators;
+mod overload;
 mod plan;
 mod processes;
 mod run;
@@ -23,7 +24,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub use plan::plan;
+pub use plan::{plan, time_needed};
 pub use run::run;
 
 /// What can be done to a cluster. The names are stable: they stand in command lines and histories.
@@ -38,6 +39,8 @@ pub enum FaultKind {
     Pause,
     PauseLeader,
     PauseMajority,
+    /// The leader is stopped and continued several times a second, and hardly runs.
+    Stutter,
     /// The leader is cut off from all other nodes, in both directions.
     PartitionLeader,
     PartitionOne,
@@ -54,6 +57,13 @@ pub enum FaultKind {
     Loss,
     /// Frames between nodes are late at random.
     Delay,
+    /// All links have a low bandwidth.
+    Bandwidth,
+    /// The leader's links have a very low bandwidth.
+    BandwidthLeader,
+    /// All links have a low bandwidth, and at first clients send far more than that to channels
+    /// of the nemesis.
+    Burst,
     /// A node's wall clock jumps, and jumps back; or does so many times (strobe).
     ClockJump,
     /// A node's wall clock runs up to 10 % fast or slow.
@@ -78,7 +88,7 @@ pub enum FaultKind {
     Regrow,
     /// A node's disk is full.
     DiskFull,
-    /// A node's disk takes long to sync.
+    /// The leader's fsyncs take long, mostly for seconds.
     SlowDisk,
     /// A node's disk fails to sync once.
     FsyncError,
@@ -124,7 +134,7 @@ pub(crate) enum Need {
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 35] = [
         Self::Kill,
         Self::KillLeader,
         Self::KillMajority,
@@ -132,6 +142,7 @@ impl FaultKind {
         Self::Pause,
         Self::PauseLeader,
         Self::PauseMajority,
+        Self::Stutter,
         Self::PartitionLeader,
         Self::PartitionOne,
         Self::PartitionRing,
@@ -140,6 +151,9 @@ impl FaultKind {
         Self::PartitionFlapping,
         Self::Loss,
         Self::Delay,
+        Self::Bandwidth,
+        Self::BandwidthLeader,
+        Self::Burst,
         Self::ClockJump,
         Self::ClockSkew,
         Self::PowerLoss,
@@ -167,6 +181,7 @@ impl FaultKind {
             Self::Pause => "pause",
             Self::PauseLeader => "pause_leader",
             Self::PauseMajority => "pause_majority",
+            Self::Stutter => "stutter",
             Self::PartitionLeader => "partition_leader",
             Self::PartitionOne => "partition_one",
             Self::PartitionRing => "partition_ring",
@@ -175,6 +190,9 @@ impl FaultKind {
             Self::PartitionFlapping => "partition_flapping",
             Self::Loss => "loss",
             Self::Delay => "delay",
+            Self::Bandwidth => "bandwidth",
+            Self::BandwidthLeader => "bandwidth_leader",
+            Self::Burst => "burst",
             Self::ClockJump => "clock_jump",
             Self::ClockSkew => "clock_skew",
             Self::PowerLoss => "power_loss",
@@ -203,6 +221,12 @@ impl FaultKind {
         }
     }
 
+    /// Whether the nodes in its record count as unhealthy for the liveness check. Load and links that
+    /// are equally narrow are no excuse.
+    pub fn impairs_nodes(self) -> bool {
+        !matches!(self, Self::Bandwidth | Self::Burst | Self::Lull)
+    }
+
     /// Whether it damages what a node has stored for good.
     pub fn corrupts(self) -> bool {
         self.need() == Need::Rejoin
@@ -217,6 +241,7 @@ impl FaultKind {
             | Self::Pause
             | Self::PauseLeader
             | Self::PauseMajority
+            | Self::Stutter
             | Self::Regrow
             | Self::Lull => Need::Nothing,
             Self::PartitionLeader
@@ -226,7 +251,10 @@ impl FaultKind {
             | Self::PartitionOneWay
             | Self::PartitionFlapping
             | Self::Loss
-            | Self::Delay => Need::Links,
+            | Self::Delay
+            | Self::Bandwidth
+            | Self::BandwidthLeader
+            | Self::Burst => Need::Links,
             Self::ClockJump | Self::ClockSkew | Self::SlowDisk | Self::FsyncError => Need::Shim,
             Self::PowerLoss
             | Self::PowerLossMajority

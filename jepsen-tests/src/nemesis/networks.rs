@@ -57,7 +57,7 @@ pub async fn flap(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
         strike.break_links(on(&shape.links, Rule::CUT));
         cuts += 1;
         for mend in [true, false] {
-            let drawn = Duration::from_millis(within(strike, FLAP_MS)).min(left);
+            let drawn = Duration::from_millis(strike.within(FLAP_MS)).min(left);
             moment(drawn).await;
             left -= drawn;
             if mend {
@@ -77,14 +77,14 @@ pub async fn flap(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
 pub async fn worsen(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let links = strike.world.rules().links();
     let (rule, detail) = if strike.step.kind == FaultKind::Loss {
-        let loss = within(strike, LOSS_PERCENT);
+        let loss = strike.within(LOSS_PERCENT);
         let rule = Rule {
             loss_percent: u8::try_from(loss).expect("a percentage"),
             ..Rule::default()
         };
         (rule, format!("{loss} % loss between all nodes"))
     } else {
-        let delay = within(strike, DELAY_MS);
+        let delay = strike.within(DELAY_MS);
         let jitter = strike.rng.below(delay + 1);
         let rule = Rule {
             delay: Duration::from_millis(delay),
@@ -216,10 +216,6 @@ fn on(links: &[Link], rule: Rule) -> Vec<(Link, Rule)> {
 
 fn counts(strike: &Strike<'_>, links: &[Link]) -> Counts {
     strike.world.rules().counts(links)
-}
-
-fn within(strike: &mut Strike<'_>, (least, most): (u64, u64)) -> u64 {
-    least + strike.rng.below(most - least + 1)
 }
 
 fn shown(links: &[Link]) -> String {

@@ -6,6 +6,7 @@
 //! not overlap, and that is the whole safety argument for disks: all faults of processes and disks
 //! share one track.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::rng::Rng;
@@ -34,6 +35,15 @@ pub fn plan(kinds: &[FaultKind], time: Duration, seed: u64) -> Vec<PlannedFault>
     }
     steps.sort_by_key(|step| (step.at, step.kind));
     steps
+}
+
+/// The shortest time in which a plan has every one of these kinds.
+pub fn time_needed(kinds: &[FaultKind]) -> Duration {
+    let mut by_track: BTreeMap<FaultTrack, u64> = BTreeMap::new();
+    for kind in kinds {
+        *by_track.entry(kind.track()).or_default() += shortest(*kind).length();
+    }
+    Duration::from_millis(by_track.into_values().max().unwrap_or(0))
 }
 
 /// All in milliseconds.
@@ -84,7 +94,7 @@ fn bounds(kind: FaultKind) -> ((u64, u64), (u64, u64)) {
         F::PartitionLeader | F::PartitionOne | F::PartitionRing | F::PartitionBridge => {
             ((2_000, 500), (20_000, 6_000))
         }
-        F::PartitionOneWay | F::Loss | F::Delay => ((2_000, 500), (20_000, 6_000)),
+        F::PartitionOneWay | F::Loss | F::Delay | F::Bandwidth => ((2_000, 500), (20_000, 6_000)),
         F::PartitionFlapping => ((2_500, 500), (20_000, 6_000)),
         F::ClockJump | F::ClockSkew => ((1_500, 200), (20_000, 4_000)),
         F::PowerLoss => ((300, 1_500), (6_000, 6_000)),
@@ -96,7 +106,9 @@ fn bounds(kind: FaultKind) -> ((u64, u64), (u64, u64)) {
         F::RestoreCopy => ((4_000, 4_000), (8_000, 20_000)),
         F::Regrow => ((500, 1_500), (5_000, 6_000)),
         F::DiskFull => ((3_000, 1_500), (15_000, 6_000)),
-        F::SlowDisk => ((1_500, 500), (15_000, 4_000)),
+        // Longer than the stall that the liveness check allows.
+        F::SlowDisk | F::Stutter | F::BandwidthLeader => ((20_000, 500), (30_000, 4_000)),
+        F::Burst => ((24_000, 500), (30_000, 6_000)),
         F::FsyncError => ((2_000, 1_500), (5_000, 6_000)),
         // The calm after it is long enough to wait until something sleeps.
         F::Lull => ((500, 4_000), (3_000, 6_000)),
@@ -242,6 +254,14 @@ mod tests {
         for kind in FaultKind::ALL {
             let times = steps.iter().filter(|step| step.kind == kind).count();
             assert!(times >= 4, "{kind} comes {times} times in an hour");
+        }
+    }
+
+    #[test]
+    fn the_time_needed_has_room_for_every_kind() {
+        let steps = plan(&FaultKind::ALL, time_needed(&FaultKind::ALL), 1);
+        for kind in FaultKind::ALL {
+            assert!(steps.iter().any(|step| step.kind == kind), "no {kind}");
         }
     }
 

@@ -1,10 +1,17 @@
-//! Kills and pauses.
+//! Kills, pauses and stuttering.
 
 use std::os::unix::process::ExitStatusExt;
+use std::time::{Duration, Instant};
 
+use crate::wait::moment;
 use crate::world::proc;
 
 use super::strike::{Strike, StrikeError, Struck, judged, listed};
+
+/// How long a stuttering node is stopped, and how long it then runs. A stop is shorter than the
+/// silence after which a node counts as dead.
+const STOPPED_MS: (u64, u64) = (200, 800);
+const RUNNING_MS: (u64, u64) = (5, 40);
 
 /// SIGKILL, and a restart. Several are stopped first, so that none notices the others' end.
 pub async fn kill(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
@@ -77,5 +84,27 @@ pub async fn pause(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
         detail: format!("pause of {}", listed(&victims)),
         nodes: victims,
         bite: judged(all_paused, seen.join(", ")),
+    })
+}
+
+/// SIGSTOP and SIGCONT to the leader, again and again.
+pub async fn stutter(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
+    let node = strike.leader().await?;
+    let pid = strike.world.cluster().pid(node).unwrap_or_default();
+    strike.begin();
+    let began = Instant::now();
+    let (mut stops, mut seen) = (0, 0);
+    while began.elapsed() < strike.step.lasts {
+        strike.freeze(node)?;
+        moment(Duration::from_millis(strike.within(STOPPED_MS))).await;
+        stops += 1;
+        seen += u32::from(proc::thread_states(pid).contains(&'T'));
+        strike.go(node)?;
+        moment(Duration::from_millis(strike.within(RUNNING_MS))).await;
+    }
+    Ok(Struck {
+        detail: format!("node {node} was stopped {stops} times"),
+        nodes: vec![node],
+        bite: judged(seen > 0, format!("it was seen in state T {seen} times")),
     })
 }

@@ -12,7 +12,9 @@ use crate::wait::moment;
 use crate::world::World;
 
 use super::strike::{Leader, PauseClients, Strike, StrikeError, Struck};
-use super::{FaultKind, PlannedFault, clients, clocks, disks, networks, operators, processes};
+use super::{
+    FaultKind, PlannedFault, clients, clocks, disks, networks, operators, overload, processes,
+};
 
 /// Strikes with every step at its time, and undoes each. One record for each step, in the order of
 /// their beginnings.
@@ -114,6 +116,9 @@ async fn strike_with(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
         | F::PartitionOneWay => networks::partition(strike).await,
         F::PartitionFlapping => networks::flap(strike).await,
         F::Loss | F::Delay => networks::worsen(strike).await,
+        F::Stutter => processes::stutter(strike).await,
+        F::Bandwidth | F::BandwidthLeader => overload::limit_bandwidth(strike).await,
+        F::Burst => overload::burst(strike).await,
         F::ClockJump => clocks::jump(strike).await,
         F::ClockSkew => clocks::skew(strike).await,
         F::PowerLoss | F::PowerLossMajority | F::PowerLossAll => disks::power_loss(strike).await,

@@ -126,6 +126,11 @@ impl<'a> Strike<'a> {
         self.ids().len() / 2 + 1
     }
 
+    /// A random number from `least` to `most`, both included.
+    pub fn within(&mut self, (least, most): (u64, u64)) -> u64 {
+        least + self.rng.below(most - least + 1)
+    }
+
     /// All nodes in a random order.
     pub fn shuffled(&mut self) -> Vec<u64> {
         let mut left = self.ids();

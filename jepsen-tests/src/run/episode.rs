@@ -85,6 +85,10 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     for (kind, why) in &cannot {
         say(&format!("cannot inject {kind} here: {why}"));
     }
+    if kinds.contains(&FaultKind::Burst) {
+        // Now, while no other fault can prevent it.
+        world.burst_channels().await?;
+    }
     let recorder = Recorder::new(RunClock::start());
     let (phase, watched) = watch::channel(Phase::Running);
     let nodes: Vec<NodeAddress> = addresses(&world);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::cluster::config::RaftOptions;
-use crate::nemesis::FaultKind;
+use crate::nemesis::{FaultKind, time_needed};
 use crate::rng::Rng;
 use crate::workload::Workload;
 use crate::workload::names::{duration_text, listed};
@@ -29,7 +29,7 @@ const KINDS_MAX: u64 = 4;
 /// The idle time of the episodes of a campaign in which channels fall asleep all the time, in
 /// milliseconds.
 pub const DOZE_MS: u64 = 200;
-/// Shortest and longest load of an episode of a campaign, in seconds.
+/// Shortest and longest load of an episode of a campaign, in seconds, unless its faults need longer.
 const CAMPAIGN_LOAD_S: (u64, u64) = (30, 75);
 
 #[derive(Debug, Clone)]
@@ -200,10 +200,12 @@ impl Settings {
             NetworkKind::Best if proxied => NetworkKind::Proxy,
             asked => asked,
         };
+        let kinds = mixed(possible(network), &mut rng);
+        let seconds = seconds.max(time_needed(&kinds).as_secs() + 1);
         Self {
             seed,
             nodes,
-            nemesis: Nemesis::These(mixed(possible(network), &mut rng)),
+            nemesis: Nemesis::These(kinds),
             time: Duration::from_secs(seconds),
             network,
             idle_ms: self.idle_ms.or(dozes.then_some(DOZE_MS)),

@@ -53,6 +53,8 @@ const DISK_BYTES: u64 = 2 << 30;
 pub(crate) const DISK_FREE_BYTES_MIN: u64 = 128 << 20;
 /// The name of the server that the nemesis makes for its own channel.
 pub const PROBE_SERVER: &str = "nemesis";
+/// A burst spreads over this many channels, each with one socket.
+const BURST_CHANNELS: usize = 48;
 /// What the nodes call it that a replica was closed because nobody used it.
 const SLEPT: &str = "accord_groups_slept_total";
 /// A look at a node that may be dead or cut off.
@@ -160,6 +162,7 @@ pub struct World {
     /// Held by a fault that leaves a disk less than honest.
     disk_turn: tokio::sync::Mutex<()>,
     probe: tokio::sync::Mutex<Option<ChannelRef>>,
+    burst_channels: tokio::sync::OnceCell<Vec<ChannelRef>>,
     /// Images, mount points, the library and its control files, and the cluster's directory.
     home: Home,
 }
@@ -230,6 +233,7 @@ impl World {
             cannot: cannot.0,
             disk_turn: tokio::sync::Mutex::new(()),
             probe: tokio::sync::Mutex::new(None),
+            burst_channels: tokio::sync::OnceCell::new(),
             home,
         };
         world.set_all_links(options.links);
@@ -466,6 +470,19 @@ impl World {
         Err(WorldError::Impossible(
             "no node made a channel for the nemesis".to_owned(),
         ))
+    }
+
+    /// The channels that bursts write to; no client of a run uses them. They are created at the
+    /// first call.
+    pub(crate) async fn burst_channels(&self) -> Result<&[ChannelRef], WorldError> {
+        let api = self.cluster.api(1);
+        let create = || Box::pin(api.new_channels(PROBE_SERVER, BURST_CHANNELS));
+        match self.burst_channels.get_or_try_init(create).await {
+            Ok(channels) => Ok(channels),
+            Err(error) => Err(WorldError::Impossible(format!(
+                "the channels for bursts could not be created: {error}"
+            ))),
+        }
     }
 
     /// SIGKILL; the node stays down until `let_up` was called as often as this.

@@ -52,6 +52,23 @@ fn and(change: fn(&mut History)) -> History {
     history
 }
 
+const SECOND: u64 = 1_000_000_000;
+
+/// As [`three`]; then node 2 refuses an append every second, while node 1 has this fault.
+fn refused_for(seconds: u64, kind: &str) -> History {
+    let mut history = three();
+    for second in 1..=seconds + 1 {
+        let times = (second * SECOND, second * SECOND + 1);
+        history
+            .append(times, &format!("refused {second}"), fail(503))
+            .node = 2;
+    }
+    history
+        .faults
+        .push(fault(kind, SECOND, (seconds + 2) * SECOND));
+    history
+}
+
 fn logs(history: &mut History, change: impl Fn(u64, &mut Vec<accord_jepsen::history::Seen>)) {
     for log in &mut history.ending.as_mut().expect("these histories end").logs {
         change(log.node, &mut log.messages);
@@ -715,6 +732,67 @@ const CASES: &[Case] = &[
             });
         },
         properties: &[P16],
+    },
+    Case {
+        name: "appends fail for long during a burst",
+        sound: || refused_for(14, "burst"),
+        breaks: |history| *history = refused_for(16, "burst"),
+        properties: &[P17],
+    },
+    Case {
+        name: "one slow node stops a channel",
+        sound: || {
+            let mut history = refused_for(20, "slow_disk");
+            history.faults[0].nodes = vec![1, 3];
+            history
+        },
+        breaks: |history| history.faults[0].nodes = vec![1],
+        properties: &[P17],
+    },
+    Case {
+        name: "a healthy node refuses, and not only the slow one",
+        sound: || {
+            let mut history = refused_for(20, "stutter");
+            history.faults[0].nodes = vec![2];
+            history
+        },
+        breaks: |history| history.faults[0].nodes = vec![3],
+        properties: &[P17],
+    },
+    Case {
+        name: "a channel does not recover after all nodes were down",
+        sound: || {
+            let mut history = refused_for(30, "kill_all");
+            history.faults[0].nodes = NODES.to_vec();
+            history.faults[0].ended = Some(10 * SECOND);
+            history
+        },
+        breaks: |history| history.faults[0].ended = Some(2 * SECOND),
+        properties: &[P17],
+    },
+    Case {
+        name: "the only acknowledgement is late",
+        sound: || {
+            let mut history = refused_for(20, "bandwidth");
+            logs(&mut history, |_, log| log.push(m(4)));
+            history.appended((10 * SECOND, 12 * SECOND), &m(4));
+            history
+        },
+        breaks: |history| {
+            let last = history.operations.last_mut().expect("one was added");
+            last.returned = Some(14 * SECOND);
+        },
+        properties: &[P17],
+    },
+    Case {
+        name: "clients tried all the time, and not only twice",
+        sound: || {
+            let mut history = refused_for(20, "burst");
+            history.operations.drain(5..20);
+            history
+        },
+        breaks: |history| *history = refused_for(20, "burst"),
+        properties: &[P17],
     },
     Case {
         name: "a node gives no log",
