@@ -31,12 +31,13 @@ NETWORK ?= best
 help: ## List the targets and variables
 	@echo "Accord: make TARGET [VARIABLE=value]"
 	@echo
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 	@echo
 	@echo "Variables, also from the environment:"
 	@echo "  ARGS              more arguments: of accord dev (run), of cargo install (install), of cargo test"
 	@echo "                    (test), of accord bench (bench), of criterion (bench-micro), of accord-jepsen"
-	@echo "                    (jepsen), of accord-load (bench-channels, -gap, -timers, -users), of benches/peers (bench-peers)"
+	@echo "                    (jepsen), of accord-load (bench-channels, -distance, -gap, -overload, -timers, -users),"
+	@echo "                    of benches/peers (bench-peers)"
 	@echo "  CASES, ROUNDS     what to measure, and how often [all, 3] (bench, bench-peers)"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
 	@echo "                    of jepsen [chosen, all, 60s, 3, best]; SEED also of bench-channels"
@@ -46,6 +47,8 @@ help: ## List the targets and variables
 	@echo "  SEEDS             which lives to simulate, from..to (sim, same-lives) [0..24]"
 	@echo "  INSTANCE          the bounds of the search (schedules) [those of make test]"
 	@echo "  BASE              the commit to compare with (same-lives) [HEAD]"
+	@echo "  ACCORD_OLD_COMMIT, ACCORD_OLD_BIN"
+	@echo "                    the commit to upgrade from, and its program (test-upgrade) [84c9db9, built once]"
 	@echo "  ACCORD_CACHE      what all checkouts share [~/.cache/accord]"
 	@echo "  CARGO_TARGET_DIR  what cargo builds [target]"
 	@echo "  ROCKSDB_LIB_DIR   a librocksdb.a to link [made once under \$$ACCORD_CACHE/rocksdb]"
@@ -145,11 +148,13 @@ bench-channels: setup ## Measure what many channels cost: make bench-channels N=
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" channels $(if $(SEED),--seed $(SEED)) \
 		--channels $(N) --json $(JSON) $(ARGS)
 
-.PHONY: bench-gap bench-timers bench-users
+.PHONY: bench-distance bench-gap bench-overload bench-timers bench-users
+bench-distance: ## Measure latency, throughput and failover at round trips of 2, 30 and 150 ms
+bench-overload: ## Measure overload, catch-up and a slow node on 10 Mbit/s links
 bench-gap: ## Measure how long channels cannot be written to after their leader was lost
 bench-timers: ## Measure how punctual scheduled messages are
 bench-users: ## Measure what connected users cost, with one channel on a socket and with many
-bench-gap bench-timers bench-users: bench-%: setup
+bench-distance bench-gap bench-overload bench-timers bench-users: bench-%: setup
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" $* $(ARGS)
 
@@ -158,6 +163,12 @@ jepsen: setup ## Fault tests on real clusters: make jepsen SEED=7 NEMESIS=kill,p
 	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" run $(if $(SEED),--seed $(SEED)) \
 		--nemesis $(NEMESIS) --time $(TIME) --nodes $(NODES) --network $(NETWORK) $(ARGS)
+
+.PHONY: test-upgrade
+test-upgrade: setup ## Upgrade from an earlier commit, roll back and finalize, under load; not part of CI
+	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
+	@$(WITH_ENV) exec scripts/test-upgrade.sh "$$CARGO_TARGET_DIR/release/accord-jepsen" \
+		$(if $(SEED),--seed $(SEED)) --nodes $(NODES) $(ARGS)
 
 # Nightly, because libFuzzer needs its sanitizers. What is found besides crashes goes to fuzz/grown,
 # which is not kept; `cargo fuzz tmin` makes a find small enough for fuzz/corpus.

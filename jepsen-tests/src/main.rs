@@ -13,7 +13,10 @@ use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, execute, new_seed,
 use accord_jepsen::history::jsonl;
 use accord_jepsen::nemesis::FaultKind;
 use accord_jepsen::report;
-use accord_jepsen::run::settings::{COMMANDS_DEFAULT, NETWORKS, Nemesis, RATE_DEFAULT, Settings};
+use accord_jepsen::run::settings::{
+    COMMANDS_DEFAULT, DOZE_MS, NETWORKS, Nemesis, RATE_DEFAULT, Settings,
+};
+use accord_jepsen::run::upgrade::Upgrade;
 use accord_jepsen::run::{Verdict, artifacts, campaign, episode};
 use accord_jepsen::workload::{Workload, names};
 use accord_jepsen::world::NetworkKind;
@@ -50,6 +53,23 @@ enum Command {
         /// How long in all; the last episode ends after it
         #[arg(long, default_value = "1h", value_parser = names::duration)]
         time: Duration,
+    },
+    /// A rolling upgrade, a rollback, a second upgrade and its finalization, under load
+    Upgrade {
+        /// The accord to upgrade from
+        #[arg(long)]
+        old: PathBuf,
+        #[command(flatten)]
+        binary: Binary,
+        /// A shell command that runs a client library meanwhile (docs/fault-tests.md); may be repeated
+        #[arg(long = "client")]
+        clients: Vec<String>,
+        /// Repeats the load of an earlier run; chosen if it is not given
+        #[arg(long)]
+        seed: Option<u64>,
+        /// Nodes of the cluster
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=NODES_MAX))]
+        nodes: u64,
     },
     /// Check a history that was kept
     Check {
@@ -141,6 +161,25 @@ async fn perform(command: Command) -> Result<Verdict, String> {
                 file.display()
             ));
             Ok(campaign.verdict)
+        }
+        Command::Upgrade {
+            old,
+            binary,
+            clients,
+            seed,
+            nodes,
+        } => {
+            let new = binary.found()?;
+            run(Settings {
+                nodes,
+                nemesis: Nemesis::These(Vec::new()),
+                network: NetworkKind::Plain,
+                idle_ms: Some(DOZE_MS),
+                binary: Some(old),
+                upgrade: Some(Upgrade { new, clients }),
+                ..Settings::new(seed.unwrap_or_else(new_seed))
+            })
+            .await
         }
         Command::Check { file, out } => check(&file, out.as_deref()),
         Command::Faults { binary, network } => faults(binary.found()?, network).await,

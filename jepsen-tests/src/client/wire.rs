@@ -85,6 +85,10 @@ pub struct ClusterView {
     pub nodes: Vec<NodeView>,
     pub groups: GroupCounts,
     pub directory: DirectoryView,
+    #[serde(default)]
+    pub feature_level: u32,
+    #[serde(default)]
+    pub version: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]

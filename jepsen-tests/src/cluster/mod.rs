@@ -336,6 +336,11 @@ impl Cluster {
 
     /// Starts a node that is not running; does not wait until it is ready.
     pub fn start_node(&self, node: u64) -> Result<(), ClusterError> {
+        self.start_program(node, &self.binary)
+    }
+
+    /// As [`Cluster::start_node`], but with another version of the product for this one start.
+    pub fn start_program(&self, node: u64, binary: &Path) -> Result<(), ClusterError> {
         let slot = self.slot(node);
         let mut process = lock(&slot.process);
         if process
@@ -344,7 +349,11 @@ impl Cluster {
         {
             return Err(self.node_error(node, "is already running"));
         }
-        let started = NodeProcess::start(&slot.launch, &self.guard)
+        let launch = Launch {
+            binary: binary.to_owned(),
+            ..slot.launch.clone()
+        };
+        let started = NodeProcess::start(&launch, &self.guard)
             .map_err(|source| io_error(&format!("starting node {node}"), source))?;
         *process = Some(started);
         Ok(())

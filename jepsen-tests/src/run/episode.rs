@@ -109,7 +109,10 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
 
     let clients = workload::start(&context, &settings.workloads, settings.rate, settings.seed);
     let steps = nemesis::plan(&kinds, settings.time, settings.seed);
-    let faults = load(&world, &context, &phase, &steps, settings, say).await;
+    let faults = match &settings.upgrade {
+        Some(upgrade) => Box::pin(upgrade.run(&world, &context, say)).await,
+        None => load(&world, &context, &phase, &steps, settings, say).await,
+    };
     // Nobody listens any more only if every client has ended, which is what this asks for.
     let _ = phase.send(Phase::Settling);
     let Clients {

@@ -7,6 +7,7 @@ pub mod ending;
 pub mod episode;
 pub mod settings;
 pub mod totals;
+pub mod upgrade;
 
 use std::fmt;
 

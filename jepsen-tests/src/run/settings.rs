@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::upgrade::Upgrade;
 use crate::cluster::config::RaftOptions;
 use crate::nemesis::{FaultKind, time_needed};
 use crate::rng::Rng;
@@ -60,6 +61,8 @@ pub struct Settings {
     pub binary: Option<PathBuf>,
     /// For the product's processes.
     pub environment: Vec<(String, String)>,
+    /// Replaces the plan of faults by an upgrade from `binary` to another program.
+    pub upgrade: Option<Upgrade>,
 }
 
 /// Which faults to inject.
@@ -99,11 +102,15 @@ impl Settings {
             out: PathBuf::from("jepsen-out"),
             binary: None,
             environment: Vec::new(),
+            upgrade: None,
         }
     }
 
     /// The line that runs this episode again. What its seed decides is not repeated in it.
     pub fn replay(&self) -> String {
+        if self.upgrade.is_some() {
+            return format!("make test-upgrade SEED={} NODES={}", self.seed, self.nodes);
+        }
         let mut line = format!(
             "make jepsen SEED={} NEMESIS={} TIME={} NODES={} NETWORK={}",
             self.seed,
@@ -166,6 +173,8 @@ impl Settings {
     pub fn raft(&self) -> RaftOptions {
         let mut rng = Rng::new(self.seed ^ 0x5a47);
         let (after, keep) = match rng.below(4) {
+            // The two versions must send each other snapshots.
+            _ if self.upgrade.is_some() => (Some(40), Some(8)),
             0 => (None, None),
             1 => (Some(500), Some(50)),
             2 => (Some(120), Some(20)),

@@ -1,0 +1,213 @@
+//! An episode that changes the program instead of injecting faults: a rolling upgrade, a rollback,
+//! a second upgrade and its finalization.
+//!
+//! The episode's clients and checker cover safety. This module checks that the cluster serves in
+//! every mix of versions. A step that fails is a breach of contract, and ends the upgrade.
+
+mod library;
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::Say;
+use crate::client::api::{Api, post_until_acknowledged};
+use crate::client::wire::ChannelRef;
+use crate::cluster::Cluster;
+use crate::history::{Bite, FaultRecord};
+use crate::wait::{moment, wait_until};
+use crate::workload::context::Context;
+use crate::world::{PROBE_SERVER, World};
+use library::Library;
+
+/// How long the load runs in each state: enough for the others to cut their logs while a node is down.
+const DWELL: Duration = Duration::from_secs(3);
+const SERVES_WITHIN: Duration = Duration::from_secs(15);
+const STOPS_WITHIN: Duration = Duration::from_secs(30);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+#[derive(Debug, Clone)]
+pub struct Upgrade {
+    /// The program to upgrade to. The cluster starts with the old one.
+    pub new: PathBuf,
+    /// Shell commands that run client libraries throughout.
+    pub clients: Vec<String>,
+}
+
+impl Upgrade {
+    /// Returns one record for each restart.
+    pub(super) async fn run(
+        &self,
+        world: &World,
+        context: &Context,
+        say: Say<'_>,
+    ) -> Vec<FaultRecord> {
+        let mut operator = Operator {
+            cluster: world.cluster(),
+            context,
+            say,
+            probes: Vec::new(),
+            records: Vec::new(),
+        };
+        if let Err(error) = operator.upgrade(self).await {
+            context.odd(format!("the upgrade failed: {error}"));
+        }
+        operator.records
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Stop {
+    Terminate,
+    Kill,
+}
+
+struct Operator<'a> {
+    cluster: &'a Cluster,
+    context: &'a Context,
+    say: Say<'a>,
+    /// As many channels as nodes, so that each node leads one at first.
+    probes: Vec<ChannelRef>,
+    records: Vec<FaultRecord>,
+}
+
+impl Operator<'_> {
+    async fn upgrade(&mut self, upgrade: &Upgrade) -> Result<(), Failure> {
+        let (old, new) = (self.cluster.binary(), upgrade.new.as_path());
+        let api = self.cluster.api(1);
+        self.probes = api
+            .new_channels(PROBE_SERVER, self.cluster.ids().len())
+            .await?;
+        let mut libraries = Vec::new();
+        for command in &upgrade.clients {
+            libraries.push(Library::start(command, self.cluster).await?);
+        }
+        // As in a cluster that has run the old program for a while.
+        let old_level = self.finalize().await?;
+        moment(DWELL).await;
+
+        self.roll("upgrade", Stop::Terminate, new).await?;
+        self.roll("rollback", Stop::Kill, old).await?;
+        self.roll("upgrade", Stop::Terminate, new).await?;
+        if self.finalize().await? > old_level {
+            self.check_refused(old, new).await?;
+        }
+        self.roll("restart", Stop::Kill, new).await?;
+
+        for library in libraries {
+            (self.say)(&library.finish(&self.cluster.api(1)).await?);
+        }
+        Ok(())
+    }
+
+    /// Restarts one node after the other with `program`.
+    async fn roll(&mut self, kind: &str, stop: Stop, program: &Path) -> Result<(), Failure> {
+        for node in self.cluster.ids() {
+            let began = self.context.clock.now();
+            let replaced = self.replace(node, stop, program).await;
+            replaced.map_err(|error| format!("{kind} of node {node}: {error}"))?;
+            let version = self.cluster.api(node).cluster().await?.version;
+            let evidence = format!("node {node} runs {version}");
+            (self.say)(&format!("{kind}: {evidence}"));
+            self.records.push(FaultRecord {
+                kind: kind.to_owned(),
+                detail: format!("node {node} was restarted with {}", program.display()),
+                nodes: vec![node],
+                began,
+                ended: Some(self.context.clock.now()),
+                bite: Bite::Yes { evidence },
+            });
+            moment(DWELL).await;
+        }
+        Ok(())
+    }
+
+    async fn replace(&self, node: u64, stop: Stop, program: &Path) -> Result<(), Failure> {
+        if let Some(status) = self.cluster.exit_status(node) {
+            return Err(format!("it had ended by itself, {status}").into());
+        }
+        match stop {
+            Stop::Kill => self.cluster.kill(node)?,
+            Stop::Terminate => {
+                let status = self.cluster.stop(node, STOPS_WITHIN).await?.status;
+                if !status.success() {
+                    return Err(format!("it stopped with {status}").into());
+                }
+            }
+        }
+        self.check_serving(&self.cluster.others(node)).await?;
+        moment(DWELL).await;
+        self.cluster.start_program(node, program)?;
+        self.cluster.wait_ready(node).await?;
+        self.check_serving(&self.cluster.ids()).await
+    }
+
+    /// Each of these nodes acknowledges a write to each probe channel, and shows it.
+    async fn check_serving(&self, nodes: &[u64]) -> Result<(), Failure> {
+        for api in self.cluster.apis(nodes) {
+            for channel in &self.probes {
+                let key = self.context.clock.now().to_string();
+                let through = std::slice::from_ref(&api);
+                let posted =
+                    post_until_acknowledged(through, channel, "probe", &key, &key, SERVES_WITHIN);
+                let seq = Box::pin(posted).await?.seq;
+                wait_until("a node to show a write", SERVES_WITHIN, || {
+                    shows(&api, channel, seq)
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Raises the feature level as far as it goes, and waits until all nodes report it.
+    async fn finalize(&self) -> Result<u32, Failure> {
+        let apis = self.cluster.apis(&self.cluster.ids());
+        let level = wait_until("the finalization", SERVES_WITHIN, || async {
+            let answer = apis[0].send("POST", "/api/cluster/upgrade", &[], "").await;
+            let answer = answer.map_err(|error| error.to_string())?;
+            let body = answer.json::<serde_json::Value>().ok();
+            let level = body.and_then(|body| u32::try_from(body["feature_level"].as_u64()?).ok());
+            level.ok_or_else(|| answer.text())
+        })
+        .await?;
+        for api in &apis {
+            wait_until("the new feature level", SERVES_WITHIN, || async {
+                match api.cluster().await {
+                    Ok(view) if view.feature_level == level => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            })
+            .await?;
+        }
+        (self.say)(&format!("finalized at feature level {level}"));
+        Ok(level)
+    }
+
+    /// The old program must not serve any more, and must leave the node's data usable.
+    async fn check_refused(&self, old: &Path, new: &Path) -> Result<(), Failure> {
+        let node = 1;
+        self.cluster.stop(node, STOPS_WITHIN).await?;
+        self.cluster.start_program(node, old)?;
+        let ended = self
+            .cluster
+            .wait_ended(node, Instant::now(), SERVES_WITHIN)
+            .await;
+        let api = self.cluster.api(node);
+        if ended.is_err() && api.post(&self.probes[0], "probe", "old").await.is_ok() {
+            return Err("the old program took a write after the finalization".into());
+        }
+        (self.say)("the old program is refused");
+        self.cluster.kill(node)?;
+        self.cluster.start_program(node, new)?;
+        Ok(self.cluster.wait_ready(node).await?)
+    }
+}
+
+async fn shows(api: &Api, channel: &ChannelRef, seq: u64) -> Result<(), String> {
+    match Box::pin(api.messages(channel, "consistency=stale&limit=1")).await {
+        Ok(newest) if newest.iter().any(|message| message.seq >= seq) => Ok(()),
+        other => Err(format!("node {} shows {other:?}, not {seq}", api.node())),
+    }
+}
