@@ -19,7 +19,7 @@ use accord_jepsen::Rng;
 use accord_jepsen::run::Say;
 use accord_jepsen::run::episode::RunError;
 use accord_jepsen::wait_until;
-use accord_jepsen::world::{NetworkKind, World, WorldError, WorldOptions};
+use accord_jepsen::world::{LinkProfile, NetworkKind, World, WorldError, WorldOptions};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream;
@@ -81,6 +81,7 @@ pub struct GapSettings {
     pub loss: Loss,
     pub losses: u32,
     pub nodes: u64,
+    pub links: LinkProfile,
     pub seed: u64,
     pub binary: Option<PathBuf>,
 }
@@ -105,7 +106,9 @@ pub async fn run(settings: &GapSettings, say: Say<'_>) -> Result<Gaps, RunError>
     let world = World::start(WorldOptions {
         seed: settings.seed,
         binary: settings.binary.clone(),
+        links: settings.links,
         network: match settings.loss {
+            _ if settings.links != LinkProfile::default() => NetworkKind::Proxy,
             Loss::Partition => NetworkKind::Best,
             Loss::Kill | Loss::Pause => NetworkKind::Plain,
         },

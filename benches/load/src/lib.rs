@@ -1,8 +1,8 @@
 //! The load programs. They measure a cluster from outside, through its sockets, and link none of the
 //! crates that they measure.
 //!
-//! `bench` is `accord bench`. `channels`, `gap`, `timers` and `users` are the scenarios of the program
-//! `accord-load`. The other modules serve both.
+//! `bench` is `accord bench`. `channels`, `gap`, `links`, `timers` and `users` are the scenarios of the
+//! program `accord-load`. The other modules serve both.
 
 pub mod bench;
 #[cfg(feature = "scenarios")]
@@ -12,6 +12,8 @@ pub mod gap;
 pub mod histogram;
 pub mod host;
 pub mod http;
+#[cfg(feature = "scenarios")]
+pub mod links;
 pub mod percentiles;
 #[cfg(feature = "scenarios")]
 pub mod timers;

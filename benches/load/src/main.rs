@@ -5,6 +5,7 @@
 mod cli {
     pub mod channels;
     pub mod gap;
+    pub mod links;
     pub mod timers;
     pub mod users;
 }
@@ -17,6 +18,7 @@ use clap::Parser;
 
 use cli::channels::Channels;
 use cli::gap::Gap;
+use cli::links::{Distance, Overload};
 use cli::timers::Timers;
 use cli::users::Users;
 
@@ -28,6 +30,10 @@ enum Command {
     Gap(Gap),
     /// Measure what many channels cost: made, asleep, woken, with sockets, after the loss of a node
     Channels(Box<Channels>),
+    /// Measure latency, throughput and failover with a round trip between the nodes
+    Distance(Distance),
+    /// Measure overload, catch-up and a slow node on links of limited bandwidth
+    Overload(Overload),
     /// Measure how punctual scheduled messages are over many sleeping channels
     Timers(Timers),
     /// Measure what connected users cost, with one channel on a socket and with many
@@ -42,6 +48,8 @@ async fn perform(command: Command) -> Result<Verdict, String> {
     match command {
         Command::Gap(gap) => cli::gap::perform(gap).await,
         Command::Channels(channels) => cli::channels::perform(*channels).await,
+        Command::Distance(distance) => cli::links::distance(distance).await,
+        Command::Overload(overload) => cli::links::overload(overload).await,
         Command::Timers(timers) => cli::timers::perform(timers).await,
         Command::Users(users) => cli::users::perform(users).await,
     }

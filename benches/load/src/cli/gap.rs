@@ -3,6 +3,7 @@
 use accord_jepsen::cli::{Binary, NODES_MAX, SAY, new_seed};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::workload::names;
+use accord_jepsen::world::LinkProfile;
 use accord_load::gap;
 use clap::Args;
 
@@ -40,6 +41,7 @@ pub async fn perform(options: Gap) -> Result<Verdict, String> {
         loss,
         losses: losses.max(1),
         nodes,
+        links: LinkProfile::default(),
         seed: seed.unwrap_or_else(new_seed),
         binary: Some(binary.found()?),
     };
