@@ -104,7 +104,7 @@ async fn writing(
 
 async fn strike(world: &World, load: &Load, kind: FaultKind, seed: u64) -> FaultRecord {
     let lasts = match kind {
-        FaultKind::Nats => 3_000,
+        FaultKind::Nats | FaultKind::Burst => 3_000,
         _ => 1_500,
     };
     let step = PlannedFault {

@@ -1,4 +1,3 @@
-// @ts-check
 // Uses the JavaScript client at the path given as argument during an upgrade (docs/fault-tests.md).
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -279,7 +279,8 @@ mod tests {
 
     fn content(end: &UnixDatagram) -> u8 {
         let mut buffer = [0; 64];
-        let length = end.recv(&mut buffer).unwrap();
+        // SIGCHLD from another test's process interrupts a read that has a timeout.
+        let length = rustix::io::retry_on_intr(|| rustix::io::read(end, &mut buffer)).unwrap();
         buffer[length - 1]
     }
 

@@ -24,7 +24,8 @@ const OVERLOAD_FACTOR: f64 = 10.0;
 /// Links are idle if together they use less than this share of one link's bandwidth.
 const IDLE_SHARE: f64 = 0.05;
 const IDLE_SAMPLE: Duration = Duration::from_millis(250);
-const MISSED_MESSAGES: u64 = 1_500;
+/// At 10 Mbit/s they take longer to send than any request between nodes may take.
+const MISSED_MESSAGES: u64 = 3_000;
 /// The time that a cluster has to adapt to a slow node.
 const ADAPTED_AFTER: Duration = Duration::from_secs(15);
 
