@@ -17,6 +17,7 @@ mod client;
 mod config;
 mod counters;
 mod credentials;
+mod data_owner;
 mod delivery;
 mod dev;
 #[cfg(test)]
@@ -75,16 +76,16 @@ enum Command {
     Serve(Box<Serve>),
     /// Prepare a node whose data is damaged or lost to come back, with nothing but its id.
     ///
-    /// Sets the data directory aside and makes an empty one that the other nodes accept in its place.
-    /// `accord serve` then copies everything from them; until that is done the node does not vote,
-    /// and it is not ready. The other nodes must all be running for that. The node itself must be
-    /// stopped, on every machine that it may have run on.
+    /// Sets the node's store aside and makes an empty one that the other nodes accept in its place. Other
+    /// files in the data directory stay. `accord serve` then copies everything from the other nodes, which
+    /// must all be running; until that is done the node does not vote, and it is not ready. The node itself
+    /// must be stopped, on every machine that it may have run on.
     Rejoin(Box<rejoin::Options>),
-    /// Go on from one node's copy when the data of a majority is lost for good.
+    /// Recover from the loss of a majority: of all nodes, or with --channels of some channels' replicas.
     ///
-    /// Says what the copy holds, asks, and makes it the one that counts: the others then get their data from
-    /// this node, after `accord rejoin`. What they had acknowledged without it is lost. The node must be
-    /// stopped.
+    /// Shows a plan and asks. Without --channels, this node's copy becomes the only one that counts, and the
+    /// other nodes get their data from it after `accord rejoin`; the command refuses while the cluster
+    /// serves. Messages that only the lost disks held are lost. This node must be stopped.
     Recover(Box<recover::Options>),
     /// Run a local cluster: one process per node, under a supervisor.
     ///

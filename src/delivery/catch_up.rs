@@ -147,8 +147,12 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 /// Moves the cursor behind a page, and gives the page's frames.
 ///
 /// # Errors
-/// The oldest seq that is kept, if what follows the cursor is not.
+/// The oldest seq that is kept, if what follows the cursor is not. After a change of era that is 1: the cursor means
+/// nothing any more, and the client has to read the channel anew.
 pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<Bytes>, u64> {
+    if subscription.tail().ring().is_ended() {
+        return Err(1);
+    }
     let cursor = subscription.cursor();
     match page.first() {
         Some(first) if first.seq != cursor + 1 => return Err(first.seq),

@@ -169,13 +169,7 @@ impl Hub {
         let tail = {
             let mut shard = self.shard(channel);
             let followed = shard.entry(channel).or_insert_with(|| Followed {
-                tail: Arc::new(Tail::new(
-                    channel,
-                    id,
-                    Arc::clone(&self.counters),
-                    self.writers.clone(),
-                    &self.recent,
-                )),
+                tail: self.new_tail(channel, id),
                 subscribers: 0,
                 retiring: false,
             });
@@ -183,6 +177,11 @@ impl Hub {
             followed.tail.clone()
         };
         Subscription::new(self.clone(), tail)
+    }
+
+    fn new_tail(&self, channel: GroupId, id: Uuid) -> Arc<Tail> {
+        let (counters, writers) = (Arc::clone(&self.counters), self.writers.clone());
+        Arc::new(Tail::new(channel, id, counters, writers, &self.recent))
     }
 
     fn unsubscribed(self: &Arc<Self>, channel: GroupId) {
@@ -266,6 +265,16 @@ impl Delivery for Hub {
     fn skipped(&self, channel: GroupId, head: u64) {
         if let Some(tail) = self.tail(channel) {
             tail.reach(head);
+        }
+    }
+
+    fn era_changed(&self, channel: GroupId) {
+        let old = self.shard(channel).get_mut(&channel).map(|followed| {
+            let new = self.new_tail(channel, followed.tail.id);
+            std::mem::replace(&mut followed.tail, new)
+        });
+        if let Some(old) = old {
+            old.end();
         }
     }
 
@@ -381,6 +390,22 @@ mod tests {
         subscription.changed(&mut out).await;
         assert_eq!(subscription.read(100, &mut out), Reading::Behind);
         assert_eq!(subscription.head(), 5);
+    }
+
+    #[tokio::test]
+    async fn a_new_era_ends_subscriptions_and_forgets_the_head() {
+        let hub = hub();
+        let mut old = hub.join(CHANNEL, Uuid::nil());
+        hub.tail(CHANNEL).unwrap().push(1, vec![Bytes::from("a")]);
+        old.set_cursor(1);
+        hub.era_changed(CHANNEL);
+        let mut out = Vec::new();
+        old.changed(&mut out).await;
+        assert_eq!(old.read(100, &mut out), Reading::Behind);
+        assert_eq!(follow(&mut old, &[]), Err(1));
+        let mut new = hub.join(CHANNEL, Uuid::nil());
+        assert_eq!(new.read(100, &mut out), Reading::CaughtUp);
+        assert_eq!(new.head(), 0);
     }
 
     #[tokio::test]

@@ -31,6 +31,8 @@ pub struct Ring {
     head: u64,
     /// Frames came since [`Ring::release_if_idle`].
     is_busy: bool,
+    /// The channel's era has changed: no cursor may go on.
+    is_ended: bool,
 }
 
 /// What a cursor found.
@@ -52,12 +54,23 @@ impl Ring {
             kept: Kept::of(pool),
             head: 0,
             is_busy: false,
+            is_ended: false,
         }
     }
 
     /// Newest seq that is known of.
     pub fn head(&self) -> u64 {
         self.head
+    }
+
+    /// Drops all frames, and makes every cursor [`Reading::Behind`] from now on.
+    pub fn end(&mut self) {
+        self.clear();
+        self.is_ended = true;
+    }
+
+    pub fn is_ended(&self) -> bool {
+        self.is_ended
     }
 
     /// Learns that the channel had reached `head`, from elsewhere than its frames.
@@ -96,6 +109,9 @@ impl Ring {
     /// Appends to `out` what follows `cursor`, at least one frame if there is any, then up to about
     /// `bytes_max`.
     pub fn read(&self, cursor: u64, bytes_max: usize, out: &mut Vec<Bytes>) -> Reading {
+        if self.is_ended {
+            return Reading::Behind;
+        }
         if cursor >= self.head {
             return Reading::CaughtUp;
         }

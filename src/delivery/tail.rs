@@ -176,6 +176,13 @@ impl Tail {
         self.publish(head);
     }
 
+    /// Ends all subscriptions. Each wakes, finds itself behind, and is refused its next page of history.
+    pub fn end(self: &Arc<Self>) {
+        self.ring().end();
+        self.head.send_modify(|_| ());
+        self.fanout.announce(self);
+    }
+
     pub fn head(&self) -> u64 {
         self.ring().head()
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use accord_raft::Holding;
 use serde::Deserialize;
+use tokio::time::Instant;
 
 use crate::config::node::NodeConfig;
 use crate::probe::Probe;
@@ -15,6 +16,8 @@ pub const ASKED_MAX: usize = 1_000;
 /// A node opens its data within about two seconds of its start.
 const STARTING_LOOKS: usize = 20;
 const STARTING_PAUSE: Duration = Duration::from_millis(200);
+/// How long other nodes may take to notice that a node has died silently.
+const DEATH_NOTICED_WITHIN: Duration = Duration::from_secs(5);
 /// Channels that are named; the others are counted.
 const NAMED_MAX: usize = 10;
 
@@ -32,7 +35,16 @@ pub enum Coverage {
 /// Part of `/api/cluster`.
 #[derive(Deserialize)]
 struct Overview {
+    cluster: String,
+    node: u64,
+    nodes: Vec<NodeView>,
     directory: Directory,
+}
+
+#[derive(Deserialize)]
+struct NodeView {
+    id: u64,
+    up: bool,
 }
 
 #[derive(Deserialize)]
@@ -44,6 +56,32 @@ struct Directory {
 #[derive(Deserialize)]
 struct ChannelView {
     head: u64,
+}
+
+/// Returns a node that has a live link to `node`, if one keeps reporting that.
+pub async fn connected_to(
+    probe: &Probe,
+    others: &[&NodeConfig],
+    cluster: &str,
+    node: u64,
+) -> Option<u64> {
+    let deadline = Instant::now() + DEATH_NOTICED_WITHIN;
+    loop {
+        let asked = others.iter().map(|other| overview(probe, other));
+        let overviews = futures_util::future::join_all(asked).await;
+        let witness = overviews.into_iter().flatten().find(|overview| {
+            overview.cluster == cluster && overview.nodes.iter().any(|it| it.id == node && it.up)
+        })?;
+        if Instant::now() >= deadline {
+            return Some(witness.node);
+        }
+        accord_raft::pause(STARTING_PAUSE).await;
+    }
+}
+
+async fn overview(probe: &Probe, node: &NodeConfig) -> Option<Overview> {
+    let (_, body) = probe.get(node, "/api/cluster").await.ok()?;
+    serde_json::from_slice(&body).ok()
 }
 
 /// Asks `others` one after the other for all that this node holds, as far as that can be read.
@@ -80,9 +118,7 @@ pub async fn ask(probe: &Probe, others: &[&NodeConfig], holdings: Vec<Holding>) 
 )]
 async fn has_data(probe: &Probe, node: &NodeConfig) -> Option<bool> {
     for _ in 0..STARTING_LOOKS {
-        let (_, body) = probe.get(node, "/api/cluster").await.ok()?;
-        let overview: Overview = serde_json::from_slice(&body).ok()?;
-        if overview.directory.applied > 0 {
+        if overview(probe, node).await?.directory.applied > 0 {
             return Some(true);
         }
         tokio::time::sleep(STARTING_PAUSE).await;

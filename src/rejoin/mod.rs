@@ -2,6 +2,7 @@
 
 mod consult;
 
+use accord_raft::Holding;
 use accord_raft::OldData;
 use accord_raft::OpenError;
 use accord_raft::RejoinOptions;
@@ -11,6 +12,7 @@ use accord_raft::rejoin;
 
 use crate::config::Config;
 use crate::config::node::NodeConfig;
+use crate::data_owner;
 use crate::probe::Probe;
 use crate::probe::TOKEN_VARIABLE;
 use crate::target::Target;
@@ -20,7 +22,7 @@ use consult::Coverage;
 pub struct Options {
     #[command(flatten)]
     target: Target,
-    /// Delete the old data instead of keeping it beside the new directory
+    /// Delete the node's old store instead of setting it aside
     #[arg(long)]
     delete: bool,
 }
@@ -44,9 +46,41 @@ enum RejoinError {
          other nodes first, put a key that may manage into {TOKEN_VARIABLE} if they ask for one, or leave --delete out to keep the old data"
     )]
     Unasked { silent: String, dir: String },
+    #[error(
+        "node {node} is running: node {witness} is connected to it. A new disk would lock the running node out, \
+         so nothing was changed. Stop it first. To test a backup, give it a configuration with addresses of its own"
+    )]
+    Running { node: u64, witness: u64 },
 }
 
-/// Has the other nodes say that they have what is in the data directory, if anything is.
+/// Reads what the node's store holds; `None` if there is no store.
+///
+/// # Errors
+/// If the store is in use, or is not one that this node could have written.
+fn read_holdings(
+    options: &Options,
+    config: &Config,
+    own: &NodeConfig,
+) -> Result<Option<Vec<Holding>>, StartError> {
+    // What is only set aside can be brought back, so a sample does for it.
+    let asked_max = if options.delete {
+        usize::MAX
+    } else {
+        consult::ASKED_MAX
+    };
+    match holdings(&own.data_dir, &config.cluster, own.id, asked_max) {
+        // Damaged, which is what this command is for.
+        Err(
+            StartError::Read(_)
+            | StartError::Storage(
+                OpenError::Damaged { .. } | OpenError::Engine { .. } | OpenError::Io { .. },
+            ),
+        ) => Ok(Some(Vec::new())),
+        read => read,
+    }
+}
+
+/// Has the other nodes confirm that this node is down, and that they have what its store holds.
 #[expect(
     clippy::print_stdout,
     reason = "what the operator should keep is part of the output"
@@ -55,27 +89,22 @@ fn consult(
     options: &Options,
     config: &Config,
     own: &NodeConfig,
-    others: &[&NodeConfig],
+    probe: &Probe,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let dir = own.data_dir.display().to_string();
-    // What is only set aside can be brought back, so a sample does for it.
-    let asked_max = if options.delete {
-        usize::MAX
-    } else {
-        consult::ASKED_MAX
-    };
-    let holdings = match holdings(&own.data_dir, &config.cluster, own.id, asked_max) {
-        Ok(None) => return Ok(()),
-        Ok(Some(holdings)) => holdings,
-        // A node that runs says so when its directory is to be moved.
-        Err(StartError::Storage(OpenError::Locked { .. })) => return Ok(()),
-        // Damaged, which is what this command is for.
-        Err(_) => Vec::new(),
-    };
+    let (node, dir) = (own.id, own.data_dir.display().to_string());
+    let others: Vec<_> = config.nodes.iter().filter(|it| it.id != node).collect();
+    let holdings = read_holdings(options, config, own)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    match runtime.block_on(consult::ask(&Probe::new(config), others, holdings)) {
+    let connected = consult::connected_to(probe, &others, &config.cluster, node);
+    if let Some(witness) = runtime.block_on(connected) {
+        return Err(RejoinError::Running { node, witness }.into());
+    }
+    let Some(holdings) = holdings else {
+        return Ok(());
+    };
+    match runtime.block_on(consult::ask(probe, &others, holdings)) {
         Coverage::Held => Ok(()),
         Coverage::Lacking(what) => Err(RejoinError::OnlyCopy { what, dir }.into()),
         Coverage::Unknown(silent) => {
@@ -101,12 +130,10 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     if config.nodes.len() == 1 {
         return Err(RejoinError::Alone { node }.into());
     }
-    let others: Vec<_> = config
-        .nodes
-        .iter()
-        .filter(|other| other.id != node)
-        .collect();
-    consult(options, &config, &own, &others)?;
+    let probe = Probe::new(&config);
+    data_owner::assume(&own.data_dir)?;
+    consult(options, &config, &own, &probe)?;
+    let is_new_folder = !own.data_dir.exists();
     let rejoined = rejoin(&RejoinOptions {
         cluster: config.cluster.clone(),
         node,
@@ -122,7 +149,12 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
         ),
         OldData::Deleted => println!("Deleted the old data in {dir}."),
     }
-    println!("{dir} is empty now and marked as node {node}'s from here on.");
+    println!("{dir} now holds an empty store of node {node}.");
+    if is_new_folder && rustix::process::geteuid().is_root() {
+        println!(
+            "The folder is new and belongs to root. If the node runs as another user: chown -R USER: {dir}"
+        );
+    }
     println!(
         "Next: start the node with `accord serve --config {} --node {node}` while all other nodes \
          run. It copies everything from them, and /readyz answers 200 when that is done.",

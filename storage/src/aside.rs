@@ -1,15 +1,19 @@
-//! Takes a node's directory out of use, so that the node can begin with an empty
-//! one.
+//! Takes a node's store out of use, so that the node can begin with an empty one.
+//!
+//! Invariants: only files that a store writes are moved or deleted. Folders stay where they are, so symbolic links,
+//! mount points, owners and modes are kept. Only a store that is identified as this node's is deleted.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::edge;
 use crate::error::OpenError;
+use crate::label::{self, Label};
+use crate::mark::{self, Found};
+use crate::store::{DATABASE, JOURNAL};
 
-/// What became of the files of a directory.
+/// What became of the files of a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Aside {
     /// There were none.
@@ -22,130 +26,305 @@ pub enum Aside {
 /// Begins the name of what was set aside.
 const PREFIX: &str = "damaged-";
 
-/// Moves what is in `dir` to `<dir>.damaged-<stamp>`, or deletes it. A
-/// directory that cannot be renamed, because a file system is mounted on it,
-/// stays, and its contents move into `damaged-<stamp>` below it, which a store
-/// does not look at.
+/// Returns whether `dir` holds a store, whole or not, without opening or changing anything.
 ///
 /// # Errors
-/// [`OpenError::Locked`] while a process uses the directory, or what the
-/// system says. Nothing of the old files is lost then.
-pub fn set_aside(dir: &Path, stamp: u64, delete: bool) -> Result<Aside, OpenError> {
-    let io = |path: &Path| {
-        let path = path.to_path_buf();
-        move |source| OpenError::Io { path, source }
-    };
-    if !dir.exists() || contents(dir).map_err(io(dir))?.is_empty() {
+/// If the store's label names another cluster or node, or other files are where a store would be.
+pub fn check_data_dir(dir: &Path, cluster: &str, node: u64) -> Result<bool, OpenError> {
+    let files = store_files(dir)?;
+    let label = Label::read(dir);
+    let is_store = label.is_some()
+        || matches!(mark::find(dir), Ok(Found::Upto(_)))
+        || files.iter().any(|file| file.starts_with(JOURNAL));
+    let dir = dir.to_path_buf();
+    if !is_store {
+        let mut foreign = files;
+        for folder in [DATABASE, JOURNAL] {
+            let names = names_in(&dir.join(folder))?.into_iter();
+            let names = names.filter(|name| !name.starts_with(PREFIX) && name != "lost+found");
+            foreign.extend(names.map(|name| Path::new(folder).join(name)));
+        }
+        return match foreign.first() {
+            Some(file) => Err(OpenError::NotAStore {
+                file: dir.join(file),
+            }),
+            None => Ok(false),
+        };
+    }
+    match label {
+        _ if files.iter().all(|file| file == Path::new(label::NAME)) => Ok(false),
+        Some(label) if label.cluster != cluster => Err(OpenError::OtherCluster {
+            dir,
+            found: label.cluster,
+            wanted: cluster.to_owned(),
+        }),
+        Some(label) if label.node != node => Err(OpenError::OtherNode {
+            dir,
+            found: label.node,
+            wanted: node,
+        }),
+        _ => Ok(true),
+    }
+}
+
+/// Deletes the store in `dir`, or moves it to `<dir>.damaged-<stamp>`. Where that is on another file system or cannot
+/// be created, it moves to `<dir>/damaged-<stamp>`.
+///
+/// # Errors
+/// As [`check_data_dir`]; [`OpenError::Locked`] while a process uses the store; [`OpenError::Unidentified`] for
+/// deleting one without a label; or what the system says. An interrupted call can be repeated.
+pub fn set_aside(
+    dir: &Path,
+    cluster: &str,
+    node: u64,
+    stamp: u64,
+    delete: bool,
+) -> Result<Aside, OpenError> {
+    if !check_data_dir(dir, cluster, node)? {
         return Ok(Aside::Nothing);
     }
     // Held until the files are where no process looks for them.
     let _lock = edge::lock(dir)?;
-    if delete {
-        for path in contents(dir).map_err(io(dir))? {
-            remove(&path).map_err(io(&path))?;
+    let name = format!("{PREFIX}{stamp}");
+    let target = match delete {
+        true if Label::read(dir).is_none() => {
+            let dir = dir.to_path_buf();
+            return Err(OpenError::Unidentified { dir });
         }
-        sync(dir).map_err(io(dir))?;
-        return Ok(Aside::Deleted);
+        true => None,
+        false => Some(make_target(dir, &name).map_err(io_error(dir))?),
+    };
+    for file in store_files(dir)? {
+        let path = dir.join(&file);
+        let done = match &target {
+            None => fs::remove_file(&path),
+            Some(target) => move_file(&path, &target.join(&file), &name),
+        };
+        done.map_err(io_error(&path))?;
     }
-    let mut name = dir.file_name().map(OsString::from).unwrap_or_default();
-    name.push(format!(".{PREFIX}{stamp}"));
-    let beside = dir.with_file_name(name);
-    if fs::rename(dir, &beside).is_ok() {
-        if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            sync(parent).map_err(io(parent))?;
-        }
-        return Ok(Aside::Moved(beside));
-    }
-    let below = dir.join(format!("{PREFIX}{stamp}"));
-    let files = contents(dir).map_err(io(dir))?;
-    fs::create_dir(&below).map_err(io(&below))?;
-    for path in files {
-        let to = below.join(path.file_name().unwrap_or_default());
-        fs::rename(&path, &to).map_err(io(&path))?;
-    }
-    sync(dir).map_err(io(dir))?;
-    Ok(Aside::Moved(below))
-}
-
-/// What a store may have put there: everything but what was set aside before
-/// and what the file system itself keeps.
-fn contents(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let ours = !name.to_string_lossy().starts_with(PREFIX) && name != "lost+found";
-        if ours {
-            found.push(entry.path());
+    for root in target.as_deref().into_iter().chain([dir]) {
+        for folder in [root.join(DATABASE), root.join(JOURNAL), root.to_path_buf()] {
+            if folder.exists() {
+                let synced = File::open(&folder).and_then(|folder| folder.sync_all());
+                synced.map_err(io_error(&folder))?;
+            }
         }
     }
-    Ok(found)
+    Ok(target.map_or(Aside::Deleted, Aside::Moved))
 }
 
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path)?.is_dir() {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
+/// Creates the folder for the old files, with the mode of `dir`.
+fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
+    let real = fs::canonicalize(dir)?;
+    let mut beside = real.clone().into_os_string();
+    beside.push(format!(".{name}"));
+    let beside = PathBuf::from(beside);
+    let target = match fs::create_dir(&beside).is_ok() && keep_if_reachable(dir, &beside)? {
+        true => beside,
+        false => {
+            fs::create_dir(dir.join(name))?;
+            dir.join(name)
+        }
+    };
+    fs::set_permissions(&target, fs::metadata(real)?.permissions())?;
+    Ok(target)
+}
+
+/// Returns whether files of `dir` can be renamed into the empty `folder`, and removes it if not. A hard link fails
+/// across mounts as a rename does; device numbers do not show bind mounts.
+fn keep_if_reachable(dir: &Path, folder: &Path) -> io::Result<bool> {
+    let probe = folder.join(edge::LOCK);
+    match fs::hard_link(dir.join(edge::LOCK), &probe) {
+        Ok(()) => fs::remove_file(probe).map(|()| true),
+        Err(_) => fs::remove_dir(folder).map(|()| false),
     }
 }
 
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+/// Moves a file. If its folder has a file system of its own, the file goes to the subfolder `fallback` there.
+fn move_file(from: &Path, to: &Path, fallback: &str) -> io::Result<()> {
+    let rename = |to: &Path| {
+        to.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::rename(from, to)
+    };
+    match (rename(to), from.file_name()) {
+        (Err(error), Some(name)) if error.kind() == io::ErrorKind::CrossesDevices => {
+            rename(&from.with_file_name(fallback).join(name))
+        }
+        (result, _) => result,
+    }
+}
+
+/// Lists the files that have a store's names, relative to `dir`. Those that identify the store come last, so that what
+/// an interruption leaves is still recognized.
+fn store_files(dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
+    let mut files = Vec::new();
+    for folder in [DATABASE, JOURNAL] {
+        let mut names = names_in(&dir.join(folder))?;
+        names.retain(|name| match folder {
+            DATABASE => is_database_file(name),
+            _ => is_journal_file(name),
+        });
+        files.extend(names.iter().map(|name| Path::new(folder).join(name)));
+    }
+    files.extend([mark::NAME, label::NAME].map(PathBuf::from));
+    files.retain(|file| dir.join(file).is_file());
+    Ok(files)
+}
+
+fn is_database_file(name: &str) -> bool {
+    let stem = name.strip_suffix(".dbtmp").unwrap_or(name);
+    let stem = stem.strip_suffix(".sst").unwrap_or(stem);
+    let stem = stem.strip_suffix(".log").unwrap_or(stem);
+    let numbered = |prefix| stem.strip_prefix(prefix).is_some_and(is_number);
+    ["CURRENT", "IDENTITY", "LOCK", "LOG"].contains(&name)
+        || ["MANIFEST-", "OPTIONS-", "LOG.old."]
+            .into_iter()
+            .any(numbered)
+        || (stem != name && is_number(stem))
+}
+
+fn is_journal_file(name: &str) -> bool {
+    let parts = name.strip_suffix(".log").and_then(|it| it.split_once('-'));
+    parts.is_some_and(|(number, key)| {
+        is_number(number) && key.len() == 16 && u64::from_str_radix(key, 16).is_ok()
+    })
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Lists a folder, which may be missing.
+fn names_in(folder: &Path) -> Result<Vec<String>, OpenError> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(io_error(folder))?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<io::Result<_>>().map_err(io_error(folder))
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    let path = path.to_path_buf();
+    move |source| OpenError::Io { path, source }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
     use super::*;
     use crate::options::Options;
     use crate::store::Store;
 
-    fn filled(dir: &Path) {
-        drop(Store::open(Options::new(dir, "test", 1)).unwrap());
-        assert!(dir.join("db").exists());
+    fn open(dir: &Path) -> Store {
+        Store::open(Options::new(dir, "test", 1)).unwrap()
+    }
+
+    /// Returns the store's identity. The second opening writes tables.
+    fn filled(dir: &Path) -> [u8; 16] {
+        drop(open(dir));
+        open(dir).identity()
+    }
+
+    fn aside(dir: &Path, delete: bool) -> Result<Aside, OpenError> {
+        set_aside(dir, "test", 1, 7, delete)
+    }
+
+    /// Lists all files below `dir`.
+    fn files(dir: &Path) -> Vec<String> {
+        let mut found = Vec::new();
+        for name in names_in(dir).unwrap() {
+            match dir.join(&name).is_dir() {
+                true => found.extend(
+                    files(&dir.join(&name))
+                        .iter()
+                        .map(|it| format!("{name}/{it}")),
+                ),
+                false => found.push(name),
+            }
+        }
+        found.sort();
+        found
     }
 
     #[test]
-    fn files_are_moved_beside_the_directory_or_deleted() {
-        let base = tempfile::tempdir().unwrap();
-        let dir = base.path().join("node-1");
-        assert_eq!(set_aside(&dir, 7, false).unwrap(), Aside::Nothing);
-        filled(&dir);
-        let moved = base.path().join("node-1.damaged-7");
-        assert_eq!(
-            set_aside(&dir, 7, false).unwrap(),
-            Aside::Moved(moved.clone())
-        );
-        assert!(moved.join("db").exists() && !dir.exists());
-        filled(&dir);
-        assert_eq!(set_aside(&dir, 8, true).unwrap(), Aside::Deleted);
-        assert_eq!(contents(&dir).unwrap(), Vec::<PathBuf>::new());
+    fn only_the_store_s_files_are_moved_or_deleted() {
+        for delete in [false, true] {
+            let base = tempfile::tempdir().unwrap();
+            let dir = base.path().join("node-1");
+            assert_eq!(aside(&dir, delete).unwrap(), Aside::Nothing);
+            let identity = filled(&dir);
+            let foreign = ["backup.tar", "db/000001.sst.bak", "journal/2026-12.log"];
+            for file in foreign {
+                fs::write(dir.join(file), "mine").unwrap();
+            }
+            match aside(&dir, delete).unwrap() {
+                Aside::Moved(to) => assert_eq!(open(&to).identity(), identity),
+                other => assert!(delete && other == Aside::Deleted),
+            }
+            assert_eq!(files(&dir), [&foreign[..], &["lock"]].concat());
+            assert_ne!(filled(&dir), identity);
+        }
     }
 
     #[test]
-    fn a_directory_in_use_is_left_alone() {
+    fn links_and_modes_stay() {
         let base = tempfile::tempdir().unwrap();
-        let store = Store::open(Options::new(base.path(), "test", 1)).unwrap();
-        let refused = set_aside(base.path(), 7, true).unwrap_err();
-        assert!(matches!(refused, OpenError::Locked { .. }), "{refused}");
+        let [real, link, log] = ["real", "link", "log"].map(|name| base.path().join(name));
+        fs::create_dir(&real).unwrap();
+        fs::create_dir(&log).unwrap();
+        fs::set_permissions(&real, fs::Permissions::from_mode(0o710)).unwrap();
+        symlink(&real, &link).unwrap();
+        symlink(&log, real.join(JOURNAL)).unwrap();
+        filled(&link);
+        let moved = real.canonicalize().unwrap().with_extension("damaged-7");
+        assert_eq!(aside(&link, false).unwrap(), Aside::Moved(moved.clone()));
+        assert!(link.is_symlink() && real.join(JOURNAL).is_symlink());
+        assert!(files(&log).is_empty());
+        for folder in [real, moved] {
+            assert_eq!(
+                folder.metadata().unwrap().permissions().mode() & 0o777,
+                0o710
+            );
+        }
+    }
+
+    #[test]
+    fn what_is_not_this_node_s_is_left_alone() {
+        let base = tempfile::tempdir().unwrap();
+        let dir = base.path();
+        let store = open(dir);
+        assert!(matches!(aside(dir, true), Err(OpenError::Locked { .. })));
         drop(store);
-        assert!(base.path().join("db").exists());
+        let before = files(dir);
+        let refused = set_aside(dir, "other", 1, 7, true);
+        assert!(matches!(refused, Err(OpenError::OtherCluster { .. })));
+        let refused = set_aside(dir, "test", 2, 7, false);
+        assert!(matches!(refused, Err(OpenError::OtherNode { .. })));
+        assert_eq!(files(dir), before);
+        fs::remove_file(dir.join(label::NAME)).unwrap();
+        let refused = aside(dir, true);
+        assert!(matches!(refused, Err(OpenError::Unidentified { .. })));
+        // Now it is any program's database.
+        fs::remove_file(dir.join(mark::NAME)).unwrap();
+        fs::remove_dir_all(dir.join(JOURNAL)).unwrap();
+        let refused = aside(dir, false);
+        assert!(matches!(refused, Err(OpenError::NotAStore { .. })));
+        assert!(dir.join("db/CURRENT").exists());
     }
 
-    /// Where the rename fails, as on a mount point: here the name beside it is taken by a file.
+    /// As under a parent folder that cannot be written: here a file has the name.
     #[test]
-    fn what_cannot_be_renamed_is_emptied_into_a_folder_that_the_store_ignores() {
+    fn files_move_into_a_subfolder_if_none_can_be_made_beside() {
         let base = tempfile::tempdir().unwrap();
         let dir = base.path().join("node-1");
-        filled(&dir);
+        let identity = filled(&dir);
         fs::write(base.path().join("node-1.damaged-7"), b"in the way").unwrap();
         let below = dir.join("damaged-7");
-        assert_eq!(
-            set_aside(&dir, 7, false).unwrap(),
-            Aside::Moved(below.clone())
-        );
-        assert!(below.join("db").exists() && !dir.join("db").exists());
-        assert_eq!(set_aside(&dir, 8, true).unwrap(), Aside::Nothing);
+        assert_eq!(aside(&dir, false).unwrap(), Aside::Moved(below.clone()));
         filled(&dir);
-        assert!(below.join("db").exists());
+        assert_eq!(aside(&dir, true).unwrap(), Aside::Deleted);
+        assert_eq!(open(&below).identity(), identity);
     }
 }

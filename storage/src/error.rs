@@ -65,6 +65,13 @@ pub enum OpenError {
         found: u64,
         wanted: u64,
     },
+    #[error("{} is not part of an Accord store, but lies where the store would be: check the data directory", file.display())]
+    NotAStore { file: PathBuf },
+    #[error(
+        "{} is too damaged to tell which node it belongs to, so it is not deleted. Leave --delete out to set it \
+         aside", dir.display()
+    )]
+    Unidentified { dir: PathBuf },
     #[error("{} has disk format {found}; this program reads format {supported}", dir.display())]
     OtherFormat {
         dir: PathBuf,

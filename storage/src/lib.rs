@@ -39,6 +39,7 @@ mod install;
 #[cfg(not(feature = "sim"))]
 mod journal;
 mod keys;
+mod label;
 mod layout;
 #[cfg(not(feature = "sim"))]
 mod mark;
@@ -79,7 +80,7 @@ pub mod vital;
 mod watchdog;
 mod writer;
 
-pub use aside::{Aside, set_aside};
+pub use aside::{Aside, check_data_dir, set_aside};
 pub use due::{DUE_KEY, DueChange};
 #[cfg(not(feature = "sim"))]
 pub use edge::{before_exit, exit};
@@ -94,7 +95,7 @@ pub use read::Row;
 pub use snapshot::{Chunks, Snapshot};
 pub use space::Space;
 pub use stats::{LATENCY_BUCKETS, LatencyHistogram, Stats};
-pub use store::{Store, is_store};
+pub use store::Store;
 pub use types::{
     Done, Entry, GroupId, Have, LogId, LogState, Order, ReplicaPosition, Table, Vote, Write,
 };

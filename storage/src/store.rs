@@ -1,6 +1,5 @@
 //! Opening and closing the store of one node.
 
-use std::path::Path;
 #[cfg(test)]
 use std::sync::Mutex;
 #[cfg(test)]
@@ -16,6 +15,7 @@ use crate::error::{Error, OpenError};
 use crate::front;
 use crate::group::{self, Group};
 use crate::keys;
+use crate::label::Label;
 use crate::mark::{self, Found, Mark};
 use crate::options::Options;
 use crate::pool::Pool;
@@ -28,7 +28,7 @@ use crate::types::{GroupId, ReplicaPosition, Table};
 use crate::watchdog::Work;
 
 /// Where RocksDB keeps its files, below the node's directory.
-const DATABASE: &str = "db";
+pub const DATABASE: &str = "db";
 /// Where the write-ahead log is, beside it.
 pub const JOURNAL: &str = "journal";
 /// Facts are small: names, addresses, fingerprints.
@@ -40,11 +40,6 @@ const FACT_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone)]
 pub struct Store {
     handle: Arc<Handle>,
-}
-
-/// Whether there is a store in this directory, whole or not.
-pub fn is_store(dir: &Path) -> bool {
-    dir.join(DATABASE).exists() || dir.join(mark::NAME).exists()
 }
 
 struct Handle {
@@ -75,6 +70,11 @@ impl Store {
             dir: dir.clone(),
             detail,
         })?;
+        let label = Label {
+            cluster: options.cluster.clone(),
+            node: options.node,
+        };
+        edge::write_label(dir, &label);
         // What a crash left behind unsynced was read again, but is acknowledged
         // only when later writes are.
         let acknowledged = match found {

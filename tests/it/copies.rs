@@ -39,7 +39,7 @@ async fn post(cluster: &Cluster, channel: &ChannelRef, through: &[u64], count: u
 }
 
 /// Copies the data of a node while it is stopped.
-async fn back_up(cluster: &Cluster, node: u64) {
+pub async fn back_up(cluster: &Cluster, node: u64) {
     cluster.stop(node, SOON).await.unwrap();
     copy(
         cluster.data_dir(node),
@@ -261,7 +261,7 @@ fn nodes_that_are_added_to_the_file_found_no_second_cluster() {
 }
 
 /// The files of so many nodes, of which the `known` ones are those of a cluster that runs.
-fn beside(cluster: &Cluster, nodes: u64, known: &[u64]) -> Cluster {
+pub fn beside(cluster: &Cluster, nodes: u64, known: &[u64]) -> Cluster {
     let places = known.iter().map(|node| NodePlace {
         peer: Some(cluster.peer_addr(*node)),
         ..NodePlace::default()

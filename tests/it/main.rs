@@ -55,6 +55,7 @@ mod presence;
 mod read_your_writes;
 mod reads;
 mod rejoin;
+mod repairs;
 mod restart;
 mod rich_socket;
 mod scheduled;

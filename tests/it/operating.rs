@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use accord_jepsen::{Api, ApiError, Consistency, wait_until};
+use accord_jepsen::{ApiError, Consistency, wait_until};
 use serde_json::{Value, json};
 
 use crate::support::{NOBODY, SOON, assert_problem, own_cluster, run, shared_apis, shared_channel};
@@ -247,42 +247,19 @@ fn samples_are_parsed() {
 }
 
 #[test]
-fn an_upgrade_ends_when_all_nodes_run_this_version() {
+fn a_new_cluster_starts_at_the_highest_feature_level() {
     run(120, async {
         let cluster = own_cluster(3).await;
-        let api = cluster.api(1);
-        let end = || async {
-            let nothing = json!({});
-            let answer = api.post_json("/api/cluster/upgrade", &nothing, &[]);
-            answer.await.unwrap()
-        };
-        let level = async |api: &Api| {
-            let overview: Value = api.get("/api/cluster").await.unwrap().json().unwrap();
-            overview["feature_level"].as_u64().unwrap()
-        };
-        assert_eq!(level(&api).await, 1);
-        cluster.kill(3).unwrap();
-        crate::fast_path::loss_noticed(std::slice::from_ref(&api)).await;
-        assert_problem(&end().await, 409);
-        assert_eq!(level(&api).await, 1);
-        cluster.restart(3).await.unwrap();
-        let raised = wait_until("the end of the upgrade", SOON, || async {
-            let answer = end().await;
-            match answer.status {
-                200 => Ok(answer.json::<Value>().unwrap()["feature_level"].clone()),
-                _ => Err(answer.text()),
-            }
-        });
-        let raised = raised.await.unwrap().as_u64().unwrap();
-        assert!(raised > 1);
         for api in cluster.apis(&cluster.ids()) {
-            wait_until("the new level", SOON, || async {
-                let level = level(&api).await;
-                (level == raised).then_some(()).ok_or(level.to_string())
-            })
-            .await
-            .unwrap();
+            let overview: Value = api.get("/api/cluster").await.unwrap().json().unwrap();
+            assert_eq!(overview["feature_level"], 3);
         }
+        // There is no upgrade to finalize, so this needs no other node.
+        cluster.kill(3).unwrap();
+        let (api, nothing) = (cluster.api(1), json!({}));
+        let answer = api.post_json("/api/cluster/upgrade", &nothing, &[]).await;
+        let answer: Value = answer.unwrap().json().unwrap();
+        assert_eq!(answer["feature_level"], 3);
     });
 }
 

@@ -37,12 +37,12 @@ pub fn rejoin(cluster: &Cluster, node: u64) -> Output {
     command.arg(config).output().unwrap()
 }
 
-fn assert_rejoined(cluster: &Cluster, node: u64) {
+pub fn assert_rejoined(cluster: &Cluster, node: u64) {
     let output = rejoin(cluster, node);
     assert!(output.status.success(), "{output:?}");
 }
 
-fn said(output: &Output) -> String {
+pub fn said(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
@@ -65,7 +65,7 @@ fn flip_a_bit_in_the_middle(path: &Path) {
 }
 
 /// All nodes hold the same state of the channel, up to the same entry.
-async fn wait_equal(cluster: &Cluster, channel: &ChannelRef) {
+pub async fn wait_equal(cluster: &Cluster, channel: &ChannelRef) {
     wait_until("equal states on all nodes", SOON, || async {
         let mut seen = Vec::new();
         for api in cluster.apis(&cluster.ids()) {
@@ -84,7 +84,7 @@ async fn wait_equal(cluster: &Cluster, channel: &ChannelRef) {
     .unwrap();
 }
 
-async fn ended_with(cluster: &Cluster, node: u64) -> Option<i32> {
+pub async fn ended_with(cluster: &Cluster, node: u64) -> Option<i32> {
     let ended = cluster.wait_ended(node, Instant::now(), REFUSAL_MAX).await;
     ended.unwrap().status.code()
 }
@@ -157,7 +157,7 @@ fn a_damaged_node_refuses_to_serve_and_rejoins_with_nothing_lost() {
     });
 }
 
-async fn wait_log(cluster: &Cluster, node: u64, text: &str) {
+pub async fn wait_log(cluster: &Cluster, node: u64, text: &str) {
     wait_until("a line in the log", SOON, || async {
         let log = cluster.log(node);
         match log.contains(text) {

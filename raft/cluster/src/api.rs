@@ -240,6 +240,11 @@ pub enum StartError {
     #[error("{0}")]
     OutOfDate(String),
     #[error(
+        "the data is at feature level {found}, and this program supports levels up to {supported}. The upgrade of \
+         its cluster was finalized: run the newer version. Nothing was changed"
+    )]
+    NewerLevel { found: u32, supported: u32 },
+    #[error(
         "the configuration names the nodes {named}, but the data of node {node} belongs to a cluster of the \
          nodes {listed}. Nodes cannot be added to a cluster or taken from it: name the same ones again, or \
          begin a new cluster with new data directories. Nothing was changed"
@@ -297,6 +302,10 @@ pub trait Delivery: Send + Sync + 'static {
     /// what was delivered and `head` are read with `messages` only.
     fn skipped(&self, channel: GroupId, head: u64);
 
+    /// The channel's era has changed. Messages that were delivered may be lost, and their numbers reused, so every
+    /// subscription to the channel must end.
+    fn era_changed(&self, _channel: GroupId) {}
+
     /// Something that a node broadcast to all: unreplicated, best effort, unordered.
     fn ephemeral(&self, channel: GroupId, event: &Bytes);
 
@@ -310,6 +319,28 @@ pub trait Delivery: Send + Sync + 'static {
 
     /// Whether this is one of them.
     fn follows(&self, channel: GroupId) -> bool;
+}
+
+/// The [`Delivery`] of a node that serves no clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NoClients;
+
+impl Delivery for NoClients {
+    fn committed(&self, _: GroupId, _: &Arc<Committed>) {}
+
+    fn announce(&self, _: GroupId) {}
+
+    fn skipped(&self, _: GroupId, _: u64) {}
+
+    fn ephemeral(&self, _: GroupId, _: &Bytes) {}
+
+    fn followed(&self) -> Vec<GroupId> {
+        Vec::new()
+    }
+
+    fn follows(&self, _: GroupId) -> bool {
+        false
+    }
 }
 
 /// This node's subscription to a channel's messages; ends when dropped.

@@ -46,6 +46,8 @@ pub(crate) const CLOCK: u8 = URGENT | 26;
 pub(crate) const DIFFERS: u8 = 27;
 /// Which users have come to the sender's sockets, and which have gone.
 pub(crate) const PRESENCE: u8 = 28;
+/// The record of a channel repair. Sent only to nodes whose introduction lists such records.
+pub(crate) const REPAIR: u8 = 29;
 
 /// An answer that is one number, such as a log index or a term.
 pub(crate) fn number(answer: &[u8]) -> Option<u64> {

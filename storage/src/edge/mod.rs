@@ -11,3 +11,6 @@ mod simulated;
 pub use real::*;
 #[cfg(feature = "sim")]
 pub use simulated::*;
+
+/// The file whose lock an open store holds, below the node's directory.
+pub const LOCK: &str = "lock";

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::LOCK;
 use crate::core::Core;
 use crate::error::{Error, OpenError};
+use crate::label::Label;
 use crate::options::EXIT_CODE_FATAL;
 use crate::queue::Op;
 use crate::space::{self, Space};
@@ -21,7 +23,6 @@ use crate::writer;
 /// What the writer waits for while nothing is queued.
 pub type Arrived = std::sync::Condvar;
 
-const LOCK: &str = "lock";
 /// How long a process that has decided to end may take, a compaction that has to end first included. Until then its
 /// peers take it for alive.
 const END_WITHIN: Duration = Duration::from_secs(5);
@@ -70,6 +71,13 @@ pub fn lock(dir: &Path) -> Result<Lock, OpenError> {
             dir: dir.to_path_buf(),
         }),
         Ok(Err(TryLockError::Error(source))) | Err(source) => Err(OpenError::Io { path, source }),
+    }
+}
+
+/// Labels a store. It works without a label, and must open on a full disk too.
+pub fn write_label(dir: &Path, label: &Label) {
+    if let Err(error) = label.write(dir) {
+        tracing::warn!(%error, "the data directory could not be labelled");
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use crate::core::Core;
 use crate::engine::Batch;
 use crate::error::{Error, OpenError};
+use crate::label::Label;
 use crate::queue::{Op, Taken};
 use crate::sim;
 use crate::space::Space;
@@ -28,6 +29,9 @@ pub fn claim(_: &Path, _: &[&str]) -> Result<Lock, OpenError> {
 pub fn lock(_: &Path) -> Result<Lock, OpenError> {
     Ok(Lock)
 }
+
+/// A simulated disk has no files.
+pub fn write_label(_: &Path, _: &Label) {}
 
 /// A simulation has one process for all nodes: the panic ends it, with the reason.
 pub fn end_process(reason: &str) {

@@ -21,7 +21,7 @@ use crate::recovery::state::Recovery;
 const END_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Where this node's replicas stand, in the order of the groups.
-pub(super) async fn own(
+pub(crate) async fn own(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
     groups: Vec<GroupId>,

@@ -6,6 +6,7 @@ mod metrics;
 pub(crate) mod pending;
 mod reads;
 mod ready;
+mod repair;
 mod rules;
 mod start;
 mod state_hash;
@@ -52,6 +53,7 @@ use reads::HeadsSeen;
 use state_hash::StateHashes;
 
 pub use ready::NotReady;
+pub use repair::RepairError;
 
 /// How often, and how long apart, a node that stops asks others to take its groups over.
 const HANDOVER_TRIES: usize = 8;

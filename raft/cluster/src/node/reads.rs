@@ -34,6 +34,7 @@ use crate::history;
 use crate::kind;
 use crate::messages;
 use crate::messages::ReadRequest;
+use crate::witness::ChannelEra;
 
 /// A read from another node is tried this often on different replicas.
 const REMOTE_TRIES_MAX: usize = 3;
@@ -42,20 +43,28 @@ const ATTACH_WAIT: Duration = Duration::from_secs(2);
 
 /// Highest heads that reads through this node answered from other nodes' replicas. One number for
 /// each channel that was read so, for as long as the process lives: a session on this node must
-/// never see a channel go back, however long the channel slept.
+/// never see a channel go back within an era, however long the channel slept.
 #[derive(Default)]
-pub(super) struct HeadsSeen(Mutex<BTreeMap<GroupId, u64>>);
+pub(super) struct HeadsSeen(Mutex<BTreeMap<GroupId, (ChannelEra, u64)>>);
 
 impl HeadsSeen {
-    fn of(&self, group: GroupId) -> u64 {
+    fn of(&self, group: GroupId, era: ChannelEra) -> u64 {
         let heads = lock(&self.0);
-        heads.get(&group).copied().unwrap_or(0)
+        let seen = heads.get(&group).filter(|seen| seen.0 == era);
+        seen.map_or(0, |seen| seen.1)
     }
 
-    fn see(&self, group: GroupId, head: u64) {
+    fn see(&self, group: GroupId, era: ChannelEra, head: u64) {
         let mut heads = lock(&self.0);
-        let seen = heads.entry(group).or_default();
-        *seen = head.max(*seen);
+        let seen = heads.entry(group).or_insert((era, head));
+        *seen = (
+            era,
+            if seen.0 == era {
+                head.max(seen.1)
+            } else {
+                head
+            },
+        );
     }
 }
 
@@ -197,7 +206,8 @@ impl Node {
 
     /// Whether a replica of this node has everything that this node has answered.
     fn has_caught_up(&self, group: &Group, replica: &Replica) -> bool {
-        replica.tap.head() >= self.0.heads_seen.of(group.id)
+        let era = self.services().witness.channel_era(group.id);
+        replica.tap.head() >= self.0.heads_seen.of(group.id, era)
     }
 
     /// Asks the replicas in turn. What this node has answered once is the least that it answers from
@@ -212,7 +222,8 @@ impl Node {
         // Its own replica may have answered before it fell behind.
         let own = group.open_replica();
         let own = own.map_or(0, |replica| replica.tap.head());
-        let least = self.0.heads_seen.of(group.id).max(own);
+        let era = self.era(channel);
+        let least = self.0.heads_seen.of(group.id, era).max(own);
         let mut tries = 0;
         loop {
             let up: Vec<_> = channel
@@ -241,7 +252,7 @@ impl Node {
                             tracing::debug!(node = peer.node(), "a replica is behind the last read")
                         }
                         Ok(found) => {
-                            self.0.heads_seen.see(group.id, found.head);
+                            self.0.heads_seen.see(group.id, era, found.head);
                             return Ok(found);
                         }
                         Err(ReadError::NotFound) => return Err(ReadError::NotFound),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use accord_consensus::GroupRows;
 use accord_machine as machine;
 use accord_machine::DIRECTORY;
+use accord_machine::EncodedCommand;
 use accord_runtime::beat::Beat;
 use accord_runtime::pause;
 use accord_storage as storage;
@@ -71,6 +72,7 @@ impl Node {
         stored.recent_bytes_max = options.memory.recent;
         stored.free_bytes_min = options.free_bytes_min;
         let store = Store::open(stored)?;
+        witness::check_stored_level(&store)?;
         same_nodes(&options, &store)?;
         let recovery = Recovery::load(&store).map_err(storage_error)?;
         let ctx = Context::new(options, store, delivery);
@@ -106,6 +108,7 @@ fn begin(services: &Arc<Services>) {
     let introducing = introduce_nodes(Arc::clone(services));
     tokio::spawn(vital::task("introduction", introducing));
     ctx.lifelong("witness", witness::run::run(witness(), groups()));
+    ctx.lifelong("repairs", witness::spread::run(witness()));
     let (peers, hibernation) = (Arc::clone(services), Arc::clone(&services.hibernation));
     let came_back = move |node| links::came_up(&peers, node);
     let returned = move |node| hibernation.returned(node);
@@ -184,13 +187,27 @@ async fn introduce_nodes(services: Arc<Services>) {
                 }
                 return;
             }
-            if let Some(answer) = directory.lane().submit(groups.set_nodes()) {
+            let command = next_introduction(&services, &replica.rows);
+            if let Some(answer) = command.and_then(|command| directory.lane().submit(command)) {
                 // Whatever came of it shows in the next look.
                 let _ = answer.await;
             }
         }
         pause(LOOK_AGAIN).await;
     }
+}
+
+/// Returns the next command that introduces the nodes. A new cluster has no upgrade to take back, so it first rises to
+/// the highest level that all its nodes offer, and waits until it knows that level.
+fn next_introduction(services: &Services, rows: &GroupRows) -> Option<EncodedCommand> {
+    if machine::directory::nodes(rows).ok()?.is_empty() {
+        let level = services.witness.level_offered_by_all()?;
+        if level > machine::directory::level(rows).ok()? {
+            let raise = machine::directory::Command::RaiseLevel { level };
+            return Some(EncodedCommand::new(&raise));
+        }
+    }
+    Some(services.groups.set_nodes())
 }
 
 fn transport_config(options: &NodeOptions, disk: transport::Disk, beat: Beat) -> transport::Config {
@@ -216,5 +233,77 @@ fn transport_config(options: &NodeOptions, disk: transport::Disk, beat: Beat) ->
         timing: transport::Timing::default(),
         queue_bytes_max: options.memory.peer_queue,
         beat,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::path::Path;
+
+    use super::*;
+    use crate::api::Hibernation;
+    use crate::api::Member;
+    use crate::api::NoClients;
+    use crate::api::NoExecutor;
+    use crate::api::SnapshotPolicy;
+    use crate::api::Timing;
+    use crate::memory::Memory;
+
+    async fn start(dir: &Path) -> Result<Node, StartError> {
+        let options = NodeOptions {
+            encryption: None,
+            cluster: "levels".into(),
+            node: 1,
+            members: vec![Member {
+                node: 1,
+                peer: "127.0.0.1:0".into(),
+                zone: None,
+            }],
+            replication: 1,
+            data_dir: dir.into(),
+            listen: (Ipv4Addr::LOCALHOST, 0).into(),
+            timing: Timing::default(),
+            snapshots: SnapshotPolicy::default(),
+            hibernation: Hibernation::default(),
+            block_cache_bytes: 1 << 20,
+            memory: Memory::default(),
+            free_bytes_min: 0,
+        };
+        Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor)).await
+    }
+
+    fn copy(from: &Path, to: &Path) {
+        std::fs::create_dir_all(to).unwrap();
+        for entry in from.read_dir().unwrap().map(Result::unwrap) {
+            let (from, to) = (entry.path(), to.join(entry.file_name()));
+            match from.is_dir() {
+                true => copy(&from, &to),
+                false => drop(std::fs::copy(from, to).unwrap()),
+            }
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_of_a_higher_feature_level_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+        let node = start(&first).await.unwrap();
+        while node.ready().is_err() {
+            pause(LOOK_AGAIN).await;
+        }
+        assert_eq!(node.feature_level(), witness::OURS.highest);
+        // As a later program finalizes its upgrade.
+        let level = witness::OURS.highest + 1;
+        let raise = machine::directory::Command::RaiseLevel { level };
+        node.command(EncodedCommand::new(&raise)).await.unwrap();
+        node.stop().await;
+        // A node keeps the lock on its store for as long as its process lives.
+        copy(&first, &second);
+        let refused = start(&second).await.err().unwrap();
+        assert!(
+            matches!(refused, StartError::NewerLevel { found, .. } if found == level),
+            "{refused}"
+        );
     }
 }

@@ -28,6 +28,7 @@ mod presence;
 mod read;
 mod read_index;
 mod recovers;
+mod repair;
 mod replica;
 mod snapshot;
 mod status;
@@ -104,7 +105,8 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<disks_seen::DisksSeen>()
     .with::<clock::Clock>()
     .with::<differs::Differs>()
-    .with::<presence::Presence>();
+    .with::<presence::Presence>()
+    .with::<repair::Repair>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -229,6 +231,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=28).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=29).collect::<Vec<_>>());
     }
 }

@@ -13,6 +13,8 @@ use super::answer_later;
 use crate::api::ReadError;
 use crate::group::GroupHandle;
 use crate::group::Replica;
+use crate::kind;
+use crate::recovery::promise::DISK_LOST;
 use crate::services::Services;
 
 pub(super) trait ReplicaRequest: 'static {
@@ -72,8 +74,15 @@ pub(super) async fn answer<R: ReplicaRequest>(
     group.want();
     // One that never promised anything that counts may vote for the only node that has what does.
     let is_source = R::NEEDS_MEMORY && services.witness.sole_source() == Some(from);
-    if R::NEEDS_MEMORY && group.is_recovering() && !is_source {
-        return Err(Rejection::of(ReadError::Recovering));
+    // So may one whose channel an operator repairs. It also confirms the reads of any leader, since the source need
+    // not lead. It is open once it has inquired.
+    let is_repaired = || {
+        let source = services.witness.repair_source(group.id);
+        group.open_replica().is_some()
+            && source.is_some_and(|source| source == from || R::KIND == kind::TERM)
+    };
+    if R::NEEDS_MEMORY && group.is_recovering() && !is_source && !is_repaired() {
+        return Err(DISK_LOST.into());
     }
     let replica = match is_source {
         true => group.open_replica_once().await,

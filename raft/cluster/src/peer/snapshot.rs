@@ -68,14 +68,12 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
 
-    use accord_machine::Committed;
     use accord_machine::DIRECTORY;
-    use accord_storage::GroupId;
 
     use super::*;
-    use crate::api::Delivery;
     use crate::api::Hibernation;
     use crate::api::Member;
+    use crate::api::NoClients;
     use crate::api::NoExecutor;
     use crate::api::NodeOptions;
     use crate::api::SnapshotPolicy;
@@ -83,22 +81,6 @@ mod tests {
     use crate::memory::Memory;
     use crate::node::Node;
     use crate::peer::replica::answer;
-
-    /// Nobody listens on this node.
-    struct Nobody;
-
-    impl Delivery for Nobody {
-        fn committed(&self, _: GroupId, _: &Arc<Committed>) {}
-        fn announce(&self, _: GroupId) {}
-        fn skipped(&self, _: GroupId, _: u64) {}
-        fn ephemeral(&self, _: GroupId, _: &Bytes) {}
-        fn followed(&self) -> Vec<GroupId> {
-            Vec::new()
-        }
-        fn follows(&self, _: GroupId) -> bool {
-            false
-        }
-    }
 
     /// What a node that wants so much free space says of a leader's snapshot.
     async fn snapshot_begun(free_bytes_min: u64) -> Result<Bytes, Rejection> {
@@ -122,7 +104,7 @@ mod tests {
             memory: Memory::default(),
             free_bytes_min,
         };
-        let node = Node::start(options, Arc::new(Nobody), Arc::new(NoExecutor));
+        let node = Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor));
         let node = node.await.unwrap();
         // A `SnapshotBegin`: the group, and the vote of a leader that this node does not know.
         let begin = wire::encode(&(DIRECTORY.0, (99_u64, 2_u64, true)));

@@ -1,4 +1,4 @@
-//! `accord rejoin`: replaces a node's damaged directory by an empty one that is marked as such.
+//! `accord rejoin`: replaces a node's damaged store by an empty one that is marked as such.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ pub struct RejoinOptions {
     pub cluster: String,
     pub node: NodeId,
     pub data_dir: PathBuf,
-    /// Delete what is in the directory instead of keeping it for inspection.
+    /// Delete the old store instead of keeping it for inspection.
     pub delete: bool,
 }
 
@@ -37,16 +37,22 @@ pub enum OldData {
     Deleted,
 }
 
-/// Sets the directory aside and makes an empty one that the other nodes will take for this node's.
+/// Sets the store aside and makes an empty one that the other nodes will take for this node's.
 /// The node must not run, here or anywhere else.
 ///
 /// # Errors
-/// `Locked` while the node runs on this machine, or why the files cannot be changed. Nothing is lost
-/// then, and the command can be given again.
+/// `Locked` while the node runs on this machine, if the store is not this node's, or why the files cannot be
+/// changed. The command can be given again.
 pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
     let incarnation = clock::now_ms();
     let dir = &options.data_dir;
-    let old = storage::set_aside(dir, incarnation, options.delete)?;
+    let old = storage::set_aside(
+        dir,
+        &options.cluster,
+        options.node,
+        incarnation,
+        options.delete,
+    )?;
     let store = Store::open(storage::Options::new(dir, &options.cluster, options.node))?;
     let marked = store.set_fact(REJOIN_FACT, &incarnation.to_le_bytes());
     drop(store);

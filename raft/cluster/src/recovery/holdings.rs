@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use crate::api::StartError;
 use crate::group::storage_error;
+use crate::witness;
 
 /// A channel of which a node has a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,17 +29,18 @@ pub struct Holding {
 /// without a store. Nothing is changed.
 ///
 /// # Errors
-/// If it is damaged or in use.
+/// If it is damaged, in use, of a newer version, or not this node's.
 pub fn holdings(
     dir: &Path,
     cluster: &str,
     node: NodeId,
     max: usize,
 ) -> Result<Option<Vec<Holding>>, StartError> {
-    if !storage::is_store(dir) {
+    if !storage::check_data_dir(dir, cluster, node)? {
         return Ok(None);
     }
     let store = Store::open(storage::Options::to_look(dir, cluster, node))?;
+    witness::check_stored_level(&store)?;
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);
     let mut holdings = Vec::new();
     let next = directory::next_group(&rows).map_err(storage_error)?;

@@ -9,12 +9,16 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use super::rules;
+use super::rules::Report;
+use super::rules::Undecided;
 
 /// Which precautions are taken.
 #[derive(Clone, Copy)]
 struct Precautions {
     /// Ask all others for their terms first.
     inquire: bool,
+    /// Ask for the terms again after another voter has reported a lost disk.
+    ask_again: bool,
     /// Do not vote before the log has been confirmed so often.
     confirmations: usize,
     /// Do not lead before one's own vote is on the disk.
@@ -23,6 +27,7 @@ struct Precautions {
 
 const ALL: Precautions = Precautions {
     inquire: true,
+    ask_again: true,
     confirmations: rules::CONFIRMATIONS,
     durable_vote: true,
 };
@@ -48,9 +53,16 @@ enum Violation {
     },
 }
 
+/// A round of inquiry. The answers arrive one by one, with any steps between them.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Round {
+    known_lost: Vec<u64>,
+    reported: BTreeMap<u64, Report>,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 enum RecoveryPhase {
-    Inquiring(BTreeMap<Node, u64>),
+    Inquiring(Round),
     /// Confirmations reached, and the length that the next one asks for.
     CatchingUp(usize, Option<usize>),
     Ordinary,
@@ -113,6 +125,8 @@ struct World {
     committed: Vec<Entry>,
     made: u64,
     recovered: usize,
+    /// Inquiries that ended although another voter had lost its disk.
+    overlapped: usize,
     /// Candidates that have lost their own votes.
     bereft: usize,
     dice: u64,
@@ -165,6 +179,7 @@ impl World {
             committed: Vec::new(),
             made: 0,
             recovered: 0,
+            overlapped: 0,
             bereft: 0,
             dice: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
         }
@@ -252,7 +267,7 @@ impl World {
         replica.leads = false;
         replica.votes.clear();
         replica.phase = match replica.phase {
-            RecoveryPhase::Inquiring(_) => RecoveryPhase::Inquiring(BTreeMap::new()),
+            RecoveryPhase::Inquiring(_) => RecoveryPhase::Inquiring(Round::default()),
             RecoveryPhase::CatchingUp(..) => RecoveryPhase::CatchingUp(0, None),
             RecoveryPhase::Ordinary => RecoveryPhase::Ordinary,
         };
@@ -317,7 +332,7 @@ impl World {
             return;
         }
         let phase = match self.rules.inquire {
-            true => RecoveryPhase::Inquiring(BTreeMap::new()),
+            true => RecoveryPhase::Inquiring(Round::default()),
             false => RecoveryPhase::CatchingUp(0, None),
         };
         let life = self.nodes[node].life + 1;
@@ -326,30 +341,56 @@ impl World {
         self.messages.retain(|message| message.to != node);
     }
 
+    /// An inquiring node gets the answer of `other`.
+    fn inquire(&mut self, node: Node, other: Node) {
+        let RecoveryPhase::Inquiring(mut round) = self.nodes[node].phase.clone() else {
+            return;
+        };
+        if other == node || round.reported.contains_key(&(other as u64)) {
+            return;
+        }
+        let report = match self.nodes[other].phase {
+            RecoveryPhase::Ordinary => Report::Term(self.nodes[other].memory.term),
+            _ => Report::DiskLost,
+        };
+        round.reported.insert(other as u64, report);
+        // It has met the new disk, so the old one's connections have ended there.
+        let stale = |message: &Message| message.from == node && message.to == other;
+        self.messages.retain(|message| !stale(message));
+        let others = (0..self.nodes.len()).filter(|other| *other != node);
+        let others: Vec<u64> = others.map(|other| other as u64).collect();
+        let inquiry = rules::Inquiry {
+            others: &others,
+            known_lost: match self.rules.ask_again {
+                true => &round.known_lost,
+                false => &others,
+            },
+            source: None,
+        };
+        let replica = &mut self.nodes[node];
+        replica.phase = match inquiry.promised_term(|other| round.reported.get(&other).copied()) {
+            Ok(term) => {
+                (replica.memory.term, replica.memory.voted) = (term, Some(node));
+                replica.disk.clone_from(&replica.memory);
+                let mut reports = round.reported.values();
+                self.overlapped += usize::from(reports.any(|it| *it == Report::DiskLost));
+                RecoveryPhase::CatchingUp(0, None)
+            }
+            Err(Undecided::Silent(_)) => RecoveryPhase::Inquiring(round),
+            Err(Undecided::AskAgain(known_lost)) => RecoveryPhase::Inquiring(Round {
+                known_lost,
+                ..Round::default()
+            }),
+            Err(Undecided::MajorityLost) => RecoveryPhase::Inquiring(Round::default()),
+        };
+    }
+
     fn recover(&mut self, node: Node) -> Result<(), Violation> {
         match self.nodes[node].phase.clone() {
-            RecoveryPhase::Inquiring(mut reported) => {
-                let other = self.roll(self.nodes.len());
-                if other != node && self.nodes[other].phase == RecoveryPhase::Ordinary {
-                    reported.insert(other, self.nodes[other].memory.term);
-                    // It has met the new disk, so the old one's connections have ended there.
-                    let stale = |message: &Message| message.from == node && message.to == other;
-                    self.messages.retain(|message| !stale(message));
-                }
-                let count = self.nodes.len();
-                let others: Vec<u64> = (0..count)
-                    .filter(|o| *o != node)
-                    .map(|o| o as u64)
-                    .collect();
-                let term_of = |other: u64| reported.get(&usize::try_from(other).unwrap()).copied();
-                let replica = &mut self.nodes[node];
-                match rules::promised_term(&others, term_of) {
-                    Ok(term) => {
-                        (replica.memory.term, replica.memory.voted) = (term, Some(node));
-                        replica.disk.clone_from(&replica.memory);
-                        replica.phase = RecoveryPhase::CatchingUp(0, None);
-                    }
-                    Err(_) => replica.phase = RecoveryPhase::Inquiring(reported),
+            RecoveryPhase::Inquiring(_) => {
+                for _ in 0..2 {
+                    let other = self.roll(self.nodes.len());
+                    self.inquire(node, other);
                 }
             }
             RecoveryPhase::CatchingUp(reached, None) => {
@@ -550,6 +591,7 @@ struct Explored {
     /// What went wrong first.
     wrong: Option<String>,
     recovered: usize,
+    overlapped: usize,
     committed: usize,
     bereft: usize,
 }
@@ -566,6 +608,7 @@ fn explore(rules: Precautions, schedules: u64) -> Explored {
             }
         }
         explored.recovered += world.recovered;
+        explored.overlapped += world.overlapped;
         explored.committed += world.committed.len();
         explored.bereft += world.bereft;
     }
@@ -578,6 +621,7 @@ fn nothing_is_lost_and_no_term_has_two_leaders() {
     assert_eq!(explored.wrong, None);
     // Schedules in which nothing happens would prove nothing.
     assert!(explored.recovered > 5_000, "{explored:?}");
+    assert!(explored.overlapped > 5_000, "{explored:?}");
     assert!(explored.committed > 200_000, "{explored:?}");
     assert!(explored.bereft > 8_000, "{explored:?}");
 }
@@ -643,17 +687,7 @@ fn commit_with_a_forgotten_acknowledgement(confirmations: usize) -> Result<(), V
         ..ALL
     };
     let (leader, forgets, holds, candidate, votes) = (0, 1, 2, 3, 4);
-    let mut world = World::new(5, rules, 1);
-    world.campaign(leader);
-    world.sync(leader)?;
-    world.deliver_all(|_| true)?;
-    world.sync(leader)?;
-    for _ in 0..2 {
-        for other in 1..5 {
-            world.send_log(leader, other, 1);
-        }
-        world.deliver_all(|_| true)?;
-    }
+    let mut world = five_led_by(leader, rules)?;
     world.propose(leader);
     world.sync(leader)?;
     world.send_log(leader, forgets, 2);
@@ -694,4 +728,75 @@ fn one_confirmation_is_not_enough() {
         commit_with_a_forgotten_acknowledgement(rules::CONFIRMATIONS),
         Ok(())
     );
+}
+
+/// Five nodes, of which `leader` leads term 1 and all hold its first entry.
+fn five_led_by(leader: Node, rules: Precautions) -> Result<World, Violation> {
+    let mut world = World::new(5, rules, 1);
+    world.campaign(leader);
+    world.sync(leader)?;
+    world.deliver_all(|_| true)?;
+    world.sync(leader)?;
+    for _ in 0..2 {
+        for other in (0..5).filter(|other| *other != leader) {
+            world.send_log(leader, other, 1);
+        }
+        world.deliver_all(|_| true)?;
+    }
+    Ok(world)
+}
+
+impl World {
+    /// Lets `node` inquire and catch up with `leader` as far as it can.
+    fn recover_from(&mut self, node: Node, leader: Node) -> Result<(), Violation> {
+        for _ in 0..200 {
+            self.recover(node)?;
+            self.send_log(leader, node, self.nodes[leader].memory.log.len());
+            self.deliver_all(|message| message.from == node || message.to == node)?;
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn two_lost_disks_of_five_recover() -> Result<(), Violation> {
+    let mut world = five_led_by(0, ALL)?;
+    world.forget(1);
+    world.forget(2);
+    for node in [1, 2] {
+        world.recover_from(node, 0)?;
+        assert_eq!(world.nodes[node].phase, RecoveryPhase::Ordinary);
+        assert_eq!(world.nodes[node].memory.log, world.committed);
+    }
+    Ok(())
+}
+
+/// The schedule for which one round is not enough: a candidate wins with a forgotten vote after the intact voters
+/// have answered, and loses its own disk before it answers.
+fn win_and_forget_during_an_inquiry(ask_again: bool) -> Result<(), Violation> {
+    let (winner, voter, witness, leader, rival) = (0, 1, 2, 3, 4);
+    let mut world = five_led_by(leader, Precautions { ask_again, ..ALL })?;
+    world.campaign(winner);
+    world.sync(winner)?;
+    world.deliver_all(|message| [voter, winner].contains(&message.to))?;
+    world.forget(voter);
+    for intact in [witness, leader, rival] {
+        world.inquire(voter, intact);
+    }
+    world.deliver_all(|message| [witness, winner].contains(&message.to))?;
+    assert!(world.nodes[winner].leads);
+    world.forget(winner);
+    world.messages.clear();
+    world.inquire(voter, winner);
+    world.recover_from(voter, leader)?;
+    world.campaign(rival);
+    world.sync(rival)?;
+    world.deliver_all(|_| true)
+}
+
+#[test]
+fn terms_from_before_a_reported_loss_are_not_enough() {
+    let wrong = win_and_forget_during_an_inquiry(false);
+    assert!(matches!(wrong, Err(Violation::TwoLeaders { .. })));
+    assert_eq!(win_and_forget_during_an_inquiry(true), Ok(()));
 }

@@ -4,10 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use accord_machine::DIRECTORY;
 use accord_storage as storage;
+use accord_transport::CallError;
 use accord_transport::NodeId;
 
-use super::rules;
+use super::rules::Inquiry;
+use super::rules::Report;
+use super::rules::Undecided;
 use super::state::Recovery;
 use crate::api::ReadError;
 use crate::group::Group;
@@ -18,8 +22,12 @@ use crate::witness::Witness;
 /// How long another voter may take to report its term, or who leads.
 pub(super) const INQUIRY_DEADLINE: Duration = Duration::from_secs(2);
 
+/// The refusal by which a replica reports its own disk loss. Released programs send the same text, so it is part of
+/// the peer protocol.
+pub(crate) const DISK_LOST: &str = "this node's replica is recovering after a lost disk";
+
 /// # Errors
-/// `Recovering` if not all have answered, `Stopping`, or `Storage` if the vote cannot be saved.
+/// `Recovering` if the answers do not suffice yet, `Stopping`, or `Storage` if the vote cannot be saved.
 pub(crate) async fn promise(
     recovery: &Recovery,
     witness: &Witness,
@@ -32,13 +40,25 @@ pub(crate) async fn promise(
     let away: Vec<NodeId> = others.iter().copied().filter(is_away).collect();
     if !away.is_empty() {
         // Being asked opens the group on the others, in vain as long as one of them is missing.
-        return Err(waits_for(recovery, group, &away));
+        return Err(waits(recovery, group, &Undecided::Silent(away)));
     }
-    let reported = inquire(group, &others).await;
-    let term = match rules::promised_term(&others, |node| reported.get(&node).copied()) {
-        Ok(term) => term,
-        Err(silent) => return Err(waits_for(recovery, group, &silent)),
+    if group.id == DIRECTORY && witness.repairs.are_incomplete() {
+        // Clients find channels once the directory is here, and must then be told the right eras.
+        return Err(ReadError::Recovering);
+    }
+    let mut inquiry = Inquiry {
+        others: &others,
+        known_lost: &[],
+        source: witness.repair_source(group.id),
     };
+    let decided = match inquire(group, inquiry).await {
+        Err(Undecided::AskAgain(lost)) => {
+            inquiry.known_lost = &lost;
+            inquire(group, inquiry).await
+        }
+        decided => decided,
+    };
+    let term = decided.map_err(|why| waits(recovery, group, &why))?;
     let vote = storage::Vote {
         term,
         node: ctx.node(),
@@ -56,9 +76,9 @@ pub(crate) async fn promise(
     }
 }
 
-/// The terms of those that answer.
-async fn inquire(group: &Group, others: &[NodeId]) -> BTreeMap<NodeId, u64> {
-    let calls = others.iter().filter_map(|node| {
+/// Runs one round of inquiry.
+async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, Undecided> {
+    let calls = inquiry.others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::TERM, INQUIRY_DEADLINE)?;
         Some(async move { (*node, call.await) })
     });
@@ -66,32 +86,37 @@ async fn inquire(group: &Group, others: &[NodeId]) -> BTreeMap<NodeId, u64> {
     for (node, answer) in futures_util::future::join_all(calls).await {
         match answer {
             Ok(body) => match kind::number(&body) {
-                Some(term) => drop(reported.insert(node, term)),
+                Some(term) => drop(reported.insert(node, Report::Term(term))),
                 None => tracing::warn!(node, "an answer to an inquiry cannot be read"),
             },
+            Err(CallError::Refused(why)) if why == DISK_LOST => {
+                reported.insert(node, Report::DiskLost);
+            }
             Err(error) => {
                 tracing::debug!(group = group.id.0, node, %error, "an inquiry was not answered");
             }
         }
     }
-    reported
+    inquiry.promised_term(|node| reported.get(&node).copied())
 }
 
-fn waits_for(recovery: &Recovery, group: &Group, nodes: &[NodeId]) -> ReadError {
-    if !recovery.may_say() {
-        return ReadError::Recovering;
-    }
-    if nodes.is_empty() {
-        tracing::error!(
-            group = group.id.0,
-            "a group had its only replica on the disk that was lost; it cannot recover"
-        );
-    } else {
-        tracing::warn!(
+/// Logs now and then why a group waits.
+fn waits(recovery: &Recovery, group: &Group, why: &Undecided) -> ReadError {
+    match why {
+        Undecided::AskAgain(_) => {}
+        _ if !recovery.may_say() => {}
+        Undecided::Silent(nodes) => tracing::warn!(
             group = group.id.0,
             waits_for = ?nodes,
             "a group cannot recover before these nodes answer"
-        );
+        ),
+        Undecided::MajorityLost if group.id == DIRECTORY => tracing::error!(
+            "a majority of the nodes lost their disks, so rejoining cannot finish: see `accord recover`"
+        ),
+        Undecided::MajorityLost => tracing::error!(
+            group = group.id.0,
+            "a channel lost the majority of its replicas: stop this node and run `accord recover --channels`"
+        ),
     }
     ReadError::Recovering
 }

@@ -18,6 +18,7 @@ use accord_transport::NodeId;
 use super::state::COMPLETE_FACT;
 use super::state::Recovery;
 use super::state::mark_of;
+use crate::api::StartError;
 use crate::witness;
 
 /// Channels that are named in a plan; the others are counted.
@@ -51,6 +52,8 @@ pub struct Inventory {
 pub enum RecoverError {
     #[error("{0}")]
     Open(#[from] storage::OpenError),
+    #[error("{0}")]
+    Unusable(#[from] StartError),
     #[error("the data could not be read: {0}")]
     Read(String),
     #[error("there is no cluster's data in {}", .0.display())]
@@ -76,7 +79,7 @@ impl Recoverable {
     /// See [`RecoverError`].
     pub fn open(options: RecoverOptions) -> Result<Recoverable, RecoverError> {
         let dir = &options.data_dir;
-        if !dir.exists() {
+        if !storage::check_data_dir(dir, &options.cluster, options.node)? {
             return Err(RecoverError::Nothing(dir.clone()));
         }
         let store = Store::open(storage::Options::to_look(
@@ -84,6 +87,7 @@ impl Recoverable {
             &options.cluster,
             options.node,
         ))?;
+        witness::check_stored_level(&store)?;
         let inventory = look(&store, &options)?;
         Ok(Recoverable {
             options,

@@ -177,6 +177,19 @@ impl Rejoin {
             group.set_recovered();
             return Ok(());
         }
+        if let Some(source) = self.witness.repair_source(id) {
+            // The source needs this node's vote.
+            self.come_back();
+            if source == self.ctx.node() {
+                // No replica has more than this one has fetched, which may be nothing.
+                self.note(move |recovery| recovery.mark(id)).await?;
+                group.set_recovered();
+                if let Some(replica) = group.open_replica() {
+                    become_ordinary(group, &replica);
+                }
+                return Ok(());
+            }
+        }
         let replica = self.catch_up(group).await?;
         self.note(move |recovery| recovery.mark(id)).await?;
         become_ordinary(group, &replica);

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use accord_consensus::quorum;
 use accord_transport::NodeId;
 use bincode::Decode;
 use bincode::Encode;
@@ -26,21 +27,80 @@ impl Era {
     }
 }
 
+/// Why a node cannot go on in its era.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outvoted {
+    /// So many nodes are in a later era that the rest is no majority.
+    ByLater,
+    /// A majority still runs in an earlier era, so the recovery was not needed.
+    ByEarlier,
+}
+
+/// Decides whether a node must stop, given the eras that other nodes of a cluster of `nodes` claim. A node that can
+/// still be part of a majority never stops.
+pub(crate) fn outvoted(ours: Era, claims: &[Era], nodes: usize) -> Option<Outvoted> {
+    let later = claims.iter().filter(|era| **era > ours).count();
+    let earlier = claims.iter().filter(|era| **era < ours).count();
+    if nodes.saturating_sub(later) < quorum(nodes) {
+        Some(Outvoted::ByLater)
+    } else {
+        (earlier >= quorum(nodes)).then_some(Outvoted::ByEarlier)
+    }
+}
+
 /// Identifies one history of a channel. It changes whenever a recovery may have reused the channel's sequence
 /// numbers, and is equal on all nodes. Its text is opaque and consists of `0-9`, `a-f` and `-`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelEra {
     cluster: Era,
+    /// The time and the node of the channel's latest repair.
+    repair: Option<(u64, NodeId)>,
 }
 
 impl ChannelEra {
-    pub(crate) fn new(cluster: Era) -> ChannelEra {
-        ChannelEra { cluster }
+    pub(crate) fn new(cluster: Era, repair: Option<(u64, NodeId)>) -> ChannelEra {
+        ChannelEra { cluster, repair }
     }
 }
 
 impl fmt::Display for ChannelEra {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}-{:x}", self.cluster.since_ms, self.cluster.source)
+        write!(f, "{:x}-{:x}", self.cluster.since_ms, self.cluster.source)?;
+        match self.repair {
+            Some((at_ms, node)) => write!(f, "-{at_ms:x}-{node:x}"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn era(since_ms: u64) -> Era {
+        Era {
+            since_ms,
+            source: 1,
+        }
+    }
+
+    #[test]
+    fn a_minority_s_claim_stops_nobody() {
+        let (earlier, ours, later) = (era(1), era(2), era(3));
+        assert_eq!(outvoted(ours, &[later], 3), None);
+        assert_eq!(outvoted(ours, &[later, earlier], 3), None);
+        assert_eq!(outvoted(ours, &[later, later, ours], 5), None);
+        assert_eq!(outvoted(ours, &[earlier, earlier], 4), None);
+        assert_eq!(outvoted(ours, &[later], 2), Some(Outvoted::ByLater));
+        assert_eq!(outvoted(ours, &[later; 2], 3), Some(Outvoted::ByLater));
+        assert_eq!(outvoted(ours, &[earlier; 2], 3), Some(Outvoted::ByEarlier));
+    }
+
+    /// Clients keep the text across upgrades.
+    #[test]
+    fn the_text_of_an_era_is_stable() {
+        assert_eq!(ChannelEra::default().to_string(), "0-0");
+        let repaired = ChannelEra::new(era(255), Some((4_096, 10)));
+        assert_eq!(repaired.to_string(), "ff-1-1000-a");
     }
 }

@@ -2,13 +2,18 @@
 
 use std::sync::atomic::Ordering;
 
+use accord_consensus::UnopenedRows;
+use accord_machine::DIRECTORY;
 use accord_machine::directory;
 use accord_machine::directory::FIRST_LEVEL;
+use accord_storage::Store;
 use accord_transport::NodeId;
 
 use super::Witness;
 use super::era::Era;
 use super::levels;
+use crate::api::ReadError;
+use crate::api::StartError;
 
 impl Witness {
     /// The level in force, as far as this node has applied the directory; also right after a start.
@@ -40,13 +45,27 @@ impl Witness {
         behind.copied().collect()
     }
 
-    /// The level that could come into force: all nodes have said that they offer it.
-    pub(super) fn next_level(&self, in_force: u32) -> Option<u32> {
+    /// Returns the highest level that all nodes offer, or `None` before all have been met.
+    pub(crate) fn level_offered_by_all(&self) -> Option<u32> {
         let met = self.met.borrow();
         if met.len() < self.others.len() {
             return None;
         }
         let others = met.values().map(|met| met.levels);
-        levels::next(in_force, others.chain([levels::OURS]))
+        levels::common(others.chain([levels::OURS]))
+    }
+}
+
+/// Refuses data of a feature level above this program's, whose commands and rows it would skip or misread.
+///
+/// # Errors
+/// `NewerLevel`, or if the store cannot be read.
+pub(crate) fn check_stored_level(store: &Store) -> Result<(), StartError> {
+    let rows = UnopenedRows::new(store.clone(), DIRECTORY);
+    let found = directory::level(&rows).map_err(|error| ReadError::Storage(error.to_string()))?;
+    let supported = levels::OURS.highest;
+    match found > supported {
+        true => Err(StartError::NewerLevel { found, supported }),
+        false => Ok(()),
     }
 }

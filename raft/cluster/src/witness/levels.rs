@@ -25,6 +25,9 @@ pub(crate) const FIRST: Levels = Levels {
 /// This program.
 ///
 /// 2: nodes report to each other how far their disks are, and the directory has a level. 3: grants and bans.
+///
+/// Some programs of level 3 do not check the stored level at start. Finalizing a higher level must therefore also
+/// raise the disk format, which they do check.
 pub(crate) const OURS: Levels = Levels {
     lowest: 1,
     highest: 3,
@@ -55,10 +58,9 @@ pub(crate) fn admit(node: u64, offered: Levels, level: u32) -> Result<(), Reject
     .into())
 }
 
-/// The highest level that all offer, if it is above the one in force.
-pub(crate) fn next(in_force: u32, offered: impl IntoIterator<Item = Levels>) -> Option<u32> {
-    let highest = offered.into_iter().map(|levels| levels.highest).min()?;
-    (highest > in_force).then_some(highest)
+/// Returns the highest level that all offer.
+pub(crate) fn common(offered: impl IntoIterator<Item = Levels>) -> Option<u32> {
+    offered.into_iter().map(|levels| levels.highest).min()
 }
 
 #[cfg(test)]
@@ -66,11 +68,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_level_rises_when_all_offer_a_higher_one() {
-        assert_eq!(next(1, [OURS, OURS]), Some(3));
-        assert_eq!(next(1, [OURS, FIRST]), None);
-        assert_eq!(next(3, [OURS, OURS]), None);
-        assert_eq!(next(1, []), None);
+    fn the_oldest_program_limits_the_level() {
+        assert_eq!(common([OURS, OURS]), Some(OURS.highest));
+        assert_eq!(common([OURS, FIRST]), Some(1));
     }
 
     #[test]

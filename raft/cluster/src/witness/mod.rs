@@ -9,6 +9,7 @@
 //! - No request goes from one node to another before both have judged each other's disk.
 //! - No replica is opened before every node that can be reached has done so ([`Witness::wait_for_introductions`]).
 //! - A new cluster begins only when all nodes of the configuration have said that they are new.
+//! - A node of another era gets no link, but its claim alone stops nobody.
 //!
 //! `history`, `era` and `levels` are pure.
 
@@ -18,7 +19,9 @@ mod history;
 mod in_force;
 mod levels;
 mod memory;
+mod repairs;
 pub(crate) mod run;
+pub(crate) mod spread;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -34,7 +37,6 @@ use accord_machine::DIRECTORY;
 use accord_machine::directory::FIRST_LEVEL;
 use accord_runtime::lock::lock;
 use accord_storage as storage;
-use accord_storage::GroupId;
 use accord_storage::Store;
 use accord_storage::vital;
 use accord_transport::CallError;
@@ -42,18 +44,22 @@ use accord_transport::Disk;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use accord_transport::codec;
+use tokio::sync::Notify;
 use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::recovery::state::Recovery;
 pub use era::ChannelEra;
 use era::Era;
+use era::Outvoted;
 use history::History;
+pub(crate) use in_force::check_stored_level;
 pub use levels::Levels;
 pub(crate) use levels::OURS;
 pub(crate) use levels::RULES_LEVEL;
 use memory::Memory;
 use memory::News;
+use repairs::Repairs;
 use wire::Introduction;
 use wire::Seen;
 
@@ -106,6 +112,17 @@ enum Refusal {
     OutOfDate(Rejection),
     /// This node must not go on: it ends itself.
     Ours(Rejection),
+    /// This node ends because the cluster is in another era. Its disk is sound, so it may start again.
+    Outvoted(Rejection),
+}
+
+/// How an introduction arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// From the address that the configuration has for the node.
+    Dialled,
+    /// From any process that has a copy of the node's data, such as a restore drill.
+    Accepted,
 }
 
 /// What this node knows of its own disk and of the others'.
@@ -119,6 +136,11 @@ pub(crate) struct Witness {
     /// Whether this store had no directory when it was opened.
     is_new: bool,
     era: Mutex<Era>,
+    /// The eras that other nodes have last claimed at their configured addresses.
+    claims: Mutex<BTreeMap<NodeId, Era>>,
+    pub(crate) repairs: Repairs,
+    /// Wakes the task that sends repairs to the nodes that lack them.
+    repairs_changed: Notify,
     /// The feature level in force, as last read from the directory.
     level: AtomicU32,
     /// Programs of the first level are refused: they cannot say what their disk is.
@@ -172,6 +194,7 @@ impl Witness {
                 seen.insert(*node, found);
             }
         }
+        let era = fact(store, ERA_FACT)?.unwrap_or_default();
         let witness = Witness {
             ctx: Arc::clone(ctx),
             recovery: Arc::clone(recovery),
@@ -187,7 +210,10 @@ impl Witness {
             },
             history,
             is_new: store.position(DIRECTORY)?.last.is_none() && recovery.is_complete(),
-            era: Mutex::new(fact(store, ERA_FACT)?.unwrap_or_default()),
+            era: Mutex::new(era),
+            claims: Mutex::default(),
+            repairs: Repairs::load(store, era)?,
+            repairs_changed: Notify::new(),
             level: AtomicU32::new(FIRST_LEVEL),
             wants_introductions: AtomicBool::new(false),
             seen: Mutex::new(seen),
@@ -210,8 +236,11 @@ impl Witness {
         *lock(&self.era)
     }
 
-    pub(crate) fn channel_era(&self, _group: GroupId) -> ChannelEra {
-        ChannelEra::new(self.era())
+    /// Lists the current disk of this node and of every other node that is known.
+    pub(crate) fn disks(&self) -> Vec<(NodeId, Disk)> {
+        let seen = lock(&self.seen);
+        let others = seen.iter().map(|(node, memory)| (*node, memory.disk));
+        others.chain([(self.node, self.disk)]).collect()
     }
 
     /// The one node that this one gets everything from, where an operator has decided so: nobody else has
@@ -280,7 +309,7 @@ impl Witness {
             seen: self.others_seen(),
             replaced: lock(&self.replaced).clone(),
         };
-        Ok(introduction.encode())
+        Ok(introduction.encode(&self.repairs.ids()))
     }
 
     /// Judges what another node says of itself. Waits for this node's disk.
@@ -289,10 +318,19 @@ impl Witness {
     /// A sentence, if there is to be no link to it. Where this node's own disk is at fault it ends the
     /// process.
     pub(crate) fn meet(self: &Arc<Self>, node: NodeId, said: &[u8]) -> Result<(), Rejection> {
-        let said = Introduction::decode(said).map_err(Rejection::of)?;
+        self.meet_from(Origin::Accepted, node, said)
+    }
+
+    fn meet_from(
+        self: &Arc<Self>,
+        origin: Origin,
+        node: NodeId,
+        said: &[u8],
+    ) -> Result<(), Rejection> {
+        let (said, repairs) = Introduction::decode(said).map_err(Rejection::of)?;
         let judged = {
             let _alone = lock(&self.judging);
-            self.judge(node, &said)
+            self.judge(origin, node, &said)
         };
         if matches!(judged, Err(Refusal::OutOfDate(_)))
             && !self.has_compared.swap(true, Ordering::AcqRel)
@@ -302,6 +340,8 @@ impl Witness {
             tokio::spawn(vital::task("differences", reporting));
         }
         self.conclude(judged)?;
+        self.repairs.set_held(node, repairs);
+        self.repairs_changed.notify_one();
         self.note_met(
             node,
             Met {
@@ -324,7 +364,7 @@ impl Witness {
         answer: Result<&[u8], &CallError>,
     ) -> Result<(), Rejection> {
         match answer {
-            Ok(said) => self.meet(node, said),
+            Ok(said) => self.meet_from(Origin::Dialled, node, said),
             Err(CallError::Refused(why)) if why == NO_SUCH_REQUEST => {
                 levels::admit(node, levels::FIRST, self.level())?;
                 if self.era() != Era::default() {
@@ -355,9 +395,9 @@ impl Witness {
         self.conclude(judged)
     }
 
-    fn judge(&self, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
+    fn judge(&self, origin: Origin, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
         self.judge_levels(node, said)?;
-        self.judge_era(node, said.era)?;
+        self.judge_era(origin, node, said)?;
         let known = lock(&self.seen).get(&node).cloned();
         let is_whole = |known: &Memory| known.admits(said.disk, &said.history);
         if !known.as_ref().is_none_or(is_whole) {
@@ -407,25 +447,47 @@ impl Witness {
         levels::admit(self.node, levels::OURS, said.level).map_err(Refusal::Theirs)
     }
 
-    fn judge_era(&self, node: NodeId, theirs: Era) -> Result<(), Refusal> {
-        let ours = self.era();
-        if theirs < ours {
-            return Err(Refusal::Theirs(of_earlier_era(node)));
+    fn judge_era(&self, origin: Origin, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
+        if origin == Origin::Dialled {
+            self.weigh_claim(node, said)?;
         }
-        if theirs == ours {
+        let ours = self.era();
+        if said.era == ours {
             return Ok(());
         }
+        Err(Refusal::Theirs(if said.era > ours {
+            of_later_era(node)
+        } else if said.has_directory {
+            of_earlier_era(node)
+        } else {
+            format!("node {node} has no data and has not yet learned of the recovery").into()
+        }))
+    }
+
+    /// Adopts the era that a node claims, or counts the claim and decides whether this node must stop.
+    fn weigh_claim(&self, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
         // A node that lost its disk belongs to no era before it has the directory.
-        if self.recovery.concerns(DIRECTORY) {
+        if said.era > self.era() && self.recovery.concerns(DIRECTORY) {
             self.ctx
                 .store
-                .set_fact(ERA_FACT, &codec::encode(&theirs))
+                .set_fact(ERA_FACT, &codec::encode(&said.era))
                 .map_err(not_noted)?;
-            *lock(&self.era) = theirs;
+            *lock(&self.era) = said.era;
+            self.repairs.forget_all();
             self.look_at_strangers();
-            return Ok(());
         }
-        Err(Refusal::Ours(of_earlier_era(self.node)))
+        let ours = self.era();
+        let mut claims = lock(&self.claims);
+        match said.has_directory || said.era > ours {
+            true => claims.insert(node, said.era),
+            false => claims.remove(&node),
+        };
+        let claims: Vec<Era> = claims.values().copied().collect();
+        match era::outvoted(ours, &claims, self.others.len() + 1) {
+            None => Ok(()),
+            Some(Outvoted::ByLater) => Err(Refusal::Outvoted(of_earlier_era(self.node))),
+            Some(Outvoted::ByEarlier) => Err(Refusal::Outvoted(needless_recovery(self.node))),
+        }
     }
 
     /// Remembers what is further than what was known. What it says of this node's own disk must be in it.
@@ -473,27 +535,26 @@ impl Witness {
         Ok(())
     }
 
-    /// Ends the process if it is this node's own disk that must not be used, for good.
+    /// Ends the process if this node must not go on.
     fn conclude(&self, judged: Result<(), Refusal>) -> Result<(), Rejection> {
-        match judged {
-            Ok(()) => Ok(()),
-            Err(Refusal::Theirs(why) | Refusal::OutOfDate(why)) => Err(why),
-            Err(Refusal::Ours(why)) if self.is_out_of_date.swap(true, Ordering::AcqRel) => Err(why),
-            Err(Refusal::Ours(why)) => {
-                tracing::error!("{why}. This node stops");
-                if let Err(error) = self
-                    .ctx
-                    .store
-                    .set_fact(VERDICT_FACT, why.to_string().as_bytes())
-                {
-                    // The others refuse it as well at its next start.
-                    tracing::error!(%error, "that could not be noted on the disk");
-                }
-                self.ctx.stopping.send_replace(true);
-                tokio::spawn(end_soon());
-                Err(why)
-            }
+        let (why, is_final) = match judged {
+            Ok(()) => return Ok(()),
+            Err(Refusal::Theirs(why) | Refusal::OutOfDate(why)) => return Err(why),
+            Err(Refusal::Ours(why)) => (why, true),
+            Err(Refusal::Outvoted(why)) => (why, false),
+        };
+        if self.is_out_of_date.swap(true, Ordering::AcqRel) {
+            return Err(why);
         }
+        tracing::error!("{why}. This node stops");
+        let store = &self.ctx.store;
+        if is_final && let Err(error) = store.set_fact(VERDICT_FACT, why.to_string().as_bytes()) {
+            // The others refuse it as well at its next start.
+            tracing::error!(%error, "that could not be noted on the disk");
+        }
+        self.ctx.stopping.send_replace(true);
+        tokio::spawn(end_soon());
+        Err(why)
     }
 
     fn note_met(&self, node: NodeId, met: Met) {
@@ -580,6 +641,21 @@ fn of_earlier_era(node: NodeId) -> Rejection {
     Rejection::of(format_args!(
         "the cluster was recovered from another node's copy, and the data of node {node} is from before that: \
          it is refused. To have it back, stop node {node} and run `accord rejoin --config FILE --node {node}`"
+    ))
+}
+
+fn of_later_era(node: NodeId) -> Rejection {
+    Rejection::of(format_args!(
+        "node {node} runs on data from a later `accord recover` than this node's. If that recovery is meant to \
+         count, stop this node and run `accord rejoin` for it; otherwise do so for node {node}"
+    ))
+}
+
+fn needless_recovery(node: NodeId) -> Rejection {
+    Rejection::of(format_args!(
+        "node {node} runs on data from `accord recover`, but a majority of the configured nodes still runs on the \
+         data from before. To test a backup, give it a configuration with addresses of its own. To make this copy \
+         count, stop the other nodes and run `accord rejoin` for them"
     ))
 }
 

@@ -79,7 +79,8 @@ fn look_at_level(
     };
     witness.set_level(level);
     let is_whole = witness.others.iter().all(|node| ctx.is_up(*node));
-    let next = witness.next_level(level).filter(|_| is_whole)?;
+    let next = witness.level_offered_by_all();
+    let next = next.filter(|next| is_whole && *next > level)?;
     let since = match rising {
         Some((wanted, since)) if wanted == next => since,
         _ => Instant::now(),

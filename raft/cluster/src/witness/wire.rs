@@ -11,6 +11,7 @@ use super::era::Era;
 use super::history::History;
 use super::history::Reached;
 use super::levels::Levels;
+use super::repairs::RepairId;
 
 /// Large enough for the longest history and for what is remembered of as many nodes as a cluster can have.
 const BYTES_MAX: usize = 256 << 10;
@@ -41,14 +42,20 @@ pub(super) struct Introduction {
 }
 
 impl Introduction {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        codec::encode(self)
+    /// Encodes it, followed by the channel repairs that the sender holds.
+    pub(super) fn encode(&self, repairs: &[RepairId]) -> Vec<u8> {
+        codec::encode(&(self, repairs))
     }
 
+    /// Decodes it, and the sender's channel repairs unless its program knows none.
+    ///
     /// # Errors
     /// If the bytes do not begin with one.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Introduction, Malformed> {
-        codec::decode_beginning::<_, BYTES_MAX>(bytes)
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Introduction, Option<Vec<RepairId>>), Malformed> {
+        match codec::decode_beginning::<_, BYTES_MAX>(bytes) {
+            Ok((introduction, repairs)) => Ok((introduction, Some(repairs))),
+            Err(_) => Ok((codec::decode_beginning::<_, BYTES_MAX>(bytes)?, None)),
+        }
     }
 }
 
@@ -105,14 +112,20 @@ mod tests {
         expected.extend_from_slice(&disk);
         expected.extend_from_slice(&[0, 9, 3]);
         expected.extend_from_slice(&[1, 3]);
-        assert_eq!(introduction(9).encode(), expected);
+        // Earlier programs end here.
+        let decoded = Introduction::decode(&expected).unwrap();
+        assert_eq!(decoded, (introduction(9), None));
+        expected.extend_from_slice(&[1, 5, 2]);
+        let repairs = [RepairId { at_ms: 5, node: 2 }];
+        assert_eq!(introduction(9).encode(&repairs), expected);
     }
 
     #[test]
     fn a_later_program_may_say_more() {
-        let mut bytes = introduction(9).encode();
+        let mut bytes = introduction(9).encode(&[]);
         bytes.extend_from_slice(b"more");
-        assert_eq!(Introduction::decode(&bytes).unwrap(), introduction(9));
+        let decoded = Introduction::decode(&bytes).unwrap();
+        assert_eq!(decoded, (introduction(9), Some(Vec::new())));
     }
 
     proptest! {

@@ -1,7 +1,8 @@
-//! `accord recover`: what an operator gives when the other nodes' data is gone for good.
+//! `accord recover`: recovers from the loss of a majority, of all nodes here and of single channels in `channels`.
 
-use std::io;
-use std::io::IsTerminal as _;
+mod channels;
+mod confirm;
+
 use std::time::Duration;
 use std::time::UNIX_EPOCH;
 
@@ -9,15 +10,19 @@ use accord_raft::Inventory;
 use accord_raft::RecoverOptions;
 use accord_raft::Recoverable;
 
+use crate::config::node::NodeConfig;
+use crate::data_owner;
+use crate::probe::Probe;
 use crate::target::Target;
-
-/// What is typed to go on.
-const YES: &str = "yes";
+use confirm::confirm;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
     #[command(flatten)]
     target: Target,
+    /// Repair only the channels that lost their majority, while all other nodes run
+    #[arg(long)]
+    channels: bool,
     /// Do it without asking
     #[arg(long)]
     yes: bool,
@@ -29,6 +34,9 @@ pub struct Options {
     reason = "the plan and what was done are the command's output"
 )]
 pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
+    if options.channels {
+        return channels::run(&options.target, options.yes);
+    }
     let node = options.target.node;
     let (config, own) = options.target.load()?;
     let others: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
@@ -36,6 +44,9 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     if others.is_empty() {
         return Err("a cluster of one node has no other copy: there is nothing to decide".into());
     }
+    let probe = Probe::new(&config);
+    data_owner::assume(&own.data_dir)?;
+    refuse_while_serving(&probe, &config.nodes, node)?;
     let copy = Recoverable::open(RecoverOptions {
         cluster: config.cluster.clone(),
         node,
@@ -51,8 +62,9 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
          does not is lost, and they are refused until each has given up its data with `accord rejoin`. Go on \
          only if they cannot be brought back: a majority that still has its data needs no recovery."
     );
-    if !options.yes && !confirmed()? {
-        return Err("nothing was changed".into());
+    if !options.yes {
+        confirm()?;
+        refuse_while_serving(&probe, &config.nodes, node)?;
     }
     copy.begin()?;
     let config = options.target.file.config.display();
@@ -61,6 +73,31 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
          --config {config} --node N`, then `accord serve`. The cluster takes writes when a majority is there."
     );
     Ok(())
+}
+
+/// Fails if another node is ready, which it is only while it sees a majority and a leader of the directory.
+fn refuse_while_serving(
+    probe: &Probe,
+    nodes: &[NodeConfig],
+    own: u64,
+) -> Result<(), Box<dyn std::error::Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let others = nodes.iter().filter(|node| node.id != own);
+    let asked = others.map(|node| async move {
+        matches!(probe.get(node, "/readyz").await, Ok((200, _))).then_some(node)
+    });
+    let answers = runtime.block_on(futures_util::future::join_all(asked));
+    match answers.into_iter().flatten().next() {
+        None => Ok(()),
+        Some(NodeConfig { id, api, .. }) => Err(format!(
+            "the cluster still serves: node {id} at {api} is ready. Nothing was changed. For a lost disk use `accord \
+             rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, give \
+             it a configuration with addresses of its own. To replace the cluster's data, stop all nodes first"
+        )
+        .into()),
+    }
 }
 
 fn described(inventory: &Inventory, node: u64, dir: &str) -> String {
@@ -90,22 +127,10 @@ fn described(inventory: &Inventory, node: u64, dir: &str) -> String {
             ""
         };
         text += &format!(
-            "\n{missing} channels were never kept on this node and will be empty: {}{more}.",
+            "\n{missing} channels were never kept on this node and will be empty: {}{more}. If a majority of all \
+             nodes still has its data, use `accord recover --channels` instead, which keeps them.",
             names.join(", ")
         );
     }
     text
-}
-
-/// Whether the operator at a terminal says yes.
-#[expect(clippy::print_stdout, reason = "a question on the terminal")]
-fn confirmed() -> io::Result<bool> {
-    if !io::stdin().is_terminal() {
-        println!("\nNobody can be asked here: give --yes to go on.");
-        return Ok(false);
-    }
-    println!("\nType \"{YES}\" to go on:");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim() == YES)
 }

@@ -1,0 +1,153 @@
+//! Finds the channels that lost their majority, and the replica to repair each one from (docs/adr/0028).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_consensus::quorum;
+use accord_machine::directory;
+use accord_storage::GroupId;
+use accord_storage::LogId;
+use accord_transport::NodeId;
+
+use super::state::Recovery;
+use crate::api::Channel;
+use crate::api::ReadError;
+use crate::context::Context;
+use crate::group::Replica;
+use crate::group::storage_error;
+use crate::hibernation::positions;
+
+/// Groups examined at a time; one request for positions takes no more.
+const PAGE_GROUPS: usize = 1_000;
+/// How long a node may take to report the positions of a page.
+const PAGE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// A channel that lost the majority of its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostChannel {
+    pub channel: Channel,
+    /// The node with the most advanced replica.
+    pub source: NodeId,
+    /// False if no replica has anything left: the channel will be empty.
+    pub has_copy: bool,
+}
+
+/// The state of one replica.
+#[derive(Clone, Copy, Debug)]
+struct Standing {
+    node: NodeId,
+    last: Option<LogId>,
+    is_intact: bool,
+}
+
+/// Lists the lost channels in order of creation. `rejoined` are the nodes that have ever replaced a disk.
+///
+/// # Errors
+/// If a node does not answer, or the directory cannot be read.
+pub(crate) async fn lost_channels(
+    ctx: &Arc<Context>,
+    recovery: &Arc<Recovery>,
+    directory: &Replica,
+    rejoined: &[NodeId],
+) -> Result<Vec<LostChannel>, ReadError> {
+    let next = directory::next_group(&directory.rows).map_err(storage_error)?;
+    let mut lost = Vec::new();
+    for first in (1..next).step_by(PAGE_GROUPS) {
+        let mut suspects = Vec::new();
+        for group in (first..next).take(PAGE_GROUPS) {
+            let found = directory::channel_of_group(&directory.rows, group);
+            suspects.extend(found.map_err(storage_error)?.filter(|channel| {
+                let replicas = channel.replicas.iter();
+                let never_lost = replicas.filter(|node| !rejoined.contains(node));
+                never_lost.count() < quorum(channel.replicas.len())
+            }));
+        }
+        let standings = standings(ctx, recovery, &suspects).await?;
+        lost.extend(suspects.into_iter().filter_map(|channel| {
+            let source = source_of(standings.get(&GroupId(channel.group))?)?;
+            Some(LostChannel {
+                channel,
+                source: source.node,
+                has_copy: source.is_intact || source.last.is_some(),
+            })
+        }));
+    }
+    Ok(lost)
+}
+
+/// Asks every replica of these channels where it stands, without waking them.
+async fn standings(
+    ctx: &Arc<Context>,
+    recovery: &Arc<Recovery>,
+    channels: &[Channel],
+) -> Result<BTreeMap<GroupId, Vec<Standing>>, ReadError> {
+    let mut standings: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for node in ctx.nodes() {
+        let held = channels.iter().filter(|it| it.replicas.contains(&node));
+        let groups: Vec<_> = held.map(|channel| GroupId(channel.group)).collect();
+        if groups.is_empty() {
+            continue;
+        }
+        let reports = match ctx.peer(node) {
+            Some(peer) => positions::ask(&peer, &groups, PAGE_DEADLINE).await?,
+            None => positions::own(ctx, recovery, groups.clone()).await?.1,
+        };
+        if reports.len() != groups.len() {
+            return Err(storage_error(format!("node {node} left out a channel")));
+        }
+        for (group, report) in groups.into_iter().zip(reports) {
+            standings.entry(group).or_default().push(Standing {
+                node,
+                last: report.position.last,
+                is_intact: !report.is_recovering,
+            });
+        }
+    }
+    Ok(standings)
+}
+
+/// Returns the replica to repair from, or `None` if a majority is intact.
+///
+/// A replica that was still catching up counts too. It may have applied entries that no intact one has, and a log
+/// without them must not overwrite it.
+fn source_of(replicas: &[Standing]) -> Option<Standing> {
+    let intact = replicas.iter().filter(|replica| replica.is_intact);
+    if intact.count() >= quorum(replicas.len()) {
+        return None;
+    }
+    let rank = |replica: &Standing| (replica.last, replica.is_intact, replica.node);
+    replicas.iter().copied().max_by_key(rank)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOST: (bool, Option<(u64, u64)>) = (false, None);
+
+    /// Each replica is whether it is intact, and the term and index of its last entry. Nodes count from 1.
+    fn source(replicas: &[(bool, Option<(u64, u64)>)]) -> Option<NodeId> {
+        let standings = replicas.iter().zip(1..).map(|(replica, node)| Standing {
+            node,
+            last: replica.1.map(|(term, index)| LogId { term, index }),
+            is_intact: replica.0,
+        });
+        source_of(&standings.collect::<Vec<_>>()).map(|source| source.node)
+    }
+
+    #[test]
+    fn an_intact_majority_needs_no_repair() {
+        assert_eq!(source(&[(true, None), (true, Some((1, 5))), LOST]), None);
+    }
+
+    #[test]
+    fn the_most_advanced_log_is_the_source() {
+        let (long, late) = ((true, Some((1, 90))), (true, Some((2, 7))));
+        assert_eq!(source(&[long, late, LOST, LOST, LOST]), Some(2));
+        assert_eq!(source(&[long, (false, Some((1, 91))), LOST]), Some(2));
+        assert_eq!(source(&[long, (false, Some((1, 90))), LOST]), Some(1));
+        assert_eq!(source(&[(true, None), LOST, LOST]), Some(1));
+        assert_eq!(source(&[LOST, LOST, LOST]), Some(3));
+    }
+}

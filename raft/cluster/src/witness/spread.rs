@@ -1,0 +1,114 @@
+//! Creates, receives and sends the records of channel repairs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_runtime::pause;
+use accord_storage as storage;
+use accord_storage::GroupId;
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+
+use super::Witness;
+use super::era::ChannelEra;
+use super::repairs::CHANNELS_MAX;
+use super::repairs::Repair;
+use super::repairs::RepairId;
+use crate::kind;
+
+/// How long a node may take to store a record.
+const SEND_DEADLINE: Duration = Duration::from_secs(10);
+/// The pause before a node is tried again that was down or did not answer.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Sends every node the records that it lacks, one at a time, until this node stops.
+pub(crate) async fn run(witness: Arc<Witness>) {
+    let (ctx, repairs) = (&witness.ctx, &witness.repairs);
+    let mut stopping = ctx.stopping.subscribe();
+    while !ctx.is_stopping() {
+        let mut must_retry = false;
+        for node in witness.others.iter().copied() {
+            while let Some((id, record)) = repairs.missing_on(node) {
+                let is_stored = match ctx.peer(node) {
+                    Some(peer) => peer.call(kind::REPAIR, record, SEND_DEADLINE).await.is_ok(),
+                    None => false,
+                };
+                if !is_stored {
+                    must_retry = true;
+                    break;
+                }
+                repairs.note_held(node, id);
+            }
+        }
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = witness.repairs_changed.notified() => {}
+            () = pause(RETRY_PAUSE), if must_retry => {}
+        }
+    }
+}
+
+impl Witness {
+    pub(crate) fn channel_era(&self, group: GroupId) -> ChannelEra {
+        let repair = self.repairs.latest(group);
+        ChannelEra::new(self.era(), repair.map(|id| (id.at_ms, id.node)))
+    }
+
+    /// Returns the node from which this node's lost replica of a channel is to be repaired, if an operator has
+    /// decided so.
+    pub(crate) fn repair_source(&self, group: GroupId) -> Option<NodeId> {
+        self.repairs.latest(group)?;
+        self.repairs
+            .source(group, self.node, &self.others, &self.disks())
+    }
+
+    /// Records the decision to repair each group from its source. Waits for the disk.
+    ///
+    /// # Errors
+    /// If the store cannot be written.
+    pub(crate) fn begin_repair(&self, sources: &[(u64, NodeId)]) -> Result<(), storage::Error> {
+        for sources in sources.chunks(CHANNELS_MAX) {
+            // Later than every earlier repair even if the clock went back.
+            let earliest_ms = self.repairs.ids().last().map_or(0, |id| id.at_ms + 1);
+            self.keep_repair(Repair {
+                id: RepairId {
+                    at_ms: self.ctx.clocks.now_ms().max(earliest_ms),
+                    node: self.node,
+                },
+                era: self.era(),
+                disks: self.disks(),
+                sources: sources.to_vec(),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Stores a record that another node has sent. Waits for the disk.
+    ///
+    /// # Errors
+    /// If it is malformed or of another era, or the store cannot be written.
+    pub(crate) fn receive_repair(&self, from: NodeId, bytes: &[u8]) -> Result<(), Rejection> {
+        let repair = Repair::decode(bytes).map_err(Rejection::of)?;
+        if repair.era != self.era() {
+            return Err("the channel repair belongs to another era".into());
+        }
+        self.repairs.note_held(from, repair.id);
+        self.keep_repair(repair).map_err(Rejection::of)
+    }
+
+    fn keep_repair(&self, repair: Repair) -> Result<(), storage::Error> {
+        let changed = self.repairs.add(repair)?;
+        if !changed.is_empty() {
+            tracing::warn!(
+                channels = changed.len(),
+                "an operator repairs channels that lost their majority: their eras change"
+            );
+        }
+        for group in changed {
+            self.ctx.delivery.era_changed(group);
+        }
+        self.repairs_changed.notify_one();
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Makes a repair command act as the owner of the data directory, so that the service can use what it writes.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::path::PathBuf;
+
+use rustix::process::Gid;
+use rustix::process::Uid;
+use rustix::process::geteuid;
+use rustix::thread::set_thread_groups;
+use rustix::thread::set_thread_res_gid;
+use rustix::thread::set_thread_res_uid;
+
+/// Why the command cannot act as the owner. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum OwnerError {
+    #[error("{} belongs to user {uid}: run this command as that user, or as root", dir.display())]
+    OtherUser { dir: PathBuf, uid: u32 },
+    #[error("cannot act as user {uid}, who owns {}: {source}. Run this command as that user", dir.display())]
+    Switch {
+        dir: PathBuf,
+        uid: u32,
+        source: io::Error,
+    },
+}
+
+/// Under root, switches for good to the user and group that own the store. Without a store these are the owners of
+/// `dir`, or of its nearest parent that exists.
+///
+/// The switch applies to the calling thread and to the threads that it starts afterwards. Read keys and certificates
+/// before, and start runtimes after.
+///
+/// # Errors
+/// If the store is another user's and this process cannot become that user.
+pub fn assume(dir: &Path) -> Result<(), OwnerError> {
+    let database = dir.join("db");
+    let Some((path, owner)) = database
+        .ancestors()
+        .find_map(|path| Some((path, path.metadata().ok()?)))
+    else {
+        return Ok(());
+    };
+    let (uid, dir) = (owner.uid(), dir.to_path_buf());
+    if uid == geteuid().as_raw() {
+        return Ok(());
+    }
+    if !geteuid().is_root() {
+        return match path == database {
+            true => Err(OwnerError::OtherUser { dir, uid }),
+            false => Ok(()),
+        };
+    }
+    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(owner.gid()));
+    set_thread_groups(&[group])
+        .and_then(|()| set_thread_res_gid(group, group, group))
+        .and_then(|()| set_thread_res_uid(user, user, user))
+        .map_err(|error| OwnerError::Switch {
+            dir,
+            uid,
+            source: error.into(),
+        })
+}
