@@ -110,10 +110,11 @@ impl Name {
     fn parse(path: &Path) -> Option<Name> {
         let stem = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?;
         let (number, key) = stem.strip_suffix('.')?.split_once('-')?;
-        Some(Name {
+        let name = Name {
             number: number.parse().ok()?,
             key: u64::from_str_radix(key, 16).ok()?,
-        })
+        };
+        (name.path(path.parent()?) == path).then_some(name)
     }
 }
 
