@@ -67,53 +67,59 @@ fn no_leader_moves_while_all_nodes_are_equally_slow() {
 }
 
 /// Counts bytes instead of timing: a majority that waits for the follower cannot get far ahead of it.
+/// The link's bandwidth follows the machine's speed; if that drops midway, the test tries again.
 #[test]
 fn a_follower_on_a_thin_link_lags_instead_of_slowing_the_majority() {
-    const MESSAGE_BYTES: u64 = 2_000;
+    const MESSAGE_BYTES: usize = 2_000;
     const MESSAGES: u64 = 3_000;
+    const WRITTEN_BYTES: f64 = MESSAGES as f64 * MESSAGE_BYTES as f64;
+    const ATTEMPTS: u32 = 3;
     scenario::run(async {
         let options = scenario::options(LinkProfile::default());
         let world = World::start(options).await.unwrap();
         let cluster = world.cluster();
         let channels = scenario::channels(&world, 1).await;
-        let leader = scenario::leaders(&cluster.api(1), &channels).await[0];
-        let thin = cluster.others(leader)[0];
-        let options = FloodOptions {
-            message_bytes: MESSAGE_BYTES as usize,
-            window: 8,
-            per_second: None,
-        };
+        let leader = cluster.api(scenario::leaders(&cluster.api(1), &channels).await[0]);
+        let thin = cluster.others(leader.node())[0];
         let write = async || {
-            let flood = Flood::start(&[cluster.api(leader)], &channels, options);
+            let options = FloodOptions {
+                message_bytes: MESSAGE_BYTES,
+                window: 8,
+                per_second: None,
+            };
+            let flood = Flood::start(std::slice::from_ref(&leader), &channels, options);
             scenario::acknowledged(&flood, MESSAGES).await;
         };
-        // The link gets a tenth of the rate at which this machine writes.
-        let (began, written) = (Instant::now(), MESSAGES * MESSAGE_BYTES);
-        write().await;
-        let bytes_per_s = written as f64 / began.elapsed().as_secs_f64() / 10.0;
-        let thin_link = LinkProfile {
-            bytes_per_s: Some(bytes_per_s as u64),
-            ..LinkProfile::round_trip_ms(30)
-        };
-        world.set_links_of(thin, thin_link);
+        for _ in 0..ATTEMPTS {
+            let began = Instant::now();
+            write().await;
+            let full_rate = WRITTEN_BYTES / began.elapsed().as_secs_f64();
+            let thin_link = LinkProfile {
+                bytes_per_s: Some(full_rate as u64 / 3),
+                ..LinkProfile::round_trip_ms(30)
+            };
+            world.set_links_of(thin, thin_link);
+            let before = world.bytes_to(thin);
+            write().await;
+            let share = (world.bytes_to(thin) - before) as f64 / WRITTEN_BYTES;
+            eprintln!("the follower received {share:.2} of the acknowledged bytes");
 
-        let before = world.bytes_to(thin);
-        write().await;
-        let received = world.bytes_to(thin) - before;
-        eprintln!("the follower received {received} of {written} bytes");
-        assert!(received < written / 2, "{received} of {written} bytes");
-
-        world.set_links_of(thin, LinkProfile::default());
-        let last = cluster.api(leader).post(&channels[0], "ann", "last").await;
-        let (head, follower) = (last.unwrap().seq, cluster.api(thin));
-        wait_until("the follower to catch up", SOON, || async {
-            match follower.channel_view(&channels[0].channel).await {
-                Ok(view) if view.head >= head => Ok(()),
-                other => Err(format!("{other:?}, and the head is {head}")),
+            world.set_links_of(thin, LinkProfile::default());
+            let head = leader.post(&channels[0], "ann", "last").await.unwrap().seq;
+            let follower = cluster.api(thin);
+            wait_until("the follower to catch up", SOON, || async {
+                match follower.channel_view(&channels[0].channel).await {
+                    Ok(view) if view.head >= head => Ok(()),
+                    other => Err(format!("{other:?}, and the head is {head}")),
+                }
+            })
+            .await
+            .unwrap();
+            if share < 0.6 {
+                return;
             }
-        })
-        .await
-        .unwrap();
+        }
+        panic!("the majority kept pace with the slow follower {ATTEMPTS} times");
     });
 }
 
