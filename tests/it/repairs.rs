@@ -1,5 +1,6 @@
 //! `rejoin` and `recover` repair what is lost, and harm nothing else.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
@@ -76,6 +77,18 @@ async fn filled_channel(cluster: &Cluster) -> (ChannelRef, Vec<Message>, Vec<u64
     (channel, posted, replicas)
 }
 
+/// Returns the channel's era, on which all nodes must agree.
+async fn era(cluster: &Cluster, channel: &ChannelRef) -> String {
+    let mut eras = BTreeSet::new();
+    for api in cluster.apis(&cluster.ids()) {
+        let target = format!("{}?consistency=stale", channel.messages());
+        let page = api.get(&target).await.unwrap();
+        eras.insert(page.header("accord-era").unwrap().to_owned());
+    }
+    assert_eq!(eras.len(), 1, "{eras:?}");
+    eras.pop_first().unwrap()
+}
+
 #[test]
 fn two_lost_disks_of_five_rejoin() {
     run(180, async {
@@ -96,6 +109,7 @@ fn only_channels_that_lost_their_majority_are_repaired() {
         let (broken, mut kept, replicas) = filled_channel(&cluster).await;
         let (whole, mut others, _) = filled_channel(&cluster).await;
         assert_eq!(replicas, [1, 2, 3]);
+        let first_era = era(&cluster, &broken).await;
         // Node 4 has no replica. Its clients see two messages that the survivor never gets.
         let api = cluster.api(4);
         let (mut told, _) = rich(&api, &broken, "told").await;
@@ -140,6 +154,11 @@ fn only_channels_that_lost_their_majority_are_repaired() {
         kept.extend(post(&cluster, 2, &broken, "later", 1).await);
         assert_eq!(read_whole(&api, &broken).await, kept);
         assert_eq!(read_whole(&api, &whole).await, others);
+        // A disk that is replaced later learns the eras too.
+        rejoin_and_start(&cluster, &[3]);
+        cluster.wait_all_ready().await.unwrap();
+        assert_ne!(era(&cluster, &broken).await, first_era);
+        assert_eq!(era(&cluster, &whole).await, first_era);
     });
 }
 
