@@ -55,8 +55,6 @@ struct Agenda {
     scheduled: BTreeMap<[u8; 16], u64>,
     /// Where each command was answered.
     replies: BTreeMap<[u8; 16], u64>,
-    /// Until when each command was put off last.
-    retries: BTreeMap<[u8; 16], u64>,
 }
 
 /// The committed log of one group, as the first replica to apply each entry had it.
@@ -337,7 +335,6 @@ impl Checker {
             commands,
             scheduled,
             replies,
-            ..
         } = &log.agenda;
         let commands = commands.iter().filter(|id| !replies.contains_key(*id));
         let scheduled = scheduled.keys().filter(|id| !log.ids.contains_key(*id));
@@ -358,18 +355,6 @@ impl Checker {
             let open = open.find(|id| !log.agenda.replies.contains_key(*id))?;
             Some(format!("command {open:x?} of group {group} has no answer"))
         })
-    }
-
-    /// The time of the last retry, if nothing is unserved but commands that were put off beyond `now_ms`.
-    pub fn put_off_until(&self, now_ms: u64) -> Option<u64> {
-        let mut last = None;
-        for (group, log) in &self.logs {
-            for id in self.pending(*group) {
-                let until_ms = log.agenda.retries.get(&id).filter(|at| **at > now_ms)?;
-                last = last.max(Some(*until_ms));
-            }
-        }
-        last
     }
 
     /// A reply is about a command, and the only one.
@@ -553,14 +538,9 @@ impl Checker {
                 }
                 None => {
                     log.entries.push(found);
-                    for_each_command(group, &entry.payload, |command| {
-                        if let Some(id) = command.message_id() {
-                            log.messages.entry(id).or_insert(index);
-                        }
-                        if let Command::Retry { job, until_ms, .. } = command {
-                            log.agenda.retries.insert(job, until_ms);
-                        }
-                    });
+                    for id in messages_of(group, &entry.payload) {
+                        log.messages.entry(id).or_insert(index);
+                    }
                     self.coverage.entries += 1;
                     self.trace
                         .note(format_args!("commit {node} {group} {index} {found:x?}"));
@@ -746,16 +726,17 @@ fn goes_back(before: Option<Vote>, now: Option<Vote>) -> bool {
     }
 }
 
-/// Visits what an entry of a channel proposes.
-fn for_each_command(group: u64, payload: &[u8], visit: impl FnMut(Command<'_>)) {
+/// The ids of the messages that an entry proposes.
+fn messages_of(group: u64, payload: &[u8]) -> Vec<[u8; 16]> {
     if group == 0 || payload.first() != Some(&BATCH) {
-        return;
+        return Vec::new();
     }
     let Ok(batch) = Batch::read(payload) else {
-        return;
+        return Vec::new();
     };
     let commands = batch.parts().iter().filter_map(|part| part.commands());
     commands
         .flat_map(|commands: Vec<Command<'_>>| commands)
-        .for_each(visit);
+        .filter_map(|command| command.message_id())
+        .collect()
 }

@@ -17,6 +17,8 @@ const MESSAGES: u64 = 100;
 const AHEAD_MS_MAX: u64 = 10_000;
 /// What the newest one may be behind by, however few messages there are.
 const BEHIND_MS_MAX: u64 = 20_000;
+/// After this long every node has read every clock.
+const READ_BY_ALL_MS: u64 = 6_000;
 const SEEDS: Range<u64> = 0..3;
 
 #[test]
@@ -65,6 +67,46 @@ fn days(seed: u64) -> Result<(), String> {
         is_right(&world)?;
     }
     Ok(())
+}
+
+#[test]
+fn clocks_that_are_wrong_one_after_another_stamp_nothing() {
+    for seed in SEEDS {
+        assert_eq!(relay(seed), Ok(()), "seed {seed}");
+    }
+}
+
+/// Each node's clock jumps ahead at the moment when the previous one is corrected. Then each restarts with a wrong one.
+fn relay(seed: u64) -> Result<(), String> {
+    let mut world = World::new(Shape {
+        nodes: 3,
+        think_ms_max: 400,
+        ..shape(seed)
+    });
+    world.acknowledge(MESSAGES, WAIT_MS_MAX)?;
+    for restarts in [false, true] {
+        for node in world.ids() {
+            if restarts {
+                world.crash(node, Loss::Nothing);
+            }
+            accord_raft::sim::set_clock(node, DAY_MS);
+            world.restart(node);
+            world.pass(READ_BY_ALL_MS)?;
+            is_right(&world)?;
+            accord_raft::sim::set_clock(node, 0);
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a message was stamped ahead of the true time. Timestamps never go back, so the newest one tells.
+pub fn is_not_ahead(world: &World) -> Result<(), String> {
+    let now_ms = accord_raft::sim::EPOCH_MS + world.now_ms();
+    let newest_ms = world.common.checker.borrow().newest_ms();
+    match newest_ms <= now_ms + AHEAD_MS_MAX {
+        true => Ok(()),
+        false => Err(format!("a message was stamped {newest_ms} at {now_ms}")),
+    }
 }
 
 /// Whether the newest message has the time of its day.

@@ -1,8 +1,6 @@
 //! What goes wrong: crashes with and without a loss of power, partitions, slow and full disks, slow links,
 //! clocks that jump. All of it falls as the seed says.
 
-use std::collections::BTreeSet;
-
 use accord_raft::NodeId;
 use accord_storage::Space;
 use accord_storage::sim::Fsync;
@@ -43,8 +41,6 @@ pub struct Nemesis {
     next_ms: u64,
     /// Whose clock has jumped.
     wrong: Option<NodeId>,
-    /// Whose clocks were ever ahead.
-    were_ahead: BTreeSet<NodeId>,
     /// How many faults there were.
     pub faults: u64,
 }
@@ -78,11 +74,6 @@ impl Nemesis {
             world.restart(node);
         }
         world.note(format_args!("healed"));
-    }
-
-    /// The last reading of a clock outlasts its repair, and makes a majority with the next wrong one (docs/adr/0029).
-    pub fn may_have_moved_the_time(&self) -> bool {
-        self.were_ahead.len() > 1
     }
 
     fn begin(&mut self, world: &mut World) {
@@ -179,7 +170,6 @@ impl Nemesis {
                 }
                 let span = JUMP_MS_MAX.unsigned_abs() * 2 + 1;
                 let ahead = i64::try_from(random() % span).unwrap_or(0) - JUMP_MS_MAX;
-                self.were_ahead.extend((ahead > 0).then_some(one));
                 world.note(format_args!("clock {one} {ahead}"));
                 accord_raft::sim::set_clock(one, ahead);
             }

@@ -129,8 +129,13 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
         world.quieten(&[]);
     }
     world.acknowledge(WRITES_AFTER, RECOVERY_MS_MAX)?;
+    crate::clocks::is_not_ahead(&world)?;
     world.quieten(&all);
-    serve(&mut world, &nemesis)?;
+    let served = world.until("all that is due is done", SERVED_MS_MAX, |world| {
+        world.common.checker.borrow().unserved().is_none()
+    });
+    let unserved = world.common.checker.borrow().unserved();
+    served.map_err(|why| format!("{why}{}", unserved.unwrap_or_default()))?;
     world.until("all replicas are even", RECOVERY_MS_MAX, |world| {
         world.is_even()
     })?;
@@ -151,29 +156,4 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
         simulated_ms: world.now_ms(),
         real_ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
     })
-}
-
-/// Waits until every command is answered and every scheduled message has come.
-fn serve(world: &mut World, nemesis: &Nemesis) -> Result<(), String> {
-    let unserved = |world: &World| world.common.checker.borrow().unserved();
-    let wait = |world: &mut World| {
-        world
-            .until("all that is due is done", SERVED_MS_MAX, |world| {
-                unserved(world).is_none()
-            })
-            .map_err(|why| format!("{why}{}", unserved(world).unwrap_or_default()))
-    };
-    let served = wait(world);
-    let now_ms = accord_raft::sim::EPOCH_MS + world.now_ms();
-    let put_off = world.common.checker.borrow().put_off_until(now_ms);
-    let Some(until_ms) = put_off.filter(|_| nemesis.may_have_moved_the_time()) else {
-        return served;
-    };
-    // That may be in an hour, which is skipped.
-    let ahead_ms = (until_ms - now_ms).cast_signed();
-    world.note(format_args!("all clocks {ahead_ms}"));
-    for node in world.ids() {
-        accord_raft::sim::set_clock(node, ahead_ms);
-    }
-    wait(world)
 }
