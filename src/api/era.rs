@@ -8,8 +8,8 @@ use axum::http::HeaderName;
 use axum::http::HeaderValue;
 use axum::response::Response;
 
-use super::problem::Kind;
 use super::problem::Problem;
+use crate::delivery::Gap;
 
 const ACCORD_ERA: HeaderName = HeaderName::from_static("accord-era");
 
@@ -21,11 +21,7 @@ pub fn check(
 ) -> Result<ChannelEra, Problem> {
     let era = node.era(channel);
     match expected {
-        // Short enough for the reason of a close frame.
-        Some(expected) if expected != era.to_string() => Err(Problem::new(
-            Kind::EraChanged,
-            "The channel was recovered: messages may be lost and their numbers reused. Load it again.",
-        )),
+        Some(expected) if expected != era.to_string() => Err(Gap::EraChanged.into()),
         Some(_) | None => Ok(era),
     }
 }

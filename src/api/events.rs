@@ -175,11 +175,7 @@ impl Events {
         let of_read = |error| Problem::of_read(error, Subject::Channel);
         self.ask_page();
         let messages = self.catch_up.page().await.map_err(of_read)?;
-        self.take_page(&messages).map_err(|oldest| {
-            let detail =
-                format!("The messages after this one are gone; the oldest kept is {oldest}.");
-            Problem::new(Kind::Gone, detail)
-        })
+        self.take_page(&messages)
     }
 
     /// What is sent next: everything that is there, up to a bound. `None` at the end.
@@ -261,7 +257,7 @@ impl Events {
         let problem = match page {
             Ok(messages) => match self.take_page(&messages) {
                 Ok(()) => return,
-                Err(oldest) => Problem::gone(oldest),
+                Err(problem) => problem,
             },
             Err(error) => Problem::of_read(error, Subject::Channel)
                 .explained(&self.app.node, Some(Uuid::from_bytes(self.channel.id))),
@@ -270,8 +266,7 @@ impl Events {
         self.is_over = true;
     }
 
-    /// `Err` with the oldest seq that is kept if what follows the cursor is not.
-    fn take_page(&mut self, messages: &[Message]) -> Result<(), u64> {
+    fn take_page(&mut self, messages: &[Message]) -> Result<(), Problem> {
         let cursor = self.subscription.cursor();
         let frames = follow(&mut self.subscription, messages)?;
         self.out.messages(cursor, frames);

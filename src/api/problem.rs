@@ -37,6 +37,7 @@ use crate::access::audit::REFUSALS;
 use crate::access::rates::Act;
 use crate::access::rights::Scope;
 use crate::access::token::TokenError;
+use crate::delivery::Gap;
 use crate::socket::close::Close;
 use crate::socket::request::FrameError;
 use crate::socket::upgrade::UpgradeError;
@@ -328,11 +329,6 @@ impl Problem {
             );
         }
         problem
-    }
-
-    /// History was asked for from before the `oldest` seq that is kept.
-    pub fn gone(oldest: u64) -> Problem {
-        Problem::new(Kind::Gone, format!("The oldest message kept is {oldest}."))
     }
 
     /// A read that failed.
@@ -714,6 +710,21 @@ impl From<BodyError> for Problem {
             BodyError::TooLarge { .. } => Problem::new(Kind::TooLarge, detail),
             BodyError::TooSlow => Problem::new(Kind::TooSlow, detail),
             BodyError::CutOff | BodyError::Malformed(_) => Problem::bad_request(detail),
+        }
+    }
+}
+
+impl From<Gap> for Problem {
+    /// The texts fit into a close frame.
+    fn from(gap: Gap) -> Problem {
+        match gap {
+            Gap::Removed { oldest } => {
+                Problem::new(Kind::Gone, format!("The oldest message kept is {oldest}."))
+            }
+            Gap::EraChanged => Problem::new(
+                Kind::EraChanged,
+                "The channel was recovered: messages may be lost and their numbers reused. Load it again.",
+            ),
         }
     }
 }

@@ -144,18 +144,26 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     held.count()
 }
 
+/// Why a subscription cannot continue from its cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// The message after the cursor is no longer kept.
+    Removed { oldest: u64 },
+    /// The channel was repaired, so the cursor's number may belong to another message.
+    EraChanged,
+}
+
 /// Moves the cursor behind a page, and gives the page's frames.
 ///
 /// # Errors
-/// The oldest seq that is kept, if what follows the cursor is not. After a change of era that is 1: the cursor means
-/// nothing any more, and the client has to read the channel anew.
-pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<Bytes>, u64> {
+/// See [`Gap`].
+pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<Bytes>, Gap> {
     if subscription.tail().ring().is_ended() {
-        return Err(1);
+        return Err(Gap::EraChanged);
     }
     let cursor = subscription.cursor();
     match page.first() {
-        Some(first) if first.seq != cursor + 1 => return Err(first.seq),
+        Some(first) if first.seq != cursor + 1 => return Err(Gap::Removed { oldest: first.seq }),
         _ => {}
     }
     let frames = subscription.framed(encode::frames_of(gapless(page)));

@@ -42,6 +42,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub use catch_up::CatchUp;
+pub use catch_up::Gap;
 pub use catch_up::History;
 pub use catch_up::follow;
 pub use outlet::Connection;
@@ -402,7 +403,7 @@ mod tests {
         let mut out = Vec::new();
         old.changed(&mut out).await;
         assert_eq!(old.read(100, &mut out), Reading::Behind);
-        assert_eq!(follow(&mut old, &[]), Err(1));
+        assert_eq!(follow(&mut old, &[]), Err(Gap::EraChanged));
         let mut new = hub.join(CHANNEL, Uuid::nil());
         assert_eq!(new.read(100, &mut out), Reading::CaughtUp);
         assert_eq!(new.head(), 0);

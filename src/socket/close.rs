@@ -38,14 +38,6 @@ impl Close {
         Close { code, reason }
     }
 
-    /// What the client wants to resume from is no longer kept.
-    pub fn gone(oldest: u64) -> Close {
-        Close {
-            code: 4410,
-            reason: format!("the oldest seq kept is {oldest}").into(),
-        }
-    }
-
     /// Short enough for a close frame.
     pub fn reason(&self) -> &str {
         let mut end = self.reason.len().min(REASON_BYTES_MAX);
@@ -62,7 +54,7 @@ mod tests {
 
     #[test]
     fn reasons_fit() {
-        assert_eq!(Close::gone(7).reason(), "the oldest seq kept is 7");
+        assert_eq!(Close::TOO_FAST.reason(), "too many frames");
         let long = Close {
             code: 1008,
             reason: "é".repeat(100).into(),

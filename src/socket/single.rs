@@ -151,7 +151,8 @@ impl Channels for Single {
         match (change, &mut self.subscription) {
             (Change::Answer(receipt), _) => self.answer(sender, receipt, out),
             (Change::Page(page), Some(subscription)) => {
-                let frames = follow(subscription, &page?).map_err(Close::gone)?;
+                let frames =
+                    follow(subscription, &page?).map_err(|gap| Problem::from(gap).close())?;
                 sender.app.counters.messages_out.add(frames.len() as u64);
                 #[cfg(feature = "planted-bugs")]
                 let frames = crate::planted::shifted(frames);

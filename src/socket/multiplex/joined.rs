@@ -184,7 +184,7 @@ impl Joined {
         let entry = &mut self.channels[index];
         let frames = page
             .map_err(|error| Problem::of_read(error, Subject::Channel))
-            .and_then(|page| follow(&mut entry.subscription, &page).map_err(Problem::gone));
+            .and_then(|page| follow(&mut entry.subscription, &page).map_err(Problem::from));
         let frames = match frames {
             Ok(frames) => frames,
             Err(problem) => return self.remove(channel, Some(&problem), out),
