@@ -72,7 +72,7 @@ pub enum OpenError {
          aside", dir.display()
     )]
     Unidentified { dir: PathBuf },
-    #[error("{} has disk format {found}; this program reads format {supported}", dir.display())]
+    #[error("{} has disk format {found}; this program reads formats 4 to {supported}", dir.display())]
     OtherFormat {
         dir: PathBuf,
         found: u32,

@@ -202,6 +202,17 @@ impl Group {
         });
     }
 
+    /// Raises the store's format, so that programs of format 4 refuse it. Ordered before the group's later writes.
+    pub fn raise_format(&self) {
+        let raise = Step::Put {
+            family: Family::Facts,
+            key: keys::FORMAT_FACT.to_vec(),
+            value: keys::RAISED_FORMAT.to_be_bytes().to_vec(),
+        };
+        self.shared()
+            .change(Box::new(drop), |_| Ok(Change::unsynced(vec![raise])));
+    }
+
     /// The ends of the log, what is queued included.
     pub fn log_state(&self) -> LogState {
         let mem = self.shared().mem();

@@ -22,6 +22,8 @@ use crate::types::{GroupId, Table};
 /// 2 has the acknowledged mark beside the database, 3 a write-ahead log of our own, 4 one record for all
 /// that a group must know of itself.
 pub const FORMAT: u32 = 4;
+/// The same layout, with contents that programs of format 4 would misread. See `Group::raise_format`.
+pub const RAISED_FORMAT: u32 = 5;
 
 pub const FORMAT_FACT: &[u8] = b"format";
 pub const CLUSTER_FACT: &[u8] = b"cluster";

@@ -94,7 +94,7 @@ pub use pool::{Kept, Pool};
 pub use read::Row;
 pub use snapshot::{Chunks, Snapshot};
 pub use space::Space;
-pub use stats::{LATENCY_BUCKETS, LatencyHistogram, Stats};
+pub use stats::{LATENCY_BUCKETS, LatencyHistogram, Stats, WriteProgress};
 pub use store::Store;
 pub use types::{
     Done, Entry, GroupId, Have, LogId, LogState, Order, ReplicaPosition, Table, Vote, Write,

@@ -38,6 +38,19 @@ pub struct Stats {
     pub memtable_bytes: u64,
 }
 
+/// The counters that show how fast the disk is.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct WriteProgress {
+    /// Batches written.
+    pub batches: u64,
+    /// Batches among them that were synced.
+    pub syncs: u64,
+    /// The time that those took, in microseconds.
+    pub sync_us: u64,
+    /// Writes wait or are being written.
+    pub is_busy: bool,
+}
+
 /// Counts of latencies in buckets whose bounds double.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LatencyHistogram {
@@ -74,6 +87,13 @@ impl Counters {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
         self.latency_counts[bucket_of(micros)].fetch_add(1, Ordering::Relaxed);
+        self.latency_sum_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    /// Adds the simulated time of the sync that is recorded next.
+    #[cfg(feature = "sim")]
+    pub fn add_sync_time(&self, took: Duration) {
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.latency_sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 

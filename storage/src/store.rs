@@ -23,7 +23,7 @@ use crate::queue::{Op, Queue, Then};
 use crate::records;
 use crate::registry::Registry;
 use crate::space::{Latest, Space, Stop};
-use crate::stats::{Counters, Stats};
+use crate::stats::{Counters, Stats, WriteProgress};
 use crate::types::{GroupId, ReplicaPosition, Table};
 use crate::watchdog::Work;
 
@@ -303,6 +303,18 @@ impl Store {
         &self.core().recent
     }
 
+    /// The writer's progress. Unlike [`Store::stats`] it takes none of RocksDB's locks, so a slow disk cannot block it.
+    pub fn write_progress(&self) -> WriteProgress {
+        let core = self.core();
+        let counted = core.counters.read();
+        WriteProgress {
+            batches: counted.batches,
+            syncs: counted.fsyncs,
+            sync_us: counted.fsync_latency.sum_micros,
+            is_busy: core.queue.length() > 0,
+        }
+    }
+
     /// The counters as of now.
     pub fn stats(&self) -> Stats {
         let core = self.core();
@@ -376,11 +388,13 @@ fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], 
         .map(|format| <[u8; 4]>::try_from(format).map(u32::from_be_bytes))
         .transpose()
         .map_err(|_| damaged("its format version is not a number"))?;
-    if let Some(found) = format.filter(|format| *format != keys::FORMAT) {
+    if let Some(found) =
+        format.filter(|format| !(keys::FORMAT..=keys::RAISED_FORMAT).contains(format))
+    {
         return Err(OpenError::OtherFormat {
             dir: dir.clone(),
             found,
-            supported: keys::FORMAT,
+            supported: keys::RAISED_FORMAT,
         });
     }
     let sequence = engine.sequence();

@@ -7,7 +7,11 @@
 //! succeed. So does one that never comes back (`watchdog`).
 
 use std::sync::atomic::Ordering;
+#[cfg(not(feature = "sim"))]
 use std::time::Instant;
+
+#[cfg(feature = "sim")]
+use tokio::time::Instant;
 
 use crate::core::Core;
 use crate::engine::{Batch, Step};

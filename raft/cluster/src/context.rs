@@ -21,7 +21,8 @@ use crate::api::Delivery;
 use crate::api::NodeOptions;
 use crate::clocks::Clocks;
 use crate::disk_space::known::KnownSpace;
-use crate::half_linked::HalfLinked;
+use crate::leadership::half_linked::HalfLinked;
+use crate::vitals::board::Board;
 
 pub(crate) struct Context {
     pub(crate) options: NodeOptions,
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) known_space: KnownSpace,
     pub(crate) half_linked: HalfLinked,
+    pub(crate) vitals: Board,
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) draining: watch::Sender<bool>,
     transport: OnceLock<Transport>,
@@ -51,6 +53,7 @@ impl Context {
             delivery,
             known_space: KnownSpace::default(),
             half_linked: HalfLinked::default(),
+            vitals: Board::default(),
             stopping: watch::Sender::new(false),
             draining: watch::Sender::new(false),
             transport: OnceLock::new(),
@@ -93,6 +96,12 @@ impl Context {
         self.transport()?.peer(node)
     }
 
+    /// All other nodes.
+    pub(crate) fn peers(&self) -> Vec<Peer> {
+        let nodes = self.nodes().into_iter();
+        nodes.filter_map(|node| self.peer(node)).collect()
+    }
+
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.node() || self.peer(node).is_some_and(|peer| peer.is_up())
     }
@@ -109,6 +118,29 @@ impl Context {
             true => self.is_up(node),
             false => self.is_whole(node),
         }
+    }
+
+    /// Whether a node is slow, and its followers are to replace it as if it were dead. It still takes entries.
+    pub(crate) fn has_resigned(&self, node: NodeId) -> bool {
+        match node == self.node() {
+            true => self.vitals.has_resigned(),
+            false => self.peer(node).is_some_and(|peer| peer.has_resigned()),
+        }
+    }
+
+    /// Whether a node counts as the group's leader, or as a candidate.
+    pub(crate) fn may_lead(&self, group: GroupId, node: NodeId) -> bool {
+        self.takes_part(group, node) && !self.has_resigned(node)
+    }
+
+    /// The other nodes among a group's replicas that should be asked for its data: a slow one only if there is no other.
+    pub(crate) fn readable(&self, group: GroupId, replicas: &[NodeId]) -> Vec<NodeId> {
+        let mut nodes = replicas.to_vec();
+        nodes.retain(|node| *node != self.node() && self.takes_part(group, *node));
+        if nodes.iter().any(|node| !self.has_resigned(*node)) {
+            nodes.retain(|node| !self.has_resigned(*node));
+        }
+        nodes
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

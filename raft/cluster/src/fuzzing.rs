@@ -28,6 +28,7 @@ use crate::messages::ReadRequest;
 use crate::messages::decode_answer;
 use crate::messages::encode_answer;
 use crate::status::StatusAnswer;
+use crate::vitals::report::Report;
 
 /// Times that a batch is applied: what is no repetition the first time is one the second.
 const ROUNDS: usize = 2;
@@ -110,6 +111,7 @@ pub fn peer_body(bytes: &[u8]) {
             |bytes| Ok::<_, ()>(agenda::wire::decode_answer(bytes)),
             agenda::wire::encode_answer,
         ),
+        30 => settles(body, Report::decode, |report| report.encode()),
         _ => {}
     }
 }

@@ -5,6 +5,8 @@
 
 use accord_transport::URGENT;
 
+use std::time::Duration;
+
 pub(crate) use accord_consensus::kind::*;
 
 /// A part of a session's commands, for the group's leader.
@@ -48,6 +50,13 @@ pub(crate) const DIFFERS: u8 = 27;
 pub(crate) const PRESENCE: u8 = 28;
 /// The record of a channel repair. Sent only to nodes whose introduction lists such records.
 pub(crate) const REPAIR: u8 = 29;
+/// The sender's measurements of itself. Urgent, so that its round trip is that of the link.
+pub(crate) const VITALS: u8 = URGENT | 30;
+/// Padding that measures the capacity of a link.
+pub(crate) const PROBE: u8 = 31;
+
+/// How long a request that a client waits for may take.
+pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// An answer that is one number, such as a log index or a term.
 pub(crate) fn number(answer: &[u8]) -> Option<u64> {

@@ -5,7 +5,7 @@
 //! outcomes) → [`Delivery`] on every replica, and `feed` on the nodes that hold none.
 //!
 //! ```text
-//! node, peer ──▶ what a node does by itself: witness, recovery, hibernation, agenda, disk space
+//! node, peer ──▶ what a node does by itself: witness, recovery, hibernation, agenda, vitals, leadership
 //!                    │
 //!                    ▼
 //!                  groups ──▶ elections ──▶ group: lane, replica, reads ──▶ accord_consensus
@@ -28,24 +28,24 @@ mod format;
 pub mod fuzzing;
 mod group;
 mod groups;
-mod half_linked;
-mod handover;
 mod hibernation;
 mod history;
 mod kind;
+mod leadership;
 mod memory;
 mod messages;
 mod node;
-mod one_way;
 mod peer;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+mod readmission;
 mod recovery;
 mod sequence;
 mod services;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod status;
+mod vitals;
 mod witness;
 
 pub use accord_machine as machine;

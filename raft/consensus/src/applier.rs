@@ -15,6 +15,8 @@ use accord_machine::Kind;
 use accord_machine::Machine;
 use accord_machine::Outlook;
 use accord_machine::Overlay;
+use accord_machine::View;
+use accord_machine::directory;
 use accord_runtime::lock::lock;
 use accord_storage as storage;
 use accord_storage::Write;
@@ -128,6 +130,8 @@ pub struct Applier {
     outlook: Outlook,
     /// Of the outlook that was published last.
     published_revision: u64,
+    /// This is the directory, and it has not been seen at a level that needs the raised disk format.
+    may_raise_format: bool,
     commits: Arc<dyn Commits>,
     published: Arc<Published>,
 }
@@ -149,7 +153,9 @@ impl Applier {
         if outlook.due_ms.is_some() {
             commits.outlook(&outlook);
         }
+        let may_raise_format = kind == Kind::Directory && !raise_format_if_due(&group, &rows)?;
         Ok(Applier {
+            may_raise_format,
             kind,
             rows,
             machine,
@@ -192,6 +198,8 @@ impl Applier {
             last = Some(entry.log_id);
         }
         self.commits.announce();
+        self.may_raise_format =
+            self.may_raise_format && !raise_format_if_due(&self.group, &overlay)?;
         let mut writes = overlay.into_writes();
         writes.extend(membership);
         let due = storage::DueChange {
@@ -272,6 +280,15 @@ pub(crate) fn after_the_woken(work: impl FnOnce() + Send + 'static) {
             work();
         });
     }
+}
+
+/// Keeps programs that do not check the feature level away from data above theirs. Returns whether it was due.
+fn raise_format_if_due(group: &storage::Group, rows: &dyn View) -> io::Result<bool> {
+    let is_due = directory::level(rows).map_err(io::Error::other)? > directory::UNCHECKED_LEVEL_MAX;
+    if is_due {
+        group.raise_format();
+    }
+    Ok(is_due)
 }
 
 fn progress_of(group: &storage::Group, machine: &Machine) -> Progress {

@@ -32,6 +32,8 @@ use crate::openraft::FullRaft;
 use crate::openraft::IncomingSnapshot;
 use crate::openraft::wire::AppendRequest;
 use crate::openraft::wire::decode_vote_request;
+use crate::openraft::wire::encode_higher_vote;
+use crate::openraft::wire::term_of;
 use crate::parts::Parts;
 use crate::proposal::Proposal;
 use crate::proposal::ProposeError;
@@ -40,6 +42,9 @@ use crate::wire;
 
 /// How long a read waits for entries that should be on their way before it has the leader send them again.
 pub const OVERDUE_AFTER: Duration = Duration::from_millis(250);
+
+/// With full Raft, a follower that keeps up lacks no more entries than this.
+const IN_FLIGHT_ENTRIES_MAX: u64 = 32;
 
 /// A running replica.
 pub struct Consensus {
@@ -120,6 +125,19 @@ impl Consensus {
                 .full_raft()
                 .map_or_else(Vec::new, |raft| raft.lags()),
         }
+    }
+
+    /// As leader, the voters that lack more than the entries in flight.
+    pub fn behind(&self) -> Vec<NodeId> {
+        if let Some(driver) = self.engine.leading() {
+            return driver.inspect(|core| {
+                let lagging = core.lagging().map(|(node, _)| node);
+                lagging.chain(core.detached().iter().copied()).collect()
+            });
+        }
+        let lags = self.lags().into_iter();
+        let behind = lags.filter(|(_, lag)| *lag > IN_FLIGHT_ENTRIES_MAX);
+        behind.map(|(node, _)| node).collect()
     }
 
     /// Re-admits a detached follower whose log ends at `last`; false if that needs full Raft.
@@ -203,27 +221,6 @@ impl Consensus {
     pub async fn heartbeat(&self) {
         if let Some(raft) = self.engine.full_raft() {
             raft.heartbeat().await;
-        }
-    }
-
-    /// Whether proposals should wait for [`Consensus::ready`]: on the fast path nothing else bounds what is on its
-    /// way to a slow follower.
-    pub fn has_back_pressure(&self) -> bool {
-        self.engine
-            .leading()
-            .is_some_and(|driver| driver.has_back_pressure())
-    }
-
-    /// Resolves when the back-pressure is over, or has lasted so long that the replica falls back.
-    pub async fn ready(&self) {
-        if let Some(driver) = self.engine.leading()
-            && !driver.relieved().await
-        {
-            let group = self.group().id().0;
-            tracing::debug!(group, "a follower does not keep up with a fast-path leader");
-            // At once, which ends the back-pressure.
-            driver.end();
-            Arc::clone(&self.engine).fall_back_soon();
         }
     }
 
@@ -334,6 +331,9 @@ impl Consensus {
     /// # Errors
     /// If the replica has stopped, or its log ends elsewhere.
     pub async fn on_fast_append(&self, request: &FastAppend) -> Result<Bytes, Rejection> {
+        if self.vote_above(request.term).is_some() {
+            return Err("a later term has begun".into());
+        }
         self.full_raft().await?.on_fast_append(request).await
     }
 
@@ -359,6 +359,9 @@ impl Consensus {
     /// # Errors
     /// If the replica has stopped.
     pub async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
+        if let Some(vote) = self.vote_above(term_of(&request)) {
+            return Ok(encode_higher_vote(vote));
+        }
         self.confirm_leader();
         self.full_raft().await?.on_append(request).await
     }
@@ -406,6 +409,13 @@ impl Consensus {
         self.full_raft().await?.install(staged).await
     }
 
+    /// The vote of a fast-path replica, if it is of a later term. A deposed leader's request is refused by it alone:
+    /// that changes nothing, so it needs no full Raft.
+    fn vote_above(&self, term: u64) -> Option<storage::Vote> {
+        let vote = self.group().vote();
+        vote.filter(|vote| vote.term > term && self.is_on_fast_path())
+    }
+
     async fn full_raft(&self) -> Result<FullRaft, Rejection> {
         self.engine.fall_back().await.map_err(Rejection::of)
     }
@@ -449,7 +459,7 @@ mod tests {
         let (kind, commits) = (Kind::Channel, Arc::new(NoListeners));
         let opened = Consensus::open(&options, kind, group, commits, opening, |_| None).await;
         let consensus = opened.unwrap();
-        assert!(consensus.is_on_fast_path() && !consensus.has_back_pressure());
+        assert!(consensus.is_on_fast_path());
         consensus.engine.fast_path().unwrap().end();
         let (sender, answer) = mpsc::sync_channel(1);
         let done = move |proposal| sender.send(proposal).unwrap();

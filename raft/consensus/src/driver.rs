@@ -5,6 +5,7 @@
 //! and after [`Driver::end`] full Raft finds in the store all that the fast path has promised.
 
 mod actions;
+mod catch_up;
 mod surroundings;
 #[cfg(test)]
 mod tests;
@@ -16,16 +17,12 @@ use std::sync::Mutex;
 use std::sync::MutexGuard;
 use std::sync::OnceLock;
 use std::sync::TryLockError;
-use std::time::Duration;
 
 use accord_storage as storage;
 use accord_transport::NodeId;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::sync::watch;
-use tokio::time::Instant;
-use tokio::time::timeout_at;
 
 use crate::applier::Applier;
 use crate::core::Action;
@@ -37,7 +34,6 @@ use crate::core::Facts;
 use crate::core::FastAppend;
 use crate::core::FastVoteRequest;
 use crate::core::LearnsOfCommits;
-use crate::core::Missed;
 use crate::core::Stored;
 use crate::parts::Parts;
 use crate::proposal::Responder;
@@ -45,14 +41,10 @@ use crate::store::Written;
 use crate::store::completion;
 use surroundings::Surroundings;
 
-/// Most entries that are read into memory to open a replica or to re-admit a follower; more are left to full Raft.
+/// Most entries that are read into memory to open a replica, or for one request to a lagging follower.
 const READ_ENTRIES_MAX: u64 = 256;
 /// Bytes of them at an opening, which a few large batches are soon.
 const UNAPPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of them for a follower, which go in one request.
-const MISSED_BYTES_MAX: usize = 1024 * 1024;
-/// How long a slow follower may hold up all writers. Full Raft lets it lag behind.
-const BACK_PRESSURE_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Driver {
     parts: Arc<Parts>,
@@ -60,7 +52,6 @@ pub(crate) struct Driver {
     locked: Mutex<Locked>,
     /// The store's writer is a thread without one.
     runtime: Handle,
-    back_pressure_since: watch::Sender<Option<Instant>>,
     on_fall_back: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -103,7 +94,6 @@ impl Driver {
                 elected: None,
             }),
             runtime: Handle::current(),
-            back_pressure_since: watch::Sender::new(None),
             on_fall_back: OnceLock::new(),
         })))
     }
@@ -184,32 +174,6 @@ impl Driver {
         Some(async { outcome.await.is_ok() })
     }
 
-    /// As leader, re-admits a follower whose log ends at `last`. False if that is for full Raft.
-    pub(crate) fn readmit(self: &Arc<Self>, node: NodeId, last: storage::LogId) -> bool {
-        // Before the log is read: nothing may be appended in between.
-        let locked = self.lock();
-        let group = &self.parts.group;
-        let range = last.index..last.index.saturating_add(READ_ENTRIES_MAX + 1);
-        // The core declines a follower that has missed more, so the store's writer need not wait for that read.
-        let is_near = group
-            .log_state()
-            .last
-            .is_some_and(|own| range.contains(&own.index));
-        let entries = match is_near && locked.core.detached().contains(&node) {
-            true => group.entries(range, MISSED_BYTES_MAX),
-            false => Ok(Vec::new()),
-        };
-        let Ok(entries) = entries else {
-            return false;
-        };
-        let missed = &Missed {
-            after: last,
-            entries,
-            purged: group.log_state().purged,
-        };
-        self.run(locked, Event::Readmit { node, missed }).is_ok()
-    }
-
     /// For an event that has lost its meaning if the core declines it.
     pub(crate) fn handle(self: &Arc<Self>, event: Event<'_>) {
         drop(self.run(self.lock(), event));
@@ -228,26 +192,6 @@ impl Driver {
     pub(crate) fn is_idle(&self) -> bool {
         // The caller holds up the whole node, and a replica that is locked is not idle.
         self.try_lock().is_some_and(|locked| locked.core.is_idle())
-    }
-
-    pub(crate) fn has_back_pressure(&self) -> bool {
-        self.back_pressure_since.borrow().is_some()
-    }
-
-    /// True when there is no back-pressure any more, false when it has lasted too long.
-    pub(crate) async fn relieved(&self) -> bool {
-        let mut back_pressure = self.back_pressure_since.subscribe();
-        loop {
-            let Some(since) = *back_pressure.borrow_and_update() else {
-                return true;
-            };
-            if timeout_at(since + BACK_PRESSURE_MAX, back_pressure.changed())
-                .await
-                .is_err()
-            {
-                return false;
-            }
-        }
     }
 
     /// The answer to a request whose entries, up to `last`, are on the disk.
@@ -295,7 +239,6 @@ impl Driver {
         locked.elected = None;
         let responders = std::mem::take(&mut locked.responders);
         drop(locked);
-        self.back_pressure_since.send_replace(None);
         drop(responders);
     }
 

@@ -18,9 +18,6 @@ pub const FAST_APPEND: u8 = 19;
 /// leader is dead.
 pub const FAST_VOTE: u8 = URGENT | 21;
 
-/// How long an append request may wait for its answer. A follower answers after its fsync, which a busy disk may
-/// take long for; a dead link ends the request sooner by itself.
-pub const APPEND_DEADLINE: Duration = Duration::from_secs(5);
-
-/// How long one chunk of a snapshot may take.
-pub const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30);
+/// How long entries and snapshots may wait for their answer. A dead link ends the request sooner by itself, and on a
+/// live one a retry would only queue the same bytes again.
+pub const REPLICATION_DEADLINE: Duration = Duration::from_secs(120);

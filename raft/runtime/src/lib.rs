@@ -9,12 +9,15 @@ mod pause;
 #[cfg(not(feature = "sim"))]
 mod real;
 #[cfg(feature = "sim")]
+pub mod shaped;
+#[cfg(feature = "sim")]
 pub mod sim;
 #[cfg(feature = "sim")]
 mod simulated;
 
 pub use beat::Beat;
 pub use pause::pause;
+pub use pause::pause_until;
 #[cfg(not(feature = "sim"))]
 pub use real::*;
 #[cfg(feature = "sim")]

@@ -11,3 +11,10 @@ use std::time::Duration;
 pub async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
+
+/// Waits until `deadline`. A simulation ends this late while the node is frozen, as a real suspension would.
+pub async fn pause_until(deadline: tokio::time::Instant) {
+    tokio::time::sleep_until(deadline).await;
+    #[cfg(feature = "sim")]
+    pause(crate::sim::frozen_for()).await;
+}

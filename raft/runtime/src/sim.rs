@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::runtime::Id;
@@ -22,6 +23,8 @@ struct Clocks {
 
 thread_local! {
     static CLOCKS: RefCell<Clocks> = RefCell::default();
+    /// By node: for how many milliseconds it is frozen, and for how many it runs, again and again.
+    static STUTTERS: RefCell<BTreeMap<u64, (u64, u64)>> = const { RefCell::new(BTreeMap::new()) };
     static REPORTS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -30,6 +33,8 @@ pub fn begin(seed: u64) {
     accord_storage::sim::begin(seed);
     CLOCKS.set(Clocks::default());
     REPORTS.take();
+    STUTTERS.take();
+    crate::shaped::reset();
 }
 
 /// Says that the runtime which this is called on is `node`'s.
@@ -44,6 +49,26 @@ pub fn runs_here(node: u64) {
 /// Sets how far `node`'s wall clock is ahead of the simulation's time, in milliseconds.
 pub fn set_clock(node: u64, ahead_ms: i64) {
     CLOCKS.with_borrow_mut(|clocks| clocks.ahead_ms.insert(node, ahead_ms));
+}
+
+/// Freezes a node's sockets and [`pause_until`](crate::pause_until) for so many milliseconds, then lets them run for so
+/// many, and so on. `None` ends that.
+pub fn set_stutter(node: u64, frozen_and_running_ms: Option<(u64, u64)>) {
+    STUTTERS.with_borrow_mut(|stutters| match frozen_and_running_ms {
+        Some(pattern) => stutters.insert(node, pattern),
+        None => stutters.remove(&node),
+    });
+}
+
+/// How much longer the node is frozen on whose runtime this is called.
+pub(crate) fn frozen_for() -> Duration {
+    let pattern = STUTTERS.with_borrow(|stutters| {
+        stutters.first_key_value()?;
+        stutters.get(&this_node()?).copied()
+    });
+    let left_ms =
+        |(frozen, running): (u64, u64)| frozen.saturating_sub(true_ms() % (frozen + running));
+    Duration::from_millis(pattern.map_or(0, left_ms))
 }
 
 /// What went wrong inside the nodes since the last call: a wish to end the process.
@@ -63,12 +88,14 @@ pub fn true_ms() -> u64 {
 
 /// Unix time in milliseconds by the clock of the node on whose runtime this is called.
 pub fn wall_ms() -> u64 {
-    let runtime = Handle::try_current().map(|handle| name(handle.id()));
-    let ahead_ms = CLOCKS.with_borrow(|clocks| {
-        let node = runtime.ok().and_then(|id| clocks.nodes.get(&id))?;
-        clocks.ahead_ms.get(node).copied()
-    });
+    let ahead_ms =
+        this_node().and_then(|node| CLOCKS.with_borrow(|it| it.ahead_ms.get(&node).copied()));
     true_ms().saturating_add_signed(ahead_ms.unwrap_or(0))
+}
+
+fn this_node() -> Option<u64> {
+    let runtime = name(Handle::try_current().ok()?.id());
+    CLOCKS.with_borrow(|clocks| clocks.nodes.get(&runtime).copied())
 }
 
 /// Runtimes have no order, so they go by name.

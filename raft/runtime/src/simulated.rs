@@ -7,8 +7,8 @@ use tokio::task::JoinHandle;
 use uuid::Builder;
 use uuid::Uuid;
 
-pub use turmoil::net::TcpListener;
-pub use turmoil::net::TcpStream;
+pub use crate::shaped::TcpListener;
+pub use crate::shaped::TcpStream;
 
 use crate::clock;
 use crate::sim;

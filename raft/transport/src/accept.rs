@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use super::handshake::{self, Failure};
+use super::handshake::{self, Agreement, Failure};
 use super::hello::{Reason, Refusal};
 use super::link::{End, Link, Role};
 use super::mailbox::Mailbox;
@@ -78,14 +78,18 @@ async fn accept_for_ever(
         connections.spawn(async move {
             let agreed = agree(&shared, stream, from).await;
             drop(place);
-            if let Some((node, stream)) = agreed {
-                serve(&shared, node, stream).await;
+            if let Some((agreement, stream)) = agreed {
+                serve(&shared, agreement, stream).await;
             }
         });
     }
 }
 
-async fn agree(shared: &Arc<Shared>, tcp: TcpStream, from: SocketAddr) -> Option<(NodeId, Stream)> {
+async fn agree(
+    shared: &Arc<Shared>,
+    tcp: TcpStream,
+    from: SocketAddr,
+) -> Option<(Agreement, Stream)> {
     let attempt = async {
         tcp.set_nodelay(true)?;
         let mut stream = match &shared.config.encryption {
@@ -120,8 +124,15 @@ async fn agree(shared: &Arc<Shared>, tcp: TcpStream, from: SocketAddr) -> Option
 
 /// From agreed to ended. Each connection waits for the end of the one that it replaces, also if it has
 /// been replaced itself by then: so the ends are in the order of the replacements.
-async fn serve(shared: &Arc<Shared>, node: NodeId, stream: Stream) {
-    let mailbox = Arc::new(Mailbox::new());
+async fn serve(shared: &Arc<Shared>, agreement: Agreement, stream: Stream) {
+    let Agreement {
+        node,
+        has_flow_control,
+    } = agreement;
+    let mailbox = Arc::new(Mailbox::new(
+        has_flow_control,
+        shared.config.queue_bytes_max,
+    ));
     let (has_ended, ended) = oneshot::channel();
     let replaced = lock(&shared.incoming).insert(
         node,

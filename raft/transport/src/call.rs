@@ -36,7 +36,8 @@ pub enum CallError {
     Refused(String),
 }
 
-/// The answer to come. The request is on its way whether or not this is polled, or kept.
+/// The answer to come. The request is sent whether or not this is polled. Dropping it withdraws a request that still
+/// waits for credit, unless that is control traffic.
 #[derive(Debug)]
 pub struct Call(CallState);
 

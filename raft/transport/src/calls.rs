@@ -65,6 +65,15 @@ impl<W> Calls<W> {
         Ok(u64::from(slot.uses) << 32 | u64::from(place))
     }
 
+    /// The waiter and the deadline of a call that has not ended. The deadline may only be moved later.
+    pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut (W, Instant)> {
+        let place = usize::try_from(id & u64::from(u32::MAX)).ok()?;
+        let slot = self.slots.get_mut(place)?;
+        slot.live
+            .as_mut()
+            .filter(|_| u64::from(slot.uses) == id >> 32)
+    }
+
     pub(super) fn remove(&mut self, id: u64) -> Option<W> {
         let place = u32::try_from(id & u64::from(u32::MAX)).expect("masked");
         let slot = self.slots.get_mut(place as usize)?;

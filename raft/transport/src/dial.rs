@@ -8,13 +8,13 @@ use accord_runtime::{self as edge, TcpStream};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::handshake::{self, Failure};
+use super::handshake::{self, Agreement, Failure};
 use super::hello::{Reason, Refusal};
 use super::link::{End, Link, Role};
 use super::liveness::Backoff;
 use super::mailbox::Mailbox;
 use super::peer::PeerState;
-use super::{NodeId, Rejection, Shared, Stream};
+use super::{NodeId, Rejection, Shared, Stream, Traffic};
 
 /// Ends when the transport is stopped; a link that is up then is closed by the task that stops the transport, and
 /// ends here in its own order.
@@ -29,9 +29,9 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
             attempt = connect(&shared, &peer) => attempt,
         };
         match attempt {
-            Ok(stream) => {
+            Ok((agreement, stream)) => {
                 let up_at = Instant::now();
-                is_refused = !tend(&shared, &peer, stream, ups > 0).await;
+                is_refused = !tend(&shared, &peer, agreement, stream, ups > 0).await;
                 ups += u64::from(!is_refused);
                 // A link that breaks as soon as it is up is no better than a failed dial.
                 if up_at.elapsed() >= timing.redial_max {
@@ -55,7 +55,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
     }
 }
 
-async fn connect(shared: &Arc<Shared>, peer: &PeerState) -> Result<Stream, Failure> {
+async fn connect(shared: &Arc<Shared>, peer: &PeerState) -> Result<(Agreement, Stream), Failure> {
     let attempt = async {
         let tcp = open(&peer.addr).await?;
         let mut stream = match &shared.config.encryption {
@@ -66,8 +66,8 @@ async fn connect(shared: &Arc<Shared>, peer: &PeerState) -> Result<Stream, Failu
                 Err(error) => return Err(Failure::of_encryption(error)),
             },
         };
-        handshake::dial(shared, peer.node, &mut stream).await?;
-        Ok(stream)
+        let agreement = handshake::dial(shared, peer.node, &mut stream).await?;
+        Ok((agreement, stream))
     };
     match tokio::time::timeout(shared.config.timing.handshake_timeout, attempt).await {
         Ok(result) => result,
@@ -87,8 +87,17 @@ async fn open(addr: &str) -> io::Result<TcpStream> {
 
 /// From up to down; false if it never was up. The order matters: calls can be made when `peer_up` is called,
 /// and have all ended when `peer_down` is.
-async fn tend(shared: &Arc<Shared>, peer: &Arc<PeerState>, stream: Stream, again: bool) -> bool {
-    let mailbox = Arc::new(Mailbox::new());
+async fn tend(
+    shared: &Arc<Shared>,
+    peer: &Arc<PeerState>,
+    agreement: Agreement,
+    stream: Stream,
+    again: bool,
+) -> bool {
+    let mailbox = Arc::new(Mailbox::new(
+        agreement.has_flow_control,
+        shared.config.queue_bytes_max,
+    ));
     let link = Link::new(
         Arc::clone(shared),
         Role::Dialled(Arc::clone(peer)),
@@ -147,7 +156,9 @@ async fn introduce(
         return Ok(());
     };
     let deadline = shared.config.timing.handshake_timeout;
-    let answer = mailbox.call(kind, &[body], deadline).await;
+    let answer = mailbox
+        .call(Traffic::Control, kind, &[body], deadline)
+        .await;
     let service = Arc::clone(&shared.service);
     let judged = edge::blocking(move || service.introduced(node, answer)).await;
     judged.map_err(stopping)?

@@ -21,6 +21,8 @@ pub const URGENT: u8 = 1 << 7;
 const REQUEST: u8 = 1;
 const ANSWER: u8 = 2;
 const PING: u8 = 3;
+const CREDIT: u8 = 4;
+const FRAGMENT: u8 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FrameType {
@@ -28,6 +30,10 @@ pub(super) enum FrameType {
     Answer,
     /// The nodes that the sender sees; keeps the link from looking silent.
     Ping,
+    /// `id` is the number of bytes that the sender has read (`credit.rs`).
+    Credit,
+    /// The start of the body of the request or answer `id` (`fragments.rs`).
+    Fragment,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +61,10 @@ pub(super) enum FrameError {
     Misplaced,
     #[error("a ping that is not a list of nodes")]
     BadPing,
+    #[error("credit for bytes that were not sent")]
+    BadCredit,
+    #[error("fragments of too many frames")]
+    TooManyFragments,
 }
 
 impl Header {
@@ -70,6 +80,8 @@ impl Header {
             FrameType::Request => REQUEST,
             FrameType::Answer => ANSWER,
             FrameType::Ping => PING,
+            FrameType::Credit => CREDIT,
+            FrameType::Fragment => FRAGMENT,
         };
         bytes[5..13].copy_from_slice(&self.id.to_le_bytes());
         bytes[13] = self.tag;
@@ -126,6 +138,8 @@ fn frame_type(buffer: &BytesMut) -> Result<Option<FrameType>, FrameError> {
         Some(&REQUEST) => Ok(Some(FrameType::Request)),
         Some(&ANSWER) => Ok(Some(FrameType::Answer)),
         Some(&PING) => Ok(Some(FrameType::Ping)),
+        Some(&CREDIT) => Ok(Some(FrameType::Credit)),
+        Some(&FRAGMENT) => Ok(Some(FrameType::Fragment)),
         Some(&other) => Err(FrameError::UnknownType(other)),
     }
 }
@@ -198,7 +212,7 @@ mod tests {
             Err(FrameError::Oversize(FRAME_BYTES_MAX + 1)),
         );
         check(&[0, 0, 0x80, 0], Ok(None));
-        check(&[10, 0, 0, 0, 4], Err(FrameError::UnknownType(4)));
+        check(&[10, 0, 0, 0, 6], Err(FrameError::UnknownType(6)));
         check(&[10, 0, 0, 0, 0], Err(FrameError::UnknownType(0)));
     }
 

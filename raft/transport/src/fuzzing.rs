@@ -3,8 +3,11 @@
 
 use bytes::Bytes;
 use bytes::BytesMut;
+use tokio::time::Instant;
 
+use super::credit::Credit;
 use super::disk::Disk;
+use super::fragments::Fragments;
 use super::frame::{self, Frame, FrameError, FrameType};
 use super::hello::{self, Hello, Message, PREFIX_BYTES, Refusal};
 use super::liveness;
@@ -35,8 +38,18 @@ pub fn peer_frame(bytes: &[u8]) {
     let Ok(whole) = whole else {
         return;
     };
-    let mut written = Vec::new();
+    let (mut written, mut fragments, mut credit) =
+        (Vec::new(), Fragments::default(), Credit::new());
+    credit.sent(1 << 20, Instant::now());
     for frame in &whole {
+        // Errors end a connection; only a panic is a fault.
+        let _ = match frame.header.frame_type {
+            FrameType::Fragment => fragments.add(frame.header.id, &frame.body),
+            FrameType::Credit => credit.granted(frame.header.id, Instant::now()),
+            _ => fragments
+                .complete(frame.header.id, frame.body.clone())
+                .map(drop),
+        };
         written.extend_from_slice(&frame.header.encode(frame.body.len()));
         written.extend_from_slice(&frame.body);
         if frame.header.frame_type == FrameType::Ping

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use accord_runtime as edge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::hello::{self, Hello, Message, PREFIX_BYTES, Reason, Refusal};
+use super::hello::{self, Hello, Message, PREFIX_BYTES, Prefix, Reason, Refusal};
 use super::{NodeId, Shared, Stream};
 
 /// Why no connection came to be.
@@ -41,37 +41,47 @@ impl Failure {
     }
 }
 
+/// The result of a handshake.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Agreement {
+    pub(super) node: NodeId,
+    pub(super) has_flow_control: bool,
+}
+
 /// Agrees with the node that we dialled for, or fails.
 pub(super) async fn dial(
     shared: &Arc<Shared>,
     node: NodeId,
     stream: &mut Stream,
-) -> Result<(), Failure> {
+) -> Result<Agreement, Failure> {
     let own = describe(shared, node);
     send(stream, &Message::Hello(own.clone())).await?;
     let judged = match receive(stream).await {
-        Ok(Message::Welcome(other)) => match hello::judge_acceptor(&own, &other) {
-            Ok(()) => admit(shared, other).await,
+        Ok((Message::Welcome(other), prefix)) => match hello::judge_acceptor(&own, &other) {
+            Ok(()) => admit(shared, other, prefix).await,
             Err(refusal) => Err(refusal),
         },
-        Ok(Message::Refused(refusal)) => return Err(Failure::Theirs(refusal)),
-        Ok(Message::Hello(_) | Message::Ready) => Err(out_of_order()),
+        Ok((Message::Refused(refusal), _)) => return Err(Failure::Theirs(refusal)),
+        Ok((Message::Hello(_) | Message::Ready, _)) => Err(out_of_order()),
         Err(Failure::Ours(refusal)) => Err(refusal),
         Err(failure) => return Err(failure),
     };
     match judged {
-        Ok(_) => Ok(send(stream, &Message::Ready).await?),
+        Ok(agreement) => Ok(send(stream, &Message::Ready).await.map(|()| agreement)?),
         Err(refusal) => Err(refuse(stream, refusal).await),
     }
 }
 
-/// Agrees with the node that dialled us, or fails. Answers the dialler's node id.
-pub(super) async fn accept(shared: &Arc<Shared>, stream: &mut Stream) -> Result<NodeId, Failure> {
+/// Agrees with the node that dialled us, or fails.
+pub(super) async fn accept(
+    shared: &Arc<Shared>,
+    stream: &mut Stream,
+) -> Result<Agreement, Failure> {
     let judged = match receive(stream).await {
-        Ok(Message::Hello(other)) => {
+        Ok((Message::Hello(other), prefix)) => {
             let own = describe(shared, other.node);
             match hello::judge_dialler(&own, |node| shared.peers.contains_key(&node), &other) {
-                Ok(()) => admit(shared, other).await.map(|node| (node, own)),
+                Ok(()) => admit(shared, other, prefix).await.map(|it| (it, own)),
                 Err(refusal) => Err(refusal),
             }
         }
@@ -79,13 +89,13 @@ pub(super) async fn accept(shared: &Arc<Shared>, stream: &mut Stream) -> Result<
         Err(Failure::Ours(refusal)) => Err(refusal),
         Err(failure) => return Err(failure),
     };
-    let (node, own) = match judged {
+    let (agreement, own) = match judged {
         Ok(agreed) => agreed,
         Err(refusal) => return Err(refuse(stream, refusal).await),
     };
     send(stream, &Message::Welcome(own)).await?;
-    match receive(stream).await? {
-        Message::Ready => Ok(node),
+    match receive(stream).await?.0 {
+        Message::Ready => Ok(agreement),
         Message::Refused(refusal) => Err(Failure::Theirs(refusal)),
         Message::Hello(_) | Message::Welcome(_) => Err(refuse(stream, out_of_order()).await),
     }
@@ -103,13 +113,16 @@ fn describe(shared: &Shared, target: NodeId) -> Hello {
 }
 
 /// Asks the service, on a thread where it may wait for a disk.
-async fn admit(shared: &Arc<Shared>, other: Hello) -> Result<NodeId, Refusal> {
+async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Agreement, Refusal> {
     let service = Arc::clone(&shared.service);
     let admitted = edge::blocking(move || service.admit(other.node, other.disk)).await;
     let judged =
         admitted.unwrap_or_else(|_| Err("the storage identity could not be checked".into()));
     match judged {
-        Ok(()) => Ok(other.node),
+        Ok(()) => Ok(Agreement {
+            node: other.node,
+            has_flow_control: prefix.has_flow_control(),
+        }),
         Err(why) => Err(Refusal::new(Reason::OtherIdentity, why.to_string())),
     }
 }
@@ -129,7 +142,7 @@ async fn send(stream: &mut Stream, message: &Message) -> io::Result<()> {
 }
 
 /// Reads exactly one message: what follows belongs to the frames.
-async fn receive(stream: &mut Stream) -> Result<Message, Failure> {
+async fn receive(stream: &mut Stream) -> Result<(Message, Prefix), Failure> {
     let mut prefix = [0; PREFIX_BYTES];
     let mut filled = 0;
     while filled < PREFIX_BYTES {
@@ -145,7 +158,8 @@ async fn receive(stream: &mut Stream) -> Result<Message, Failure> {
     let prefix = hello::decode_prefix(&prefix).map_err(Failure::Ours)?;
     let mut body = vec![0; prefix.body_bytes];
     stream.read_exact(&mut body).await?;
-    hello::decode_body(prefix, &body).map_err(Failure::Ours)
+    let message = hello::decode_body(prefix, &body).map_err(Failure::Ours)?;
+    Ok((message, prefix))
 }
 
 fn out_of_order() -> Refusal {

@@ -27,11 +27,12 @@ const MAGIC: [u8; 8] = *b"\x89ACCORD\n";
 /// The versions of the protocol that this program speaks.
 ///
 /// 2: the hello carries the incarnation of the storage. 3: requests about who leads are urgent. 4: a leader
-/// on the fast path says what is on its disk.
+/// on the fast path says what is on its disk. 5: credit and fragments.
 pub(super) const VERSIONS: Versions = Versions {
     lowest: 4,
-    highest: 4,
+    highest: 5,
 };
+const FLOW_CONTROL_VERSION: u16 = 5;
 
 const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
@@ -168,6 +169,13 @@ pub(super) struct Prefix {
     versions: Versions,
     message_type: u8,
     pub(super) body_bytes: usize,
+}
+
+impl Prefix {
+    /// Whether both ends of the connection know credit and fragments.
+    pub(super) fn has_flow_control(self) -> bool {
+        agree(VERSIONS, self.versions).is_ok_and(|version| version >= FLOW_CONTROL_VERSION)
+    }
 }
 
 pub(super) fn encode(message: &Message) -> Vec<u8> {

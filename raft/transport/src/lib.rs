@@ -3,11 +3,13 @@
 //! It knows nothing of Raft, of storage, or of what a body means. What it promises:
 //!
 //! - **One connection per ordered pair.** A dials B for A's requests; B answers on that connection.
-//! - **Order.** Requests leave in the order of [`Peer::call`], and [`Service::request`] is called in that
-//!   order, one call at a time per connection. A newer connection of the same node is served only
-//!   after the reading of the older one has ended, so the order also holds across reconnects.
-//! - **Who leads does not wait for data.** Urgent requests (`frame::URGENT`) and their answers leave before
-//!   all others that wait.
+//! - **Order within a flow.** Requests of one flow ([`Traffic`]) leave in the order of their calls, and
+//!   [`Service::request`] is called in that order, one call at a time per connection. A newer connection of the
+//!   same node is served only after the reading of the older one has ended, so the order holds across reconnects.
+//! - **Flow control.** Only about two round trips of data are in flight. The rest waits at the sender, where flows
+//!   share the link by weight and expired requests are dropped (docs/adr/0034).
+//! - **Elections do not wait for data.** Urgent requests (`frame::URGENT`) and their answers need no credit, and
+//!   leave before all others that wait.
 //! - **Every call ends**, and its error says whether the request can have happened ([`CallError`]).
 //! - **Nobody talks to a stranger.** A connection carries requests only after both ends have agreed
 //!   on protocol, cluster, node ids, settings and storage identity, and calls only after the user of the
@@ -15,16 +17,17 @@
 //!   sentence, logged on both ends.
 //! - **Nothing grows without bound**: queues, frames, handshakes and log lines have named limits.
 //!
-//! Layout: `frame`, `hello`, `send_queue`, `calls`, `liveness` are pure (bytes and time go in, decisions
-//! come out); `mailbox` is what a connection shares with its users; `link`, `handshake`, `dial` and
-//! `accept` are the shell that does the sockets.
+//! Layout: `mailbox` is what a connection shares with its users; `link`, `handshake`, `dial` and `accept` do the
+//! sockets; the other modules are pure.
 
 mod accept;
 mod call;
 mod calls;
 pub mod codec;
+mod credit;
 mod dial;
 mod disk;
+mod fragments;
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -33,12 +36,15 @@ mod hello;
 mod link;
 mod liveness;
 mod mailbox;
+mod outgoing;
 mod peer;
 mod rejection;
 mod reply;
+mod scheduler;
 mod send_queue;
 mod stats;
 mod stream;
+mod window;
 
 #[cfg(test)]
 mod tests;
@@ -60,7 +66,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use accept::Incoming;
-use liveness::{LogLimit, Sightings};
+use liveness::{CALLERS_SILENCE, LogLimit, Sightings};
 use peer::PeerState;
 use stats::Counters;
 
@@ -71,12 +77,14 @@ pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX};
 pub use hello::Reason;
 pub use liveness::{Reach, Sighting, View};
 pub use mailbox::{CALLS_MAX, Unsent};
-pub use peer::Peer;
+pub use outgoing::{LinkLoad, QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX};
+pub use peer::{BulkTurn, Peer};
 pub use rejection::Rejection;
 pub use reply::Reply;
-pub use send_queue::{QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX};
+pub use scheduler::Traffic;
 pub use stats::{Refused, TransportStats};
 pub use stream::{Duplex, Encryption, Stream};
+pub use window::{Window, WindowLimits};
 
 /// The number of a node, the same in every node's configuration.
 pub type NodeId = u64;
@@ -230,9 +238,15 @@ impl Transport {
             .map(|state| Peer::new(Arc::clone(state)))
     }
 
-    /// Has this node a connection to us? It may, while ours to it cannot be made.
+    /// Whether this node reaches us, which it may while we cannot reach it. The connection of a frozen node stays
+    /// open for a while, so the node must have sent something lately, and since our link to it was lost.
     pub fn is_called_by(&self, node: NodeId) -> bool {
-        lock(&self.shared.incoming).contains_key(&node)
+        let timing = &self.shared.config.timing;
+        let silence_max = timing.ping_every * CALLERS_SILENCE + timing.silent_after;
+        let lost_at = self.shared.peers.get(&node).and_then(|peer| peer.lost_at());
+        let incoming = lock(&self.shared.incoming);
+        let heard_at = incoming.get(&node).map(|it| it.mailbox.heard_at());
+        heard_at.is_some_and(|at| at.elapsed() < silence_max && Some(at) > lost_at)
     }
 
     /// Which nodes we see now (their outgoing link is up), and which nodes each of them said in its last ping that it

@@ -23,10 +23,12 @@ use tokio::time::Instant;
 use tokio::time::Sleep;
 
 use super::call::CallResult;
+use super::credit::Receipts;
+use super::fragments::Fragments;
 use super::frame::{self, Frame, FrameError, FrameType};
 use super::hello::{Reason, Refusal};
 use super::liveness::{Liveness, decode_nodes};
-use super::mailbox::{Look, Mailbox, MailboxStatus, Waiter};
+use super::mailbox::{Look, Mailbox, MailboxStatus, Progress, Waiter};
 use super::peer::PeerState;
 use super::reply::{Reply, read_answer};
 use super::send_queue::{Chunk, Written};
@@ -92,6 +94,9 @@ pub(super) struct Link {
     mailbox: Arc<Mailbox>,
     stream: Stream,
     input: BytesMut,
+    fragments: Fragments,
+    /// `None` without flow control.
+    receipts: Option<Receipts>,
     /// The answers of one read, and scratch space for their callers.
     answers: Vec<(u64, CallResult)>,
     found: Vec<(Waiter, CallResult)>,
@@ -102,6 +107,7 @@ pub(super) struct Link {
     /// The version of our sightings that the other end knows.
     sent_version: Option<u64>,
     liveness: Liveness,
+    heard_at: Instant,
     timer: Pin<Box<Sleep>>,
     timer_fired: bool,
     /// Since it was woken, it has let the other tasks go first.
@@ -125,7 +131,8 @@ impl Link {
             Stream::Plain(tcp) => edge::second_writer(tcp),
             Stream::Encrypted(_) => None,
         };
-        mailbox.begin(shared.config.queue_bytes_max, writer);
+        mailbox.set_writer(writer);
+        let receipts = mailbox.has_flow_control().then(Receipts::default);
         let timer = Box::pin(tokio::time::sleep_until(liveness.due()));
         Self {
             shared,
@@ -133,6 +140,8 @@ impl Link {
             mailbox,
             stream,
             input: BytesMut::with_capacity(READ_BYTES),
+            fragments: Fragments::default(),
+            receipts,
             answers: Vec::new(),
             found: Vec::new(),
             is_paused: false,
@@ -140,6 +149,7 @@ impl Link {
             written: Written::default(),
             sent_version: None,
             liveness,
+            heard_at: now,
             timer,
             timer_fired: false,
             has_yielded: false,
@@ -163,7 +173,7 @@ impl Link {
             MailboxStatus::Closed => return Err(self.flush_remaining(context, now)),
             MailboxStatus::Overflowed => return Err(End::Overflowed),
         }
-        let must_pause = look.is_pressed && self.serves();
+        let must_pause = look.must_pause_reading && self.serves();
         let was_paused = std::mem::replace(&mut self.is_paused, must_pause);
         let has_written = self.write(context, now)?;
         let has_ticked = self.tick(context, now, look.due)?;
@@ -190,20 +200,24 @@ impl Link {
             return Err(End::HungUp);
         }
         self.liveness.received(now);
+        self.heard_at = now;
         self.shared.counters.bytes_in.add(bytes);
-        self.take_in()?;
+        if let Some(receipts) = &mut self.receipts {
+            receipts.read(bytes);
+        }
+        self.take_in(now)?;
         Ok(true)
     }
 
     /// Hands on every frame that is there as a whole.
-    fn take_in(&mut self) -> Result<(), End> {
+    fn take_in(&mut self, now: Instant) -> Result<(), End> {
         let mut frames = 0;
         while let Some(frame) = frame::decode(&mut self.input)? {
             if frames == 0 && self.serves() {
                 self.mailbox.stay_awake();
             }
             frames += 1;
-            self.handle(frame)?;
+            self.handle(frame, now)?;
         }
         if !self.answers.is_empty() {
             self.mailbox.complete(&mut self.answers, &mut self.found);
@@ -212,13 +226,15 @@ impl Link {
         Ok(())
     }
 
-    fn handle(&mut self, Frame { header, body }: Frame) -> Result<(), FrameError> {
+    fn handle(&mut self, Frame { header, body }: Frame, now: Instant) -> Result<(), FrameError> {
         match (&self.role, header.frame_type) {
             (Role::Accepted(from), FrameType::Request) => {
+                let body = self.fragments.complete(header.id, body)?;
                 let reply = Reply::over(Arc::clone(&self.mailbox), header.id, header.tag);
                 self.shared.service.request(*from, header.tag, body, reply);
             }
             (Role::Dialled(_), FrameType::Answer) => {
+                let body = self.fragments.complete(header.id, body)?;
                 self.answers
                     .push((header.id, read_answer(header.tag, body)));
             }
@@ -230,7 +246,16 @@ impl Link {
                 }
             }
             (Role::Accepted(_), FrameType::Ping) => {}
-            (Role::Accepted(_), FrameType::Answer) | (Role::Dialled(_), FrameType::Request) => {
+            (_, FrameType::Credit) => self.mailbox.granted(header.id, now)?,
+            (role, FrameType::Fragment) if self.receipts.is_some() => {
+                self.fragments.add(header.id, &body)?;
+                if let Role::Dialled(_) = role {
+                    self.mailbox.extend_deadline(header.id, now);
+                }
+            }
+            (Role::Accepted(_), FrameType::Answer)
+            | (Role::Dialled(_), FrameType::Request)
+            | (_, FrameType::Fragment) => {
                 return Err(FrameError::Misplaced);
             }
         }
@@ -238,15 +263,18 @@ impl Link {
     }
 
     fn look(&mut self, context: &Context<'_>, now: Instant) -> Look {
-        let ping = self.ping(now);
-        let written = std::mem::take(&mut self.written);
-        let look = self.mailbox.look(
-            &mut self.output,
-            written,
-            ping,
-            self.liveness.due(),
-            context.waker(),
-        );
+        // Behind unwritten output credit frames would pile up; the next one covers all that was read.
+        let receipts = self.receipts.as_mut().filter(|_| self.output.is_empty());
+        let progress = Progress {
+            receipt: receipts.and_then(Receipts::take_due),
+            ping: self.ping(now),
+            written: std::mem::take(&mut self.written),
+            heard_at: self.heard_at,
+            due: self.liveness.due(),
+        };
+        let look = self
+            .mailbox
+            .look(&mut self.output, progress, now, context.waker());
         self.count(look.written_past);
         look
     }

@@ -17,7 +17,7 @@ use super::{NODES_MAX, NodeId, Timing};
 /// What the accepting end of a connection allows more of, in time: a caller that has gone is missed on
 /// the connection to it, not on that from it. So callers may be silent for long, and an idle pair of
 /// nodes need not say everything twice.
-const CALLERS_SILENCE: u32 = 10;
+pub(super) const CALLERS_SILENCE: u32 = 10;
 
 /// One connection's silence, in both directions.
 #[derive(Debug)]

@@ -21,8 +21,10 @@ use tokio::time::Instant;
 
 use super::call::{self, Call, CallError, CallResult};
 use super::calls::Calls;
-use super::frame::{BODY_BYTES_MAX, FrameType, Header, URGENT};
-use super::send_queue::{Chunk, SendQueue, Written};
+use super::frame::{BODY_BYTES_MAX, FrameError, FrameType, Header, URGENT};
+use super::outgoing::{LinkLoad, Outgoing};
+use super::scheduler::{Traffic, Waiting};
+use super::send_queue::{Chunk, Written};
 
 pub use super::calls::CALLS_MAX;
 
@@ -73,13 +75,20 @@ const APART_MIN: Duration = Duration::from_micros(50);
 /// So many in a row must have come further apart before the next burst is no longer expected.
 const APART_FRAMES: u32 = 2;
 
+/// A larger answer is a flow of its own, so that it does not delay the answers to appends.
+const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
+/// A large answer that has waited this long is dropped: reads have a deadline of five seconds.
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(4);
+/// A call whose answer is arriving waits this long for the next fragment. Giving up would only send it again.
+const FRAGMENT_WAIT_MAX: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub(super) struct Mailbox(Mutex<MailboxState>);
 
 #[derive(Debug)]
 struct MailboxState {
     status: MailboxStatus,
-    send_queue: SendQueue,
+    outgoing: Outgoing,
     calls: Calls<Waiter>,
     /// The link task, from its first look until it is woken.
     waker: Option<Waker>,
@@ -95,6 +104,8 @@ struct MailboxState {
     pushed_at: Instant,
     /// How many have come one by one up to now.
     apart: u32,
+    /// When the other end last sent anything.
+    heard_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,21 +116,32 @@ pub(super) enum MailboxStatus {
     Overflowed,
 }
 
+/// The link task's input to one look.
+pub(super) struct Progress {
+    pub(super) written: Written,
+    pub(super) ping: Option<Bytes>,
+    /// The total of a credit frame to send.
+    pub(super) receipt: Option<u64>,
+    pub(super) heard_at: Instant,
+    /// When the task looks again at the latest.
+    pub(super) due: Instant,
+}
+
 /// What the link task learns from one look.
 pub(super) struct Look {
     /// What left for the socket past the link task.
     pub(super) written_past: Written,
     pub(super) status: MailboxStatus,
-    pub(super) is_pressed: bool,
+    pub(super) must_pause_reading: bool,
     /// When to look again if nothing happens.
     pub(super) due: Instant,
 }
 
 impl Mailbox {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(has_flow_control: bool, queue_bytes_max: usize) -> Self {
         Self(Mutex::new(MailboxState {
             status: MailboxStatus::Open,
-            send_queue: SendQueue::default(),
+            outgoing: Outgoing::new(has_flow_control, queue_bytes_max),
             calls: Calls::default(),
             waker: None,
             asleep: false,
@@ -128,19 +150,24 @@ impl Mailbox {
             written_past: Written::default(),
             pushed_at: Instant::now(),
             apart: 0,
+            heard_at: Instant::now(),
         }))
     }
 
-    /// From now on at most so many bytes wait, and frames may be written past the link task.
-    pub(super) fn begin(&self, queue_bytes_max: usize, writer: Option<net::TcpStream>) {
-        let mut state = lock(&self.0);
-        state.send_queue.bound(queue_bytes_max);
-        state.writer = writer;
+    /// From now on frames may be written past the link task.
+    pub(super) fn set_writer(&self, writer: Option<net::TcpStream>) {
+        lock(&self.0).writer = writer;
     }
 
-    pub(super) fn call(&self, kind: u8, parts: &[Bytes], deadline: Duration) -> Call {
+    pub(super) fn call(
+        &self,
+        traffic: Traffic,
+        kind: u8,
+        parts: &[Bytes],
+        deadline: Duration,
+    ) -> Call {
         let (caller, answer) = oneshot::channel();
-        match self.enqueue(kind, parts, deadline, Waiter::Caller(caller)) {
+        match self.enqueue(traffic, kind, parts, deadline, Waiter::Caller(caller)) {
             Ok(()) => Call::waiting(answer),
             Err(unsent) => Call::failed(unsent.error),
         }
@@ -149,6 +176,7 @@ impl Mailbox {
     /// As [`Mailbox::call`], for a caller that need not wait. A refusal gives `waiter` back.
     pub(super) fn enqueue(
         &self,
+        traffic: Traffic,
         kind: u8,
         parts: &[Bytes],
         deadline: Duration,
@@ -169,7 +197,7 @@ impl Mailbox {
             return Err(Unsent::new(CallError::Down, waiter));
         }
         let is_urgent = kind & URGENT != 0;
-        if !state.has_capacity(body_bytes, is_urgent) {
+        if !state.has_capacity(traffic, body_bytes, is_urgent) {
             return Err(Unsent::new(CallError::Full, waiter));
         }
         let id = match state.calls.insert(waiter, deadline) {
@@ -181,8 +209,7 @@ impl Mailbox {
             id,
             tag: kind,
         };
-        state.push(header, parts, is_urgent, now);
-        let must_write = state.asleep && !state.write_past();
+        let must_write = state.push(traffic, header, parts, is_urgent, now);
         let waker = if must_write || deadline < state.armed {
             state.fall_back()
         } else {
@@ -207,16 +234,17 @@ impl Mailbox {
             return;
         }
         let body_bytes = parts.iter().map(Bytes::len).sum();
-        let waker = if state.has_capacity(body_bytes, is_urgent) {
-            state.push(header(status), parts, is_urgent, Instant::now());
-            if state.asleep && !state.write_past() {
-                state.fall_back()
-            } else {
-                None
-            }
-        } else if state.send_queue.has_frame_capacity() {
-            state.send_queue.push(header(call::LOST), &[]);
-            None
+        let traffic = match body_bytes {
+            0..=SMALL_ANSWER_BYTES_MAX => Traffic::Control,
+            _ => Traffic::Answer(id),
+        };
+        let now = Instant::now();
+        let waker = if state.has_capacity(traffic, body_bytes, is_urgent) {
+            let must_write = state.push(traffic, header(status), parts, is_urgent, now);
+            must_write.then(|| state.fall_back()).flatten()
+        } else if state.outgoing.has_frame_capacity() {
+            state.outgoing.push_urgent(header(call::LOST), &[], now);
+            state.fall_back()
         } else {
             state.status = MailboxStatus::Overflowed;
             state.fall_back()
@@ -236,8 +264,43 @@ impl Mailbox {
         wake(waker);
     }
 
+    pub(super) fn has_flow_control(&self) -> bool {
+        lock(&self.0).outgoing.has_flow_control()
+    }
+
     pub(super) fn is_open(&self) -> bool {
         lock(&self.0).status == MailboxStatus::Open
+    }
+
+    pub(super) fn heard_at(&self) -> Instant {
+        lock(&self.0).heard_at
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        lock(&self.0).outgoing.is_congested(Instant::now())
+    }
+
+    pub(super) fn bulk_allowance(&self) -> Option<usize> {
+        lock(&self.0).outgoing.bulk_allowance(Instant::now())
+    }
+
+    pub(super) fn take_load(&self) -> LinkLoad {
+        lock(&self.0).outgoing.take_load(Instant::now())
+    }
+
+    /// For the link task: handles a credit frame.
+    ///
+    /// # Errors
+    /// If the frame breaks the protocol.
+    pub(super) fn granted(&self, total: u64, now: Instant) -> Result<(), FrameError> {
+        lock(&self.0).outgoing.granted(total, now)
+    }
+
+    /// For the link task: a fragment of the answer to this call has arrived.
+    pub(super) fn extend_deadline(&self, id: u64, now: Instant) {
+        if let Some((_, deadline)) = lock(&self.0).calls.get_mut(id) {
+            *deadline = (now + FRAGMENT_WAIT_MAX).max(*deadline);
+        }
     }
 
     /// Makes the link task look.
@@ -251,30 +314,36 @@ impl Mailbox {
         lock(&self.0).asleep = false;
     }
 
-    /// For the link task: reports what was written, queues a ping, takes frames if `out` is empty,
-    /// and agrees on who wakes it. It sleeps until `due` unless a call's deadline is earlier.
+    /// For the link task: reports its progress, takes frames if `out` is empty, and agrees on who wakes it.
     pub(super) fn look(
         &self,
         out: &mut VecDeque<Chunk>,
-        written: Written,
-        ping: Option<Bytes>,
-        due: Instant,
+        progress: Progress,
+        now: Instant,
         waker: &Waker,
     ) -> Look {
+        let due = progress.due;
         let mut state = lock(&self.0);
-        state.send_queue.written(written);
-        if let Some(body) = ping {
-            state.send_queue.push(
-                Header {
-                    frame_type: FrameType::Ping,
-                    id: 0,
-                    tag: 0,
-                },
-                &[body],
-            );
+        state.heard_at = progress.heard_at;
+        state.outgoing.send_queue.written(progress.written);
+        let header = |frame_type, id| Header {
+            frame_type,
+            id,
+            tag: 0,
+        };
+        if let Some(body) = progress.ping {
+            state
+                .outgoing
+                .push_urgent(header(FrameType::Ping, 0), &[body], now);
         }
+        if let Some(total) = progress.receipt {
+            state
+                .outgoing
+                .push_urgent(header(FrameType::Credit, total), &[], now);
+        }
+        state.release(now);
         if out.is_empty() {
-            state.send_queue.take(out);
+            state.outgoing.send_queue.take(out);
         }
         state.asleep = out.is_empty();
         state.armed = state.calls.due().map_or(due, |deadline| deadline.min(due));
@@ -288,7 +357,7 @@ impl Mailbox {
         Look {
             written_past: std::mem::take(&mut state.written_past),
             status: state.status,
-            is_pressed: state.send_queue.is_pressed(),
+            must_pause_reading: state.outgoing.must_pause_reading(),
             due: state.armed,
         }
     }
@@ -310,9 +379,17 @@ impl Mailbox {
         }
     }
 
-    /// Ends the calls whose deadline has passed.
+    /// Ends the calls whose deadline has passed, and drops their requests if those still wait.
     pub(super) fn expire(&self, now: Instant) {
-        let late = lock(&self.0).calls.expire(now);
+        let mut state = lock(&self.0);
+        let late = state.calls.expire(now);
+        if !late.is_empty() {
+            let MailboxState {
+                outgoing, calls, ..
+            } = &mut *state;
+            outgoing.retain(|frame| is_awaited(calls, frame));
+        }
+        drop(state);
         for waiter in late {
             waiter.complete(Err(CallError::TimedOut));
         }
@@ -323,7 +400,7 @@ impl Mailbox {
     pub(super) fn shut(&self) -> Written {
         let mut state = lock(&self.0);
         state.status = MailboxStatus::Closed;
-        state.send_queue = SendQueue::default();
+        state.outgoing = Outgoing::new(false, 0);
         state.waker = None;
         state.writer = None;
         let waiters = state.calls.drain();
@@ -338,14 +415,22 @@ impl Mailbox {
 
 impl MailboxState {
     /// Urgent frames are small, so that only their number counts.
-    fn has_capacity(&self, body_bytes: usize, is_urgent: bool) -> bool {
+    fn has_capacity(&self, traffic: Traffic, body_bytes: usize, is_urgent: bool) -> bool {
         match is_urgent {
-            true => self.send_queue.has_frame_capacity(),
-            false => self.send_queue.has_capacity(body_bytes),
+            true => self.outgoing.has_frame_capacity(),
+            false => self.outgoing.has_capacity(traffic, body_bytes),
         }
     }
 
-    fn push(&mut self, header: Header, parts: &[Bytes], is_urgent: bool, now: Instant) {
+    /// Queues a frame. Returns whether the link task must be woken for it.
+    fn push(
+        &mut self,
+        traffic: Traffic,
+        header: Header,
+        parts: &[Bytes],
+        is_urgent: bool,
+        now: Instant,
+    ) -> bool {
         let is_apart = now.saturating_duration_since(self.pushed_at) >= APART_MIN;
         self.pushed_at = now;
         self.apart = if is_apart {
@@ -353,9 +438,29 @@ impl MailboxState {
         } else {
             0
         };
-        match is_urgent {
-            true => self.send_queue.push_urgent(header, parts),
-            false => self.send_queue.push(header, parts),
+        if is_urgent {
+            self.outgoing.push_urgent(header, parts, now);
+        } else if !self.outgoing.push(traffic, header, parts, now) {
+            return self.asleep;
+        }
+        self.asleep && !self.write_past()
+    }
+
+    /// Releases the frames that have credit, except those that nobody waits for any more.
+    fn release(&mut self, now: Instant) {
+        let mut lost = Vec::new();
+        self.outgoing.release(now, |frame| match frame.traffic {
+            Traffic::Answer(_) if frame.since + ANSWER_WAIT_MAX < now => {
+                lost.push(Header {
+                    tag: call::LOST,
+                    ..frame.header
+                });
+                false
+            }
+            _ => is_awaited(&mut self.calls, frame),
+        });
+        for header in lost {
+            self.outgoing.push_urgent(header, &[], now);
         }
     }
 
@@ -366,7 +471,10 @@ impl MailboxState {
             return false;
         };
         // Whatever went wrong, the link task will find it out.
-        let written = self.send_queue.write_now(|bytes| writer.write(bytes));
+        let written = self
+            .outgoing
+            .send_queue
+            .write_now(|bytes| writer.write(bytes));
         let written = written.unwrap_or_default();
         self.written_past.bytes += written.bytes;
         self.written_past.frames += written.frames;
@@ -376,6 +484,23 @@ impl MailboxState {
     fn fall_back(&mut self) -> Option<Waker> {
         self.asleep = false;
         self.waker.take()
+    }
+}
+
+/// False for a request whose call has expired or was withdrawn.
+fn is_awaited(calls: &mut Calls<Waiter>, frame: &Waiting) -> bool {
+    let id = frame.header.id;
+    if frame.header.frame_type != FrameType::Request {
+        return true;
+    }
+    match calls.get_mut(id) {
+        Some((Waiter::Caller(caller), _))
+            if caller.is_closed() && frame.traffic != Traffic::Control =>
+        {
+            calls.remove(id);
+            false
+        }
+        call => call.is_some(),
     }
 }
 

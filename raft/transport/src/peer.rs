@@ -8,13 +8,27 @@ use std::time::Duration;
 use accord_runtime::clock;
 use accord_runtime::lock::lock;
 use bytes::Bytes;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::call::{Call, CallError};
 use super::liveness::{Reach, WayBack};
 use super::mailbox::{Mailbox, Unsent, Waiter};
-use super::{NodeId, PeerAddress};
+use super::{LinkLoad, NodeId, PeerAddress, Traffic};
+
+/// Bounds of one piece of catch-up: large enough to be worth a request, small enough to hold in memory.
+const BULK_BYTES_MIN: usize = 64 << 10;
+const BULK_BYTES_MAX: usize = 1 << 20;
+/// Between two checks whether the link has room for catch-up: far less than a window takes.
+const BULK_POLL: Duration = Duration::from_millis(5);
+
+/// The turn to queue one piece of catch-up on a link. Hold it until the piece is queued.
+#[derive(Debug)]
+pub struct BulkTurn {
+    /// The size that the piece should have at most.
+    pub bytes: usize,
+    _turn: OwnedMutexGuard<()>,
+}
 
 /// A handle for calls to one other node; cheap to clone, valid across reconnects.
 #[derive(Clone)]
@@ -30,7 +44,7 @@ impl Peer {
     pub fn silent(node: NodeId) -> Self {
         let addr = String::new();
         let state = PeerState::new(&PeerAddress { node, addr }, 0);
-        state.went_up(Arc::new(Mailbox::new()));
+        state.went_up(Arc::new(Mailbox::new(true, super::QUEUE_BYTES_MAX)));
         Self(Arc::new(state))
     }
 
@@ -46,7 +60,8 @@ impl Peer {
     /// Reaches a node again that was lost.
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn find(&self) {
-        self.0.went_up(Arc::new(Mailbox::new()));
+        self.0
+            .went_up(Arc::new(Mailbox::new(true, super::QUEUE_BYTES_MAX)));
     }
 
     pub fn node(&self) -> NodeId {
@@ -80,17 +95,68 @@ impl Peer {
         self.0.is_full.swap(is_full, Ordering::AcqRel)
     }
 
-    /// Enqueues a request at once: the order of calls is the order in which the other node gets
-    /// them, also across reconnects. The call ends at most 20 ms after `deadline` if not before. A
-    /// body has at most [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) bytes.
-    pub fn call(&self, kind: u8, body: Bytes, deadline: Duration) -> Call {
-        self.call_slice(kind, std::slice::from_ref(&body), deadline)
+    /// Whether it has declared itself much slower than its peers, so that they lead in its place.
+    pub fn has_resigned(&self) -> bool {
+        self.0.has_resigned.load(Ordering::Acquire)
     }
 
-    /// As [`Peer::call`], with the body in parts, which are written one after the other without being
-    /// copied together.
-    pub fn call_parts(&self, kind: u8, parts: Vec<Bytes>, deadline: Duration) -> Call {
-        self.call_slice(kind, &parts, deadline)
+    /// Records whether it has resigned, and returns the previous value.
+    pub fn set_resigned(&self, has_resigned: bool) -> bool {
+        self.0.has_resigned.swap(has_resigned, Ordering::AcqRel)
+    }
+
+    /// Whether about a second of live data waits for the link.
+    pub fn is_congested(&self) -> bool {
+        self.0.mailbox().is_some_and(|it| it.is_congested())
+    }
+
+    /// Waits until the link has room for catch-up, or is down. Callers get their turns in order, so that data is
+    /// read from the log no faster than the link takes it.
+    pub async fn bulk_turn(&self) -> BulkTurn {
+        let turn = Arc::clone(&self.0.bulk_turns).lock_owned().await;
+        loop {
+            let mailbox = self.0.mailbox();
+            if let Some(bytes) = mailbox.map_or(Some(0), |it| it.bulk_allowance()) {
+                let bytes = bytes.clamp(BULK_BYTES_MIN, BULK_BYTES_MAX);
+                return BulkTurn { bytes, _turn: turn };
+            }
+            accord_runtime::pause(BULK_POLL).await;
+        }
+    }
+
+    /// The use of the link since the last call; `None` while it is down.
+    pub fn take_load(&self) -> Option<LinkLoad> {
+        Some(self.0.mailbox()?.take_load())
+    }
+
+    /// Queues a control request. The call ends at most 20 ms after `deadline`; a request that has not left by then
+    /// is dropped. A body has at most [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) bytes.
+    pub fn call(&self, kind: u8, body: Bytes, deadline: Duration) -> Call {
+        self.call_parts(
+            Traffic::Control,
+            kind,
+            std::slice::from_ref(&body),
+            deadline,
+        )
+    }
+
+    /// As [`Peer::call`], for any traffic. The parts of the body are not copied together.
+    pub fn call_parts(
+        &self,
+        traffic: Traffic,
+        kind: u8,
+        parts: &[Bytes],
+        deadline: Duration,
+    ) -> Call {
+        let mailbox = self
+            .0
+            .mailbox
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        match &*mailbox {
+            Some(mailbox) => mailbox.call(traffic, kind, parts, deadline),
+            None => Call::failed(CallError::Down),
+        }
     }
 
     /// As [`Peer::call_parts`], without a task that waits: `then` is called with what it comes to, by the
@@ -100,6 +166,7 @@ impl Peer {
     /// If it cannot be sent; `then` has not been called.
     pub fn call_then(
         &self,
+        traffic: Traffic,
         kind: u8,
         parts: &[Bytes],
         deadline: Duration,
@@ -112,7 +179,7 @@ impl Peer {
             .read()
             .unwrap_or_else(PoisonError::into_inner);
         match &*mailbox {
-            Some(mailbox) => mailbox.enqueue(kind, parts, deadline, then),
+            Some(mailbox) => mailbox.enqueue(traffic, kind, parts, deadline, then),
             None => Err(Unsent::new(CallError::Down, then)),
         }
     }
@@ -131,18 +198,6 @@ impl Peer {
     /// Why the last dial failed, or the last link was lost; `None` while the link is up.
     pub fn trouble(&self) -> Option<String> {
         lock(&self.0.trouble).clone()
-    }
-
-    fn call_slice(&self, kind: u8, parts: &[Bytes], deadline: Duration) -> Call {
-        let mailbox = self
-            .0
-            .mailbox
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        match &*mailbox {
-            Some(mailbox) => mailbox.call(kind, parts, deadline),
-            None => Call::failed(CallError::Down),
-        }
     }
 }
 
@@ -172,6 +227,10 @@ pub(super) struct PeerState {
     recovers: AtomicBool,
     /// It takes no entries of channels, by its own report.
     is_full: AtomicBool,
+    has_resigned: AtomicBool,
+    bulk_turns: Arc<tokio::sync::Mutex<()>>,
+    /// When the last link to it was lost.
+    lost_at: Mutex<Option<Instant>>,
 }
 
 impl PeerState {
@@ -188,6 +247,9 @@ impl PeerState {
             away_since_ms: AtomicU64::new(clock::now_ms()),
             recovers: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            has_resigned: AtomicBool::new(false),
+            bulk_turns: Arc::default(),
+            lost_at: Mutex::default(),
         }
     }
 
@@ -211,8 +273,13 @@ impl PeerState {
     pub(super) fn went_down(&self, trouble: String) {
         *self.mailbox.write().unwrap_or_else(PoisonError::into_inner) = None;
         *lock(&self.sees) = None;
+        *lock(&self.lost_at) = Some(Instant::now());
         self.away_since_ms.store(clock::now_ms(), Ordering::Release);
         self.failed(trouble);
+    }
+
+    pub(super) fn lost_at(&self) -> Option<Instant> {
+        *lock(&self.lost_at)
     }
 
     pub(super) fn failed(&self, trouble: String) {

@@ -1,4 +1,4 @@
-//! The frames that wait for the writer of one connection.
+//! The frames that have credit, and wait for the writer of one connection.
 //!
 //! Small pieces are copied together into one buffer as they come, so that a wake-up of the writer
 //! needs few system calls and no allocation per frame; large ones are kept as they are, without
@@ -10,14 +10,7 @@ use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::frame::{FRAME_BYTES_MAX, HEADER_BYTES, Header};
-
-/// What one peer that reads slowly can cost in memory, unless the configuration says less.
-pub const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Less would hold no second one of the largest frames.
-const QUEUE_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX;
-/// As the bytes, for small frames: each has callers that wait and some memory elsewhere.
-pub const QUEUE_FRAMES_MAX: usize = 65_536;
+use super::frame::{HEADER_BYTES, Header};
 
 /// A larger piece is cheaper to point at than to copy.
 const COPY_BYTES_MAX: usize = 1_024;
@@ -44,9 +37,8 @@ pub(super) struct Written {
     pub(super) frames: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    bytes_max: usize,
     /// Leaves before all the rest; whole frames, or the rest of one that was begun and then whole ones.
     urgent: BytesMut,
     urgent_frames: usize,
@@ -60,40 +52,14 @@ pub(super) struct SendQueue {
     frames: usize,
 }
 
-impl Default for SendQueue {
-    fn default() -> Self {
-        Self {
-            bytes_max: QUEUE_BYTES_MAX,
-            urgent: BytesMut::new(),
-            urgent_frames: 0,
-            sealed: VecDeque::new(),
-            gathering: BytesMut::new(),
-            gathering_frames: 0,
-            is_amid: false,
-            bytes: 0,
-            frames: 0,
-        }
-    }
-}
-
 impl SendQueue {
-    /// From now on at most so many bytes wait, if that makes sense.
-    pub(super) fn bound(&mut self, bytes_max: usize) {
-        self.bytes_max = bytes_max.clamp(QUEUE_BYTES_MIN, QUEUE_BYTES_MAX);
+    /// The bytes that are not written.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    /// So much waits that senders should pause.
-    pub(super) fn is_pressed(&self) -> bool {
-        self.bytes > self.bytes_max / 4 || self.frames > QUEUE_FRAMES_MAX / 4
-    }
-
-    pub(super) fn has_capacity(&self, body_bytes: usize) -> bool {
-        self.has_frame_capacity() && self.bytes + HEADER_BYTES + body_bytes <= self.bytes_max
-    }
-
-    /// An empty frame is let in where only bytes are short.
-    pub(super) fn has_frame_capacity(&self) -> bool {
-        self.frames < QUEUE_FRAMES_MAX
+    pub(super) fn frames(&self) -> usize {
+        self.frames
     }
 
     /// As [`SendQueue::push`], for a frame that must not wait for others. All of it is copied.
@@ -381,31 +347,5 @@ mod tests {
         assert_eq!(out.len(), 2);
         assert_eq!(out[1].bytes.as_ptr(), large.as_ptr());
         assert_eq!((out[0].frames, out[1].frames), (0, 1));
-    }
-
-    #[test]
-    fn both_bounds_hold() {
-        let mut send_queue = SendQueue::default();
-        for id in 0..QUEUE_FRAMES_MAX as u64 {
-            assert!(send_queue.has_capacity(0));
-            send_queue.push(header(id), &[]);
-        }
-        assert!(!send_queue.has_capacity(0));
-
-        let (mut send_queue, mut out) = (SendQueue::default(), VecDeque::new());
-        let body = Bytes::from(vec![0; (1 << 20) - HEADER_BYTES]);
-        for id in 0..64 {
-            assert!(send_queue.has_capacity(body.len()));
-            send_queue.push(header(id), std::slice::from_ref(&body));
-        }
-        assert!(!send_queue.has_capacity(0));
-        send_queue.take(&mut out);
-        assert!(!send_queue.has_capacity(0), "taken is not yet written");
-        let chunk = out.pop_front().unwrap();
-        send_queue.written(Written {
-            bytes: chunk.bytes.len(),
-            frames: chunk.frames,
-        });
-        assert!(send_queue.has_capacity(0));
     }
 }

@@ -72,7 +72,9 @@ async fn run(core: &Core) {
         // A crash during the fsync may leave the batch on the disk although it was never acknowledged.
         core.engine.begin(batch_of(core, &taken, &mut scratch));
         if taken.ops.iter().any(|op| op.sync) {
+            let began = tokio::time::Instant::now();
             sim::fsync_time(core.engine.disk()).await;
+            core.counters.add_sync_time(began.elapsed());
         }
         if !writer::step(core, taken, &mut scratch) {
             return;

@@ -1,5 +1,4 @@
-//! Reports to the other nodes how much disk space this node has, and leaves to them what it led while that is too
-//! little.
+//! Reports to the other nodes how much disk space this node has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +9,10 @@ use accord_transport::PING_EVERY;
 use bytes::Bytes;
 
 use super::encode;
-use super::is_short;
 use super::judge;
 use super::sockets;
 use crate::context::Context;
-use crate::group::Group;
 use crate::groups::Groups;
-use crate::handover::Leaving;
 use crate::kind;
 
 /// How often a node looks how much space it has, and says so while it is short of it.
@@ -33,7 +29,6 @@ pub(crate) async fn run(
 ) {
     let ctx = &groups.ctx;
     let mut before = Space::Ample;
-    let mut leaving = Leaving::new("its disk is short of space");
     while !ctx.is_stopping() {
         let space = ctx.store.space();
         if space.min(before) < Space::Ample {
@@ -45,11 +40,6 @@ pub(crate) async fn run(
             if judge(ctx, node) {
                 came_back(node);
             }
-        }
-        if space < Space::Ample {
-            // Where nothing can be written any leader will do.
-            let can_be_written = |group: &Group| group.admit().is_ok();
-            leaving.begin(&groups, can_be_written, |ctx, node| !is_short(ctx, node));
         }
         match (before <= Space::Scarce, space <= Space::Scarce) {
             (false, true) => sockets::follow_elsewhere(&groups),

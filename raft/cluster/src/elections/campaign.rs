@@ -17,6 +17,8 @@ use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::kind;
+use crate::leadership::policy;
+use crate::leadership::standings;
 use crate::status::StatusAnswer;
 
 /// Between the first candidate's try and the next one's, so that they do not split the votes.
@@ -57,10 +59,12 @@ pub(super) async fn campaign_in_turn(
         }
     }
     let is_over = |dead: Option<NodeId>| {
-        let returned = dead.is_some_and(|dead| ctx.takes_part(group.id, dead));
+        let returned = dead.is_some_and(|dead| ctx.may_lead(group.id, dead));
         // A node that hands its groups over must not take one back.
-        let is_out =
-            group.is_recovering() || disk_space::stands_aside(ctx, group.id) || ctx.is_draining();
+        let is_out = group.is_recovering()
+            || disk_space::stands_aside(ctx, group.id)
+            || ctx.is_draining()
+            || ctx.has_resigned(ctx.node());
         is_led(&replica, ctx, dead) || returned || is_out
     };
     let mut waits = 0;
@@ -148,20 +152,22 @@ pub(super) async fn campaign_in_turn(
 /// one, dead or alive.
 pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> bool {
     let leader = replica.consensus.leadership().confirmed();
-    leader.is_some_and(|leader| Some(leader) != dead && ctx.is_up(leader))
+    leader.is_some_and(|leader| {
+        Some(leader) != dead && ctx.is_up(leader) && !ctx.has_resigned(leader)
+    })
 }
 
 /// A leader whose request arrived after its death was seen, so that no election was started to replace it. Its lease
 /// would refuse every pre-vote.
 fn dead_on_first_contact(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leadership().confirmed();
-    leader.filter(|leader| !ctx.is_up(*leader))
+    leader.filter(|leader| !ctx.is_up(*leader) || ctx.has_resigned(*leader))
 }
 
-/// The leader of the vote on the disk, if its process is dead.
+/// The leader of the vote on the disk, if its process is dead or it has resigned.
 fn remembered_dead(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leadership().likely();
-    leader.filter(|leader| !takes_part(replica, ctx, *leader))
+    leader.filter(|leader| !may_lead(replica, ctx, *leader))
 }
 
 /// Whether the replica has given its vote to another node than `dead` on the fast path.
@@ -183,10 +189,14 @@ fn takes_part(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
     ctx.takes_part(replica.consensus.group().id(), node)
 }
 
+fn may_lead(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
+    ctx.may_lead(replica.consensus.group().id(), node)
+}
+
 /// Whether a majority sees the leader dead. The others' reports of it may be a moment away.
 async fn seen_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
-    if ctx.is_up(dead) && !takes_part(replica, ctx, dead) {
-        // The process that led has ended, and what runs in its place says that it has forgotten everything.
+    if ctx.is_up(dead) && !may_lead(replica, ctx, dead) {
+        // The node says itself that it cannot lead: it has lost its disk, has no space, or has resigned.
         return true;
     }
     let Some(links) = ctx.transport() else {
@@ -264,12 +274,12 @@ pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[Other])
     }
 }
 
-/// Asks the other voters that are up; those that do not answer in time are left out.
+/// Asks the other voters that are up and have not resigned; those that do not answer in time are left out.
 pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
     let ctx = &group.ctx;
     let asked = voters
         .iter()
-        .filter(|node| **node != ctx.node() && ctx.is_up(**node));
+        .filter(|node| **node != ctx.node() && ctx.is_up(**node) && !ctx.has_resigned(**node));
     let calls = asked.filter_map(|node| {
         let call = group.ask(*node, kind::STATUS, STATUS_DEADLINE)?;
         Some(async move {
@@ -293,23 +303,18 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
 /// is up, and otherwise as if it had died.
 fn before(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
     let replicas = group.replicas()?;
-    let is_up = |node: &NodeId| Some(*node) != dead && group.ctx.takes_part(group.id, *node);
+    let is_up = |node: &NodeId| Some(*node) != dead && group.ctx.may_lead(group.id, *node);
     let up: Vec<NodeId> = replicas.iter().copied().filter(is_up).collect();
-    let mut order = match up.len() == replicas.len() {
+    let order = match up.len() == replicas.len() {
         true => up,
         false => order(up, group.id.0),
     };
-    // These would hand the group over again.
-    let ctx = &group.ctx;
-    order.sort_by_key(|node| {
-        disk_space::is_short(ctx, *node)
-            || ctx.clocks.is_wrong(*node)
-            || ctx.half_linked.contains(*node)
-    });
-    let this_node = group.ctx.node();
-    let place = order.iter().position(|node| *node == this_node)?;
-    order.truncate(place);
-    Some(order)
+    let mut candidates = standings::candidates(&group.ctx, &order, replicas.len());
+    policy::sort(&mut candidates);
+    let place = candidates
+        .iter()
+        .position(|it| it.node == group.ctx.node())?;
+    Some(candidates[..place].iter().map(|it| it.node).collect())
 }
 
 /// Who goes first once a leader has died. Groups begin with different candidates, so that the dead

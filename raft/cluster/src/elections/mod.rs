@@ -4,6 +4,7 @@
 //! a second (it falls silent), and groups' own timers may be long. A leader that a majority of its
 //! group sees dead is replaced without waiting for its lease, and without openraft where all logs end
 //! alike (`consensus/src/core/election.rs`); one that only a single node has lost sight of is left alone.
+//! A slow node that has resigned is replaced like a dead one.
 //! A group that was just opened and knows no leader asks for a pre-vote, the preferred leader first.
 //!
 //! When a node dies, every group that it led loses its leader at the same moment. Two things keep
@@ -117,7 +118,7 @@ impl Elections {
         }
         if let Some(leader) = leadership
             .likely()
-            .filter(|leader| ctx.takes_part(group.id, *leader))
+            .filter(|leader| ctx.may_lead(group.id, *leader))
         {
             // Most often it is the leader's message that opened the group.
             led_within(CONTACT_WITHIN, &replica, ctx, None).await;

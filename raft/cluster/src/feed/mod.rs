@@ -24,8 +24,9 @@ use crate::messages;
 use wire::FeedRequest;
 use wire::WAIT_MAX;
 
-/// Pause before another replica is asked after one has failed.
+/// Pause before another replica is asked after one has failed. It doubles with each failure in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(800);
 
 /// Delivers everything after `after` until `hold` is dropped or the node stops.
 pub(crate) async fn run(
@@ -36,9 +37,13 @@ pub(crate) async fn run(
 ) {
     let mut stopping = ctx.stopping.subscribe();
     let follow = async {
-        let mut turn = 0;
+        let (mut turn, mut retry_pause) = (0, RETRY_PAUSE);
         loop {
-            match ask(&ctx, &channel, after, turn).await {
+            let answer = ask(&ctx, &channel, after, turn).await;
+            if answer.is_some() {
+                retry_pause = RETRY_PAUSE;
+            }
+            match answer {
                 Some(messages) if !messages.is_empty() => {
                     match deliver(&ctx, &channel, after, messages) {
                         Some(last) => after = last,
@@ -49,7 +54,8 @@ pub(crate) async fn run(
                 Some(_) => turn += 1,
                 None => {
                     turn += 1;
-                    pause(RETRY_PAUSE).await;
+                    pause(retry_pause).await;
+                    retry_pause = RETRY_PAUSE_MAX.min(retry_pause * 2);
                 }
             }
         }
@@ -62,13 +68,7 @@ pub(crate) async fn run(
 }
 
 async fn ask(ctx: &Context, channel: &Channel, after: u64, turn: usize) -> Option<Vec<Message>> {
-    let up: Vec<_> = channel
-        .replicas
-        .iter()
-        .copied()
-        .filter(|node| *node != ctx.node())
-        .filter(|node| ctx.takes_part(GroupId(channel.group), *node))
-        .collect();
+    let up = ctx.readable(GroupId(channel.group), &channel.replicas);
     // Not the preferred leader first: it has enough to do.
     let node = up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))?;
     let request = FeedRequest {

@@ -3,7 +3,8 @@
 //!
 //! A lane drains what waits, never waiting for more: its own commands become numbered parts, and
 //! with the others' parts they become one log entry while an earlier one is being written, or they
-//! go to the leader over the peer link. Commands leave in the order in which they came.
+//! go to the leader over the peer link. Commands leave in the order in which they came, as fast as the
+//! leader's gate admits them (`admission.rs`).
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -36,6 +37,7 @@ use accord_transport::Call;
 use accord_transport::CallError;
 use accord_transport::NodeId;
 use accord_transport::Reply;
+use accord_transport::Traffic;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::StreamExt;
@@ -46,6 +48,9 @@ use tokio::time::Instant;
 
 use super::Group;
 use super::Replica;
+use super::admission::Admission;
+use super::admission::Gates;
+use super::gate::Permit;
 use super::gathering::Gathering;
 use super::handle::GroupHandle;
 use super::handle::WeakGroupHandle;
@@ -53,6 +58,7 @@ use super::outbox::Answers;
 use super::outbox::Draft;
 use super::outbox::FLIGHTS_MAX;
 use super::outbox::Outbox;
+use super::outbox::Sending;
 use super::outbox::Settlement;
 use super::outbox::Ticket;
 use super::outbox::Verdict;
@@ -85,6 +91,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(160);
 /// The caller that waits for a command's outcome, and the capacity that is reserved for the command until then.
 pub(crate) struct Submitter {
     verdict: oneshot::Sender<Verdict>,
+    /// It may be refused under overload.
+    is_post: bool,
     _reservation: Reservation,
 }
 
@@ -116,6 +124,7 @@ pub(crate) struct Supplies {
     /// send.
     pub(crate) commands: Arc<Budget>,
     parts: Arc<Budget>,
+    pub(crate) gates: Arc<Gates>,
 }
 
 impl Supplies {
@@ -124,6 +133,7 @@ impl Supplies {
             sequences: Arc::new(sequences),
             commands: Budget::new(memory.commands),
             parts: Budget::new(memory.parts),
+            gates: Arc::default(),
         }
     }
 }
@@ -165,10 +175,24 @@ impl LaneHandle {
     /// Enqueues a command; commands leave in the order of calls, and an answer is waited for as long as
     /// a request may take. `None` if too many wait.
     pub(crate) fn submit(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
+        self.enqueue(command, false)
+    }
+
+    /// As [`LaneHandle::submit`], for a client's post: under overload it is refused early.
+    pub(crate) fn post(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
+        self.enqueue(command, true)
+    }
+
+    fn enqueue(
+        &self,
+        command: EncodedCommand,
+        is_post: bool,
+    ) -> Option<oneshot::Receiver<Verdict>> {
         let place = Reservation::take(&self.waiting, Whose::Own, command.bytes_len())?;
         let (verdict, answer) = oneshot::channel();
         let reply = Submitter {
             verdict,
+            is_post,
             _reservation: place,
         };
         // The caller holds the group, so its lane ends only with the node; the dropped sender answers then.
@@ -264,6 +288,8 @@ pub(crate) fn start(group: WeakGroupHandle, ctx: &Context, supplies: &Supplies) 
         messages: receiver,
         to_self: sender.downgrade(),
         outbox: Outbox::new(session),
+        admission: Admission::new(&supplies.gates),
+        request_timeout: ctx.options.timing.request_timeout,
         parts: VecDeque::new(),
         calls: FuturesUnordered::new(),
         proposals: 0,
@@ -290,6 +316,8 @@ struct Lane {
     messages: mpsc::UnboundedReceiver<Message>,
     to_self: mpsc::WeakUnboundedSender<Message>,
     outbox: Outbox<Submitter>,
+    admission: Admission,
+    request_timeout: Duration,
     /// Other nodes' parts that wait for the next entry.
     parts: VecDeque<Visitor>,
     /// Parts on their way to the leader.
@@ -307,7 +335,7 @@ struct Lane {
     store: Store,
     sequences: Arc<Sequences>,
     clocks: Arc<Clocks>,
-    /// So much waits for this node's disk, or for another's, that nothing more is proposed for now.
+    /// So much waits for this node's disk that nothing more is proposed for now.
     held: bool,
     /// Whom the parts under way were sent to.
     sent_to: Option<NodeId>,
@@ -326,9 +354,12 @@ impl Lane {
             tokio::select! {
                 biased;
                 () = &mut stopping => break,
-                Some((ticket, answer)) = self.calls.next(), if !self.calls.is_empty() => self.answered(ticket, answer),
+                Some((ticket, permit, answer)) = self.calls.next(), if !self.calls.is_empty() => {
+                    self.answered(ticket, permit, answer);
+                }
                 () = sleep_until(wake_at) => self.wake(Instant::now()),
-                () = ready(&self.store, self.replica.as_deref()), if self.held => self.held = false,
+                () = self.admission.granted() => {}
+                () = self.store.ready(), if self.held => self.held = false,
                 alive = changed(&mut self.leader_changes) => {
                     if !alive {
                         self.leader_changes = None;
@@ -338,8 +369,9 @@ impl Lane {
                     if count == 0 {
                         break;
                     }
+                    let refuses_posts = self.overload_until(4).is_some();
                     for message in drained.drain(..) {
-                        self.take(message);
+                        self.take(message, refuses_posts);
                     }
                 }
             }
@@ -353,8 +385,25 @@ impl Lane {
         self.turn_away(None);
     }
 
-    fn take(&mut self, message: Message) {
+    /// While the lane is overloaded, and has kept a command waiting for `1 / divisor` of the request timeout: the
+    /// latest deadline of the commands that have waited so long.
+    fn overload_until(&self, divisor: u32) -> Option<Instant> {
+        let oldest = self.outbox.waiting().next()?;
+        let (now, wait) = (Instant::now(), self.request_timeout / divisor);
+        let until = now + (self.request_timeout - wait);
+        (oldest.deadline <= until && self.admission.overloaded_for(now) >= wait).then_some(until)
+    }
+
+    fn refuse(&self, answers: Answers<Submitter>) {
+        self.admission.count_refused(answers.len());
+        self.answer(answers);
+    }
+
+    fn take(&mut self, message: Message, refuses_posts: bool) {
         match message {
+            Message::Command(draft) if refuses_posts && draft.reply.is_post => {
+                self.refuse(vec![(draft.reply, Verdict::Overloaded)]);
+            }
             Message::Command(draft) => {
                 self.gathering.add(1);
                 self.outbox.push(draft);
@@ -405,6 +454,11 @@ impl Lane {
                 self.outbox.resume();
             }
             self.sent_to = Some(leader);
+            self.admission.aim_at(leader);
+        }
+        if let Some(until) = self.overload_until(2) {
+            let answers = self.outbox.shed(until, |submitter| submitter.is_post);
+            self.refuse(answers);
         }
         match towards {
             Towards::Leader(leader) if leader == this_node => {
@@ -418,6 +472,9 @@ impl Lane {
             // This node will become candidate, or learn of a leader: either is a change that wakes the lane.
             Towards::Guess(_) | Towards::Nobody => {}
         }
+        if self.outbox.is_stalled() || !self.outbox.has_more() {
+            self.admission.leave();
+        }
         if self.outbox.is_stalled() && self.resume_at.is_none() {
             self.resume_at = Some(Instant::now() + self.pause);
             self.pause = (self.pause * 2).min(PAUSE_MAX);
@@ -429,12 +486,13 @@ impl Lane {
             // It is being opened, and knows more than a guess then.
             return Towards::Nobody;
         }
-        let up = |node: &NodeId| group.ctx.takes_part(group.id, *node);
+        let up = |node: &NodeId| group.ctx.may_lead(group.id, *node);
         let leadership = self
             .leader_changes
             .as_ref()
             .map_or(Leadership::Unknown { term: 0 }, LeaderChanges::leadership);
-        if let Some(leader) = leadership.confirmed().filter(|node| group.ctx.is_up(*node)) {
+        let leads = |node: &NodeId| group.ctx.is_up(*node) && !group.ctx.has_resigned(*node);
+        if let Some(leader) = leadership.confirmed().filter(leads) {
             return Towards::Leader(leader);
         }
         // A replica learns of a new leader by itself; another node's hint is for nodes that do not.
@@ -451,7 +509,7 @@ impl Lane {
             return;
         };
         while self.proposals < PROPOSALS_MAX && self.gathering.is_over(Instant::now()) {
-            self.held = self.store.pressure() || replica.consensus.has_back_pressure();
+            self.held = self.store.pressure();
             if self.held {
                 return;
             }
@@ -504,14 +562,26 @@ impl Lane {
             if !fits_another_part(batch) {
                 return;
             }
-            let Some(sending) = self.outbox.next(Instant::now()) else {
+            let Some((sending, permit)) = self.next_part() else {
                 return;
             };
             batch
                 .push(sending.part)
                 .expect("an outbox makes parts that fit into a batch that is not full");
-            sources.push(Source::Own(sending.ticket));
+            sources.push(Source::Own(sending.ticket, permit));
         }
+    }
+
+    /// The next part to send. A new one needs a permit; one that is sent again had its own before.
+    fn next_part(&mut self) -> Option<(Sending, Option<Permit>)> {
+        let now = Instant::now();
+        if !self.outbox.has_new_part() {
+            return Some((self.outbox.next(now, 0)?, None));
+        }
+        let mut permit = self.admission.admit(|| self.outbox.demand(), now)?;
+        let sending = self.outbox.next(now, permit.bytes)?;
+        permit.sent(sending.part.len(), now);
+        Some((sending, Some(permit)))
     }
 
     /// Answers the nodes that took this node for the leader that it is not.
@@ -525,18 +595,29 @@ impl Lane {
         let Some(peer) = group.ctx.peer(leader) else {
             return;
         };
-        while let Some(sending) = self.outbox.next(Instant::now()) {
+        while let Some((sending, permit)) = self.next_part() {
             let header = Bytes::copy_from_slice(&group.id.0.to_le_bytes());
-            let call = peer.call_parts(kind::SUBMIT, vec![header, sending.part], SUBMIT_DEADLINE);
+            let call = peer.call_parts(
+                Traffic::Live(group.id.0),
+                kind::SUBMIT,
+                &[header, sending.part],
+                SUBMIT_DEADLINE,
+            );
             self.calls.push(Sent {
                 call,
                 ticket: sending.ticket,
+                permit,
             });
         }
     }
 
     /// The leader has answered a part of ours.
-    fn answered(&mut self, ticket: Ticket, answer: Result<Bytes, CallError>) {
+    fn answered(
+        &mut self,
+        ticket: Ticket,
+        permit: Option<Permit>,
+        answer: Result<Bytes, CallError>,
+    ) {
         let mut may_lead = false;
         let settlement = match answer {
             Ok(body) => {
@@ -557,6 +638,7 @@ impl Lane {
                 Settlement::Unknown
             }
         };
+        release(permit, &settlement);
         let is_refusal = !may_lead && !matches!(settlement, Settlement::Outcomes(_));
         let was_stalled = self.outbox.is_stalled();
         self.settle(ticket, settlement);
@@ -592,6 +674,7 @@ impl Lane {
         let due = [
             self.resume_at,
             gathered_at,
+            self.admission.check_at(),
             self.outbox.next_deadline(),
             visit_ends,
         ];
@@ -605,6 +688,7 @@ impl Lane {
                 self.outbox.resume();
             }
         }
+        self.admission.check(now);
         // Also where this node does not lead any more, or its time would be due for ever.
         self.gathering.is_over(now);
         while self
@@ -647,7 +731,7 @@ fn fits_another_part(batch: &BatchBuilder) -> bool {
 
 /// Where a part of an entry came from.
 enum Source {
-    Own(Ticket),
+    Own(Ticket, Option<Permit>),
     Other {
         reply: Reply,
         _reservation: Reservation,
@@ -669,11 +753,21 @@ fn distribute(proposal: Proposal, sources: Vec<Source>) -> Vec<(Ticket, Settleme
             .next()
             .map_or_else(|| otherwise.clone(), Submitted::Outcomes);
         match source {
-            Source::Own(ticket) => own.push((ticket, settlement(answer))),
+            Source::Own(ticket, permit) => {
+                let settlement = settlement(answer);
+                release(permit, &settlement);
+                own.push((ticket, settlement));
+            }
             Source::Other { reply, .. } => reply.ok(answer.encode()),
         }
     }
     own
+}
+
+fn release(permit: Option<Permit>, settlement: &Settlement) {
+    if let (Some(permit), Settlement::Outcomes(_)) = (permit, settlement) {
+        permit.acknowledged();
+    }
 }
 
 fn settlement(answer: Submitted) -> Settlement {
@@ -689,16 +783,15 @@ fn settlement(answer: Submitted) -> Settlement {
 struct Sent {
     call: Call,
     ticket: Ticket,
+    permit: Option<Permit>,
 }
 
 impl Future for Sent {
-    type Output = (Ticket, Result<Bytes, CallError>);
+    type Output = (Ticket, Option<Permit>, Result<Bytes, CallError>);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
-        let ticket = self.ticket;
-        Pin::new(&mut self.call)
-            .poll(context)
-            .map(|answer| (ticket, answer))
+        let answer = task::ready!(Pin::new(&mut self.call).poll(context));
+        Poll::Ready((self.ticket, self.permit.take(), answer))
     }
 }
 
@@ -706,14 +799,6 @@ async fn changed(changes: &mut Option<LeaderChanges>) -> bool {
     match changes {
         Some(changes) => changes.changed().await,
         None => std::future::pending().await,
-    }
-}
-
-/// Resolves when neither this node's disk nor a follower's keeps proposals waiting.
-async fn ready(store: &Store, replica: Option<&Replica>) {
-    store.ready().await;
-    if let Some(replica) = replica {
-        replica.consensus.ready().await;
     }
 }
 

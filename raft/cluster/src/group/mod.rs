@@ -4,8 +4,10 @@
 //! retired ([`crate::hibernation`]). It knows nothing of other groups, elections or hibernation: what it needs of
 //! them is its [`Host`]'s business.
 
+pub(crate) mod admission;
 mod appends;
 pub(crate) mod closing;
+mod gate;
 mod gathering;
 pub(crate) mod handle;
 pub(crate) mod host;
@@ -112,7 +114,7 @@ impl Group {
         self.handles.load(Ordering::Acquire) > 0
     }
 
-    /// Has whatever this node has to say to the group be said anew, if there is anything.
+    /// Resends this node's pending commands.
     pub(crate) fn look(&self) {
         if let Some(lane) = self.lane.get() {
             lane.look();
@@ -193,7 +195,7 @@ impl Group {
     pub(crate) fn up(&self, turn: usize) -> Option<NodeId> {
         let replicas = self.replicas()?.into_iter();
         let serves = |node: &NodeId| *node != self.ctx.node() || self.serves_here();
-        let up = replicas.filter(|node| self.ctx.takes_part(self.id, *node) && serves(node));
+        let up = replicas.filter(|node| self.ctx.may_lead(self.id, *node) && serves(node));
         let up: Vec<_> = up.collect();
         up.get(turn % up.len().max(1)).copied()
     }
@@ -213,7 +215,7 @@ impl Group {
     pub(crate) fn is_led_on_fast_path(&self, replica: &Replica) -> bool {
         let leader = replica.consensus.leadership().likely();
         replica.consensus.is_on_fast_path()
-            && leader.is_some_and(|leader| self.ctx.takes_part(self.id, leader))
+            && leader.is_some_and(|leader| self.ctx.may_lead(self.id, leader))
     }
 
     /// Another node waits for this one's replica.

@@ -22,11 +22,14 @@ use accord_machine::BatchError;
 use accord_machine::COMMANDS_PER_PART_MAX;
 use accord_machine::EncodedCommand;
 use accord_machine::Outcome;
+use accord_machine::PART_BYTES_MAX;
 use accord_machine::PART_HEADER_BYTES;
 use accord_machine::PartBuilder;
 use accord_machine::SessionId;
 use bytes::Bytes;
 use tokio::time::Instant;
+
+use super::gate::Demand;
 
 /// Parts under way: enough to cover the way to the leader and a commit there, few enough that what
 /// waits behind them gathers into large parts.
@@ -53,6 +56,8 @@ pub(crate) enum Verdict {
     NoLeader,
     /// Certainly not taken: the leader's disk is nearly full.
     NoDiskSpace,
+    /// Certainly not taken: more is offered than the cluster commits.
+    Overloaded,
     Unknown,
 }
 
@@ -150,9 +155,50 @@ impl<R> Outbox<R> {
         }
     }
 
-    /// The next part to send to the leader, in order; `None` while there is nothing, or enough is
-    /// under way, or the outbox is stalled.
-    pub(crate) fn next(&mut self, now: Instant) -> Option<Sending> {
+    /// Whether [`Outbox::next`] would make a new part.
+    pub(crate) fn has_new_part(&self) -> bool {
+        !self.stalled
+            && !self.waiting.is_empty()
+            && self.flights.len() < FLIGHTS_MAX
+            && self.flights.iter().all(|flight| flight.under_way.is_some())
+    }
+
+    /// The sizes that decide how large a new part may be.
+    pub(crate) fn demand(&self) -> Demand {
+        let next = self.waiting.iter().take(COMMANDS_PER_PART_MAX);
+        let mut sizes = next.map(|draft| draft.command.bytes_len());
+        let first = PART_HEADER_BYTES + sizes.next().unwrap_or(0);
+        Demand {
+            first,
+            waiting: (first + sizes.sum::<usize>()).min(PART_BYTES_MAX),
+            in_flight: self.flights.iter().map(|flight| flight.part.len()).sum(),
+        }
+    }
+
+    /// The commands that are in no part yet, oldest first.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = &Draft<R>> {
+        self.waiting.iter()
+    }
+
+    /// Refuses those commands in no part whose deadline is `until` or earlier, and for which `may_refuse` holds.
+    pub(crate) fn shed(&mut self, until: Instant, may_refuse: impl Fn(&R) -> bool) -> Answers<R> {
+        let old = self
+            .waiting
+            .partition_point(|draft| draft.deadline <= until);
+        let old = self.waiting.drain(..old);
+        let (refused, kept): (Vec<_>, Vec<_>) = old.partition(|draft| may_refuse(&draft.reply));
+        for draft in kept.into_iter().rev() {
+            self.waiting.push_front(draft);
+        }
+        let refused = refused.into_iter();
+        refused
+            .map(|draft| (draft.reply, Verdict::Overloaded))
+            .collect()
+    }
+
+    /// The next part to send to the leader, in order; `None` while there is nothing, or enough is under way, or the
+    /// outbox is stalled. A new part has at most `bytes_max` bytes, or one command.
+    pub(crate) fn next(&mut self, now: Instant, bytes_max: usize) -> Option<Sending> {
         if self.stalled {
             return None;
         }
@@ -162,7 +208,7 @@ impl<R> Outbox<R> {
             .position(|flight| flight.under_way.is_none());
         let position = match again {
             Some(position) => position,
-            None => self.take_off(now)?,
+            None => self.take_off(now, bytes_max)?,
         };
         let flight = &mut self.flights[position];
         flight.under_way = Some(self.epoch);
@@ -284,16 +330,21 @@ impl<R> Outbox<R> {
         answers
     }
 
-    fn take_off(&mut self, now: Instant) -> Option<usize> {
+    fn take_off(&mut self, now: Instant, bytes_max: usize) -> Option<usize> {
         if self.flights.len() == FLIGHTS_MAX || self.waiting.is_empty() {
             return None;
         }
         let first = self.next_number;
-        let next = self.waiting.iter().take(COMMANDS_PER_PART_MAX);
-        let mut drafts = Vec::with_capacity(next.len());
-        let bytes = next.map(|draft| draft.command.bytes_len()).sum();
+        let (mut count, mut bytes) = (0, 0);
+        for draft in self.waiting.iter().take(COMMANDS_PER_PART_MAX) {
+            if count > 0 && PART_HEADER_BYTES + bytes + draft.command.bytes_len() > bytes_max {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + draft.command.bytes_len());
+        }
+        let mut drafts = Vec::with_capacity(count);
         let mut builder = PartBuilder::with_capacity(self.session, first, bytes);
-        while let Some(draft) = self.waiting.front() {
+        while let Some(draft) = self.waiting.front().filter(|_| drafts.len() < count) {
             match builder.push(&draft.command) {
                 Ok(()) => {}
                 // What is left goes with the next part. (A single command always fits: names and
@@ -526,9 +577,9 @@ mod tests {
     #[test]
     fn what_waits_leaves_as_one_part() {
         let (mut outbox, now) = outbox(3);
-        let sending = outbox.next(now).unwrap();
+        let sending = outbox.next(now, usize::MAX).unwrap();
         assert_eq!(Part::peek(&sending.part).unwrap().count, 3);
-        assert_eq!(outbox.next(now), None);
+        assert_eq!(outbox.next(now, usize::MAX), None);
         let answers = outbox.settle(sending.ticket, done(3), above);
         assert_eq!(answers.len(), 3);
         assert_eq!(outbox.next_deadline(), None);
@@ -537,19 +588,23 @@ mod tests {
     #[test]
     fn a_lost_part_is_sent_again_with_the_same_numbers() {
         let (mut outbox, now) = outbox(2);
-        let first = outbox.next(now).unwrap();
+        let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(2, now + WAIT));
-        let second = outbox.next(now).unwrap();
+        let second = outbox.next(now, usize::MAX).unwrap();
         assert!(
             outbox
                 .settle(first.ticket, Settlement::Unknown, above)
                 .is_empty()
         );
         assert!(outbox.is_stalled());
-        assert_eq!(outbox.next(now), None, "nothing overtakes what is lost");
+        assert_eq!(
+            outbox.next(now, usize::MAX),
+            None,
+            "nothing overtakes what is lost"
+        );
         outbox.resume();
-        assert_eq!(outbox.next(now).unwrap().part, first.part);
-        assert_eq!(outbox.next(now).unwrap().part, second.part);
+        assert_eq!(outbox.next(now, usize::MAX).unwrap().part, first.part);
+        assert_eq!(outbox.next(now, usize::MAX).unwrap().part, second.part);
         let late = outbox.settle(first.ticket, done(2), above);
         assert_eq!(late.len(), 2, "a late answer is an answer");
     }
@@ -557,13 +612,13 @@ mod tests {
     #[test]
     fn what_reached_no_log_is_refused_in_time_with_certainty() {
         let (mut outbox, now) = outbox(2);
-        let sending = outbox.next(now).unwrap();
+        let sending = outbox.next(now, usize::MAX).unwrap();
         outbox.settle(sending.ticket, Settlement::Rejected, above);
         outbox.resume();
         let answers = outbox.expire(now + WAIT, above);
         assert_eq!(answers, [(0, Verdict::NoLeader), (1, Verdict::NoLeader)]);
         outbox.push(draft(2, now + WAIT * 2));
-        let sending = outbox.next(now + WAIT).unwrap();
+        let sending = outbox.next(now + WAIT, usize::MAX).unwrap();
         assert_eq!(
             Part::peek(&sending.part).unwrap().first,
             1,
@@ -574,10 +629,10 @@ mod tests {
     #[test]
     fn what_may_be_in_a_log_is_not_called_refused() {
         let (mut outbox, now) = outbox(1);
-        let sending = outbox.next(now).unwrap();
+        let sending = outbox.next(now, usize::MAX).unwrap();
         outbox.settle(sending.ticket, Settlement::Unknown, above);
         outbox.resume();
-        let again = outbox.next(now).unwrap();
+        let again = outbox.next(now, usize::MAX).unwrap();
         outbox.settle(again.ticket, Settlement::Rejected, above);
         assert_eq!(outbox.expire(now + WAIT, above), [(0, Verdict::Unknown)]);
     }
@@ -585,15 +640,15 @@ mod tests {
     #[test]
     fn a_lost_session_leaves_only_what_may_be_in_a_log_unknown() {
         let (mut outbox, now) = outbox(1);
-        let first = outbox.next(now).unwrap();
+        let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(1, now + WAIT));
-        let second = outbox.next(now).unwrap();
+        let second = outbox.next(now, usize::MAX).unwrap();
         outbox.settle(second.ticket, Settlement::Rejected, above);
         let answers = outbox.settle(first.ticket, unknown(0), above);
         assert!(answers.is_empty(), "{answers:?}");
         assert!(outbox.is_stalled(), "the next try waits");
         outbox.resume();
-        let header = Part::peek(&outbox.next(now).unwrap().part).unwrap();
+        let header = Part::peek(&outbox.next(now, usize::MAX).unwrap().part).unwrap();
         assert_eq!(
             (header.session, header.first, header.count),
             (session(9), 1, 2)
@@ -603,28 +658,28 @@ mod tests {
     #[test]
     fn a_session_that_is_not_known_yet_is_not_given_up() {
         let (mut outbox, now) = outbox(1);
-        let first = outbox.next(now).unwrap();
+        let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(1, now + WAIT));
-        let second = outbox.next(now).unwrap();
+        let second = outbox.next(now, usize::MAX).unwrap();
         assert!(outbox.settle(second.ticket, unknown(0), above).is_empty());
         assert!(outbox.is_stalled());
         outbox.resume();
-        assert_eq!(outbox.next(now).unwrap().part, first.part);
+        assert_eq!(outbox.next(now, usize::MAX).unwrap().part, first.part);
     }
 
     #[test]
     fn a_session_that_is_too_old_to_be_opened_loses_nothing() {
         let (mut outbox, now) = outbox(2);
-        let first = outbox.next(now).unwrap();
+        let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(2, now + WAIT));
-        let second = outbox.next(now).unwrap();
+        let second = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(3, now + WAIT));
         // Nothing can have been taken, whatever becomes of the second part.
         let refused = Settlement::Outcomes(vec![Outcome::SessionUnknown { newest: 40 }; 2]);
         assert_eq!(outbox.settle(first.ticket, refused, above), []);
         assert_eq!(outbox.settle(second.ticket, unknown(40), above), []);
         outbox.resume();
-        let again = outbox.next(now).unwrap();
+        let again = outbox.next(now, usize::MAX).unwrap();
         let header = Part::peek(&again.part).unwrap();
         assert_eq!(
             (header.session, header.first, header.count),
@@ -638,18 +693,18 @@ mod tests {
     #[test]
     fn what_an_old_session_may_have_done_is_unknown_and_not_sent_again() {
         let (mut outbox, now) = outbox(1);
-        let first = outbox.next(now).unwrap();
+        let first = outbox.next(now, usize::MAX).unwrap();
         outbox.settle(first.ticket, Settlement::Unknown, above);
         outbox.resume();
-        let first = outbox.next(now).unwrap();
+        let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(1, now + WAIT));
-        let second = outbox.next(now).unwrap();
+        let second = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(2, now + WAIT));
         let answers = outbox.settle(first.ticket, unknown(40), above);
         assert_eq!(answers, [(0, Verdict::Unknown), (1, Verdict::Unknown)]);
         assert_eq!(outbox.settle(second.ticket, unknown(40), above), []);
         outbox.resume();
-        let header = Part::peek(&outbox.next(now).unwrap().part).unwrap();
+        let header = Part::peek(&outbox.next(now, usize::MAX).unwrap().part).unwrap();
         assert_eq!(
             (header.session, header.first, header.count),
             (session(48), 1, 1)
@@ -667,7 +722,7 @@ mod tests {
             for waking in 0..wakings {
                 let mut outbox = Outbox::new(session(before.above(0)));
                 outbox.push(draft(waking, now + WAIT));
-                let sending = outbox.next(now).unwrap();
+                let sending = outbox.next(now, usize::MAX).unwrap();
                 group.take(&sending.part);
             }
             assert_eq!(group.posted.len() as u64, wakings);
@@ -679,7 +734,7 @@ mod tests {
             for number in 100..103 {
                 outbox.push(draft(number, now + WAIT));
                 outbox.resume();
-                let sending = outbox.next(now).unwrap();
+                let sending = outbox.next(now, usize::MAX).unwrap();
                 let outcomes = Settlement::Outcomes(group.take(&sending.part));
                 answers
                     .extend(outbox.settle(sending.ticket, outcomes, |newest| after.above(newest)));
@@ -811,7 +866,7 @@ mod tests {
                 if outbox.is_stalled() {
                     outbox.resume();
                 }
-                if let Some(sending) = outbox.next(now) {
+                if let Some(sending) = outbox.next(now, usize::MAX) {
                     let settlement = match fate {
                         Fate::Applied => Settlement::Outcomes(group.take(&sending.part)),
                         Fate::AppliedAnswerLost => {
@@ -830,7 +885,7 @@ mod tests {
             }
             for _ in 0..1_000 {
                 outbox.resume();
-                while let Some(sending) = outbox.next(now) {
+                while let Some(sending) = outbox.next(now, usize::MAX) {
                     let outcomes = group.take(&sending.part);
                     note(outbox.settle(sending.ticket, Settlement::Outcomes(outcomes), &mut above));
                 }

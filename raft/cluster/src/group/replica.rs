@@ -216,7 +216,7 @@ impl GroupHandle {
         if leader == self.ctx.node() {
             return self.confirm().await.ok();
         }
-        let call = self.ask(leader, kind::READ_INDEX, kind::APPEND_DEADLINE)?;
+        let call = self.ask(leader, kind::READ_INDEX, kind::CLIENT_DEADLINE)?;
         kind::number(&call.await.ok()?)
     }
 

@@ -94,6 +94,11 @@ impl Groups {
         &self.supplies.commands
     }
 
+    /// The number of writes refused under overload since the start.
+    pub(crate) fn refused_writes(&self) -> u64 {
+        self.supplies.gates.refused()
+    }
+
     /// The group, made if nobody has asked for it before. Its replica is opened on first use.
     pub(crate) fn get(&self, id: GroupId) -> GroupHandle {
         // Read before the lock is taken: it may come from the disk. A group that is awake knows.

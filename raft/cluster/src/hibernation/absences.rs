@@ -16,6 +16,8 @@ pub(crate) struct Absences {
     /// For each node, the groups that were closed here without its confirmation that it has caught up: a number for
     /// each channel that was used while it was away.
     lagging: Mutex<BTreeMap<NodeId, BTreeSet<GroupId>>>,
+    /// For each node, how many of the groups that were taken from there have yet to be woken.
+    waking: Mutex<BTreeMap<NodeId, usize>>,
     /// Nodes that are being asked. A permit says that one was lost and came back meanwhile.
     asking: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
 }
@@ -27,6 +29,16 @@ impl Absences {
 
     pub(super) fn take(&self, node: NodeId) -> BTreeSet<GroupId> {
         lock(&self.lagging).remove(&node).unwrap_or_default()
+    }
+
+    pub(super) fn set_waking(&self, node: NodeId, groups: usize) {
+        lock(&self.waking).insert(node, groups);
+    }
+
+    /// The number of sleeping groups in which the node may lack entries.
+    pub(super) fn count(&self, node: NodeId) -> usize {
+        let noted = lock(&self.lagging).get(&node).map_or(0, BTreeSet::len);
+        noted + lock(&self.waking).get(&node).unwrap_or(&0)
     }
 
     /// `None` if a task for this node is under way: it goes round once more then.

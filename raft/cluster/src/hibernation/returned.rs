@@ -49,6 +49,11 @@ impl Hibernation {
         }
     }
 
+    /// The number of groups that were closed here without this node, and that it has not caught up with since.
+    pub(crate) fn asleep_without(&self, node: NodeId) -> u64 {
+        self.absences.count(node) as u64
+    }
+
     /// A node can be reached again: catches up the groups that hibernated while it was away.
     pub(crate) fn returned(self: &Arc<Self>, node: NodeId) {
         if let Some(again) = self.absences.begin(node) {
@@ -92,7 +97,9 @@ impl Hibernation {
     async fn catch_up(&self, node: NodeId) -> bool {
         let lagging: Vec<_> = self.absences.take(node).into_iter().collect();
         let mut all = true;
-        for some in lagging.chunks(wire::POSITIONS_MAX) {
+        for (done, some) in lagging.chunks(wire::POSITIONS_MAX).enumerate() {
+            self.absences
+                .set_waking(node, lagging.len() - done * wire::POSITIONS_MAX);
             let differing = match self.differing(node, some.to_vec()).await {
                 Ok(differing) => differing,
                 Err(error) => {
@@ -106,6 +113,7 @@ impl Hibernation {
             };
             all &= self.wake(node, differing).await;
         }
+        self.absences.set_waking(node, 0);
         for some in self.ctx.delivery.followed().chunks(wire::POSITIONS_MAX) {
             let groups = match self.held_by_both(node, some.to_vec()).await {
                 Ok(groups) => self.differing(node, groups).await,

@@ -466,7 +466,7 @@ impl Node {
         turn: usize,
     ) -> Option<Result<Found, ReadError>> {
         let peer = self.ctx().peer(group.up(turn)?)?;
-        let call = peer.call(kind::AGENDA, request.encode(), kind::APPEND_DEADLINE);
+        let call = peer.call(kind::AGENDA, request.encode(), kind::CLIENT_DEADLINE);
         match wire::decode_answer(&call.await.ok()?) {
             Ok(found) => Some(Ok(found)),
             Err(ReadError::NotFound) => Some(Err(ReadError::NotFound)),

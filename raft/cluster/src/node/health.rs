@@ -44,7 +44,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
             .find(|(id, _)| *id == node)
             .map_or(0, |(_, count)| *count)
     };
-    let peers = peers(ctx);
+    let peers = ctx.peers();
     let short: Vec<NodeId> = peers
         .iter()
         .filter(|peer| !peer.is_whole())
@@ -83,6 +83,15 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
             false => format!("the disk of node {node} is nearly full: others lead in its place"),
         });
     }
+    problems.extend(slow_nodes(ctx));
+    problems.extend(saturated_links(ctx));
+    problems.extend(
+        peers
+            .iter()
+            .map(Peer::node)
+            .chain([ctx.node()])
+            .filter_map(|node| catching_up(services, node, held_by(node))),
+    );
     let clocks = ctx.clocks.ahead().into_iter();
     problems.extend(clocks.filter_map(|(node, ahead_s)| clock_off(node, ahead_s)));
     problems.extend(other_replication(services));
@@ -111,7 +120,7 @@ pub(super) fn other_replication(services: &Services) -> Option<String> {
 /// Why too few nodes reach this one for it to serve, though it reaches them: no leader's request would arrive.
 pub(super) fn unreached_by_majority(services: &Services) -> Option<String> {
     let ctx = &services.ctx;
-    let peers = peers(ctx);
+    let peers = ctx.peers();
     let reaches = |peer: &&Peer| peer.is_up() && peer.reach() == Reach::Yes;
     let reaching = 1 + peers.iter().filter(reaches).count();
     if reaching >= quorum(peers.len() + 1) {
@@ -121,31 +130,66 @@ pub(super) fn unreached_by_majority(services: &Services) -> Option<String> {
     Some(unreached(ctx, &peers).unwrap_or_else(not_yet))
 }
 
-/// Copies of channels on nodes that are down, have not recovered the disk that they lost, or have a full one.
+/// Copies of channels that are incomplete: all on nodes that are down or have a full disk, and on the others those
+/// that lack entries.
 pub(super) fn replicas_missing(services: &Services) -> u64 {
-    let ctx = &services.ctx;
-    let is_missing = |node: NodeId| {
-        disk_space::is_full(ctx, node)
-            || match node == ctx.node() {
-                true => !services.recovery.is_complete(),
-                false => !ctx.is_whole(node),
-            }
-    };
-    if !ctx.nodes().into_iter().any(is_missing) {
-        return 0;
-    }
     let channels = channels_by_node(services).into_iter();
-    channels
-        .filter(|(node, _)| is_missing(*node))
-        .map(|(_, count)| count)
-        .sum()
+    let missing = channels.map(|(node, held)| match is_out(services, node) {
+        true => held,
+        false => replicas_behind(&services.ctx, node).min(held),
+    });
+    missing.sum()
 }
 
-fn peers(ctx: &Context) -> Vec<Peer> {
-    ctx.nodes()
-        .into_iter()
-        .filter_map(|node| ctx.peer(node))
-        .collect()
+fn is_out(services: &Services, node: NodeId) -> bool {
+    let ctx = &services.ctx;
+    disk_space::is_full(ctx, node)
+        || match node == ctx.node() {
+            true => !services.recovery.is_complete(),
+            false => !ctx.is_whole(node),
+        }
+}
+
+/// The replicas of a node that have yet to be copied or to catch up, by its own report or by those of the leaders.
+fn replicas_behind(ctx: &Context, node: NodeId) -> u64 {
+    let by_leader = |leader| Some(ctx.vitals.of(leader)?.link(node)?.groups_behind);
+    let leaders = ctx.nodes().into_iter().filter(|leader| ctx.is_up(*leader));
+    let unrecovered = ctx.vitals.of(node).map_or(0, |report| report.unrecovered);
+    unrecovered.max(leaders.filter_map(by_leader).sum())
+}
+
+fn catching_up(services: &Services, node: NodeId, held: u64) -> Option<String> {
+    let behind = replicas_behind(&services.ctx, node).min(held);
+    (behind > 0 && !is_out(services, node)).then(|| {
+        let channels = format::channels_have(behind);
+        format!("node {node} is catching up: {channels} an incomplete replica there")
+    })
+}
+
+fn slow_nodes(ctx: &Context) -> impl Iterator<Item = String> {
+    let nodes = ctx.nodes().into_iter().filter(|node| ctx.is_up(*node));
+    nodes.filter_map(|node| {
+        Some(format!(
+            "node {node} is slow: {}",
+            ctx.vitals.slowness(node)?
+        ))
+    })
+}
+
+fn saturated_links(ctx: &Context) -> Vec<String> {
+    let mut problems = Vec::new();
+    for from in ctx.nodes().into_iter().filter(|node| ctx.is_up(*node)) {
+        let report = ctx.vitals.of(from).unwrap_or_default();
+        for link in report.links.iter().filter(|link| link.is_saturated) {
+            let (to, kbit) = (link.node, link.rate / 125);
+            problems.push(format!(
+                "the link from node {from} to node {to} is saturated at {}.{} Mbit/s",
+                kbit / 1_000,
+                kbit % 1_000 / 100
+            ));
+        }
+    }
+    problems
 }
 
 /// How many channels have a replica on each node; nothing while the directory is not open.

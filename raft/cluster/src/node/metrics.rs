@@ -12,6 +12,7 @@ use crate::api::NodeGauge;
 use crate::context::Context;
 use crate::group::GroupHandle;
 use crate::services::Services;
+use crate::vitals::report::LinkReport;
 
 const MICROS_PER_SECOND: f64 = 1_000_000.0;
 
@@ -187,10 +188,16 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "channel_replicas_missing",
-        "Copies of channels on nodes that are down or have not recovered a lost disk, as this node sees it. While \
-         that is one node, so many channels are short of one replica.",
+        "Copies of channels that are on a node that is down or full, or that have not been fully copied, as this node \
+         sees it. While that is one node, so many channels are short of one replica.",
         false,
         health::replicas_missing(services),
+    );
+    put(
+        "writes_overloaded_total",
+        "Posts that were refused because more was offered than the cluster commits.",
+        true,
+        services.groups.refused_writes(),
     );
     let refused = Reason::ALL
         .iter()
@@ -221,7 +228,40 @@ fn by_node(ctx: &Context, open: &[GroupHandle]) -> Vec<NodeGauge> {
     let up = lags
         .keys()
         .map(|node| (*node, f64::from(u8::from(ctx.is_up(*node)))));
+    let own = ctx.vitals.of(ctx.node()).unwrap_or_default();
+    let of_links = |value: fn(&LinkReport) -> Option<f64>| {
+        let links = own.links.iter();
+        links
+            .filter_map(|link| Some((link.node, value(link)?)))
+            .collect()
+    };
+    let is_slow = |node| {
+        (
+            node,
+            f64::from(u8::from(ctx.vitals.slowness(node).is_some())),
+        )
+    };
     vec![
+        (
+            "node_slow",
+            "Whether a node is much slower than its peers, so that they lead in its place.",
+            ctx.nodes().into_iter().map(is_slow).collect(),
+        ),
+        (
+            "peer_round_trip_seconds",
+            "The round trip to another node, without queueing.",
+            of_links(|link| Some(f64::from(link.distance_us?) / MICROS_PER_SECOND)),
+        ),
+        (
+            "peer_link_saturated",
+            "Whether data has waited for the link to another node during most of the last seconds.",
+            of_links(|link| Some(u8::from(link.is_saturated).into())),
+        ),
+        (
+            "peer_queued_bytes",
+            "Bytes that wait for the link to another node.",
+            of_links(|link| Some(link.queued_bytes as f64)),
+        ),
         (
             "peer_up",
             "Whether this node reaches another one.",

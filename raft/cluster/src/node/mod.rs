@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use accord_machine::EncodedCommand;
 use accord_machine::Outcome;
+use accord_machine::directory::Avoided;
 use accord_machine::directory::Command;
 use accord_machine::keyed_id;
 use accord_machine::names::ChannelName;
@@ -26,6 +27,7 @@ use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
+use accord_transport::Traffic;
 use bytes::Bytes;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -43,11 +45,13 @@ use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::outbox::Verdict;
 use crate::groups::Groups;
-use crate::handover::hand_over;
 use crate::kind;
+use crate::leadership::standings;
+use crate::leadership::transfer::hand_over;
 use crate::services::Services;
 use crate::witness;
 use crate::witness::ChannelEra;
+use crate::witness::PLACEMENT_LEVEL;
 use pending::Pending;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
@@ -129,11 +133,7 @@ impl Node {
         let id = key.map_or_else(accord_runtime::fresh_id, |key| {
             keyed_id::of_channel(server, key)
         });
-        let command = EncodedCommand::new(&Command::CreateChannel {
-            id: id.into_bytes(),
-            server: server.into_bytes(),
-            name: name.as_str(),
-        });
+        let command = self.creation(id.into_bytes(), server.into_bytes(), name.as_str());
         let deadline = self.deadline();
         let channel = loop {
             break match self.command(command.clone()).await? {
@@ -155,6 +155,21 @@ impl Node {
             true => Ok(channel),
             false => Err(WriteError::KeyReused),
         }
+    }
+
+    /// The command that makes a channel. Until an upgrade is final it cannot say which nodes to avoid.
+    fn creation(&self, id: [u8; 16], server: [u8; 16], name: &str) -> EncodedCommand {
+        let avoided = standings::avoided(self.ctx());
+        let avoids = avoided != Avoided::default() && self.feature_level() >= PLACEMENT_LEVEL;
+        EncodedCommand::new(&match avoids {
+            true => Command::CreateChannelAvoiding {
+                id,
+                server,
+                name,
+                avoided,
+            },
+            false => Command::CreateChannel { id, server, name },
+        })
     }
 
     async fn command(&self, command: EncodedCommand) -> Result<Verdict, WriteError> {
@@ -187,11 +202,15 @@ impl Node {
     /// # Errors
     /// See [`UpgradeError`].
     pub async fn raise_feature_level(&self) -> Result<u32, UpgradeError> {
-        let (in_force, level) = (self.feature_level(), witness::OURS.highest);
+        self.raise_feature_level_to(witness::OURS.highest).await
+    }
+
+    async fn raise_feature_level_to(&self, level: u32) -> Result<u32, UpgradeError> {
+        let in_force = self.feature_level();
         if in_force >= level {
             return Ok(in_force);
         }
-        let behind = self.services().witness.behind();
+        let behind = self.services().witness.behind(level);
         if !behind.is_empty() {
             return Err(UpgradeError::Behind(format::nodes(&behind)));
         }
@@ -220,7 +239,7 @@ impl Node {
         }
         group.wake();
         let head = group.open_replica().map_or(0, |replica| replica.tap.head());
-        match group.lane().submit(pending::encode(&draft)) {
+        match group.lane().post(pending::encode(&draft)) {
             Some(answer) => Pending::new(self.clone(), Arc::clone(channel), &draft, head, answer),
             None => Pending::refused(WriteError::Busy),
         }
@@ -230,16 +249,16 @@ impl Node {
     pub fn broadcast(&self, channel: &Arc<Channel>, event: Bytes) {
         let (ctx, channel) = (self.ctx(), GroupId(channel.group));
         ctx.delivery.ephemeral(channel, &event);
-        for node in ctx.nodes() {
-            if let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
-                let group = Bytes::copy_from_slice(&channel.0.to_le_bytes());
-                // Nobody waits for the answer.
-                drop(peer.call_parts(
-                    kind::EPHEMERAL,
-                    vec![group, event.clone()],
-                    kind::APPEND_DEADLINE,
-                ));
-            }
+        let body = [Bytes::copy_from_slice(&channel.0.to_le_bytes()), event];
+        for peer in ctx.peers().iter().filter(|peer| !peer.is_congested()) {
+            // Nobody waits for the answer.
+            drop(peer.call_then(
+                Traffic::Ephemeral,
+                kind::EPHEMERAL,
+                &body,
+                kind::CLIENT_DEADLINE,
+                drop,
+            ));
         }
     }
 
@@ -249,7 +268,8 @@ impl Node {
         let Some(peer) = self.ctx().peer(to).filter(|peer| peer.is_up()) else {
             return false;
         };
-        let call = peer.call(kind::PRESENCE, update, kind::APPEND_DEADLINE);
+        // After a timeout the sender would begin again with all its users.
+        let call = peer.call(kind::PRESENCE, update, kind::REPLICATION_DEADLINE);
         call.await.is_ok()
     }
 
@@ -267,7 +287,7 @@ impl Node {
         for _ in 0..HANDOVER_TRIES {
             let mut left = 0;
             for group in self.groups().open() {
-                left += usize::from(hand_over(&group, |_| true).await);
+                left += usize::from(hand_over(&group).await);
             }
             if left == 0 {
                 return;

@@ -179,6 +179,7 @@ fn judge(verdict: Verdict) -> Option<Result<Position, WriteError>> {
 pub(crate) fn error_of(verdict: &Verdict) -> WriteError {
     match verdict {
         Verdict::NoLeader => WriteError::NoLeader,
+        Verdict::Overloaded => WriteError::Busy,
         // Its leader knows whose disks they are.
         Verdict::NoDiskSpace => WriteError::NoRoom(Vec::new()),
         Verdict::Outcome(Outcome::NoNodes) => WriteError::NoLeader,

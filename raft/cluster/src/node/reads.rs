@@ -226,17 +226,12 @@ impl Node {
         let least = self.0.heads_seen.of(group.id, era).max(own);
         let mut tries = 0;
         loop {
-            let up: Vec<_> = channel
-                .replicas
-                .iter()
-                .filter(|node| **node != self.id())
-                .filter(|node| self.ctx().takes_part(group.id, **node))
-                .collect();
+            let up = self.ctx().readable(group.id, &channel.replicas);
             let peer = up
                 .get(tries % up.len().max(1))
-                .and_then(|node| self.ctx().peer(**node));
+                .and_then(|node| self.ctx().peer(*node));
             if let Some(peer) = peer {
-                let call = peer.call(kind::READ, request.encode(), kind::APPEND_DEADLINE);
+                let call = peer.call(kind::READ, request.encode(), kind::CLIENT_DEADLINE);
                 match call.await {
                     Ok(answer) => match messages::decode_answer(&answer) {
                         Err(
@@ -266,7 +261,8 @@ impl Node {
             if tries >= REMOTE_TRIES_MAX && Instant::now() >= deadline {
                 return Err(ReadError::NoLeader);
             }
-            pause(LOOK_AGAIN).await;
+            // Ever longer, so that replicas that are too busy to answer are not asked more often.
+            pause(LOOK_AGAIN * (1 << tries.saturating_sub(REMOTE_TRIES_MAX).min(3))).await;
         }
     }
 

@@ -63,7 +63,7 @@ impl Node {
     /// Returns how many messages the source of a lost channel has applied. Its log may hold more.
     pub async fn messages_kept(&self, lost: &LostChannel) -> Option<u64> {
         let group = self.groups().get(GroupId(lost.channel.group));
-        match group.ask(lost.source, kind::STATUS, kind::APPEND_DEADLINE) {
+        match group.ask(lost.source, kind::STATUS, kind::CLIENT_DEADLINE) {
             Some(call) => Some(StatusAnswer::decode(&call.await.ok()?).ok()?.head),
             None => Some(group.replica().await.ok()?.tap.head()),
         }

@@ -87,7 +87,8 @@ impl Node {
         }
     }
 
-    /// Changes a rule; doing it again changes nothing more. The first change ends an upgrade.
+    /// Changes a rule; doing it again changes nothing more. The first change raises the feature level to that of rules,
+    /// and no further.
     ///
     /// # Errors
     /// See [`UpgradeError`].
@@ -98,7 +99,7 @@ impl Node {
         change: Change,
     ) -> Result<(), UpgradeError> {
         if self.feature_level() < RULES_LEVEL {
-            self.raise_feature_level().await?;
+            self.raise_feature_level_to(RULES_LEVEL).await?;
         }
         let command = Command::ChangeRule {
             user: user.as_str(),

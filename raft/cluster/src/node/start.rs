@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 
 use accord_consensus::GroupRows;
 use accord_machine as machine;
@@ -34,15 +36,16 @@ use crate::clocks;
 use crate::context::Context;
 use crate::disk_space;
 use crate::group::storage_error;
-use crate::handover::Leaving;
 use crate::hibernation;
-use crate::one_way;
+use crate::leadership::one_way;
+use crate::leadership::transfer;
 use crate::peer::PeerService;
 use crate::peer::links;
 use crate::recovery;
 use crate::recovery::state::Recovery;
 use crate::sequence::Sequences;
 use crate::services::Services;
+use crate::vitals;
 use crate::witness;
 use crate::witness::BeginError;
 use crate::witness::Witness;
@@ -116,11 +119,18 @@ fn begin(services: &Arc<Services>) {
         "disk-space",
         disk_space::run::run(groups(), came_back, returned),
     );
-    let (led, mut leaving) = (groups(), Leaving::new("its clock is wrong"));
-    let is_right = |ctx: &Context, node| !ctx.clocks.is_wrong(node);
-    let give_up = move || leaving.begin(&led, |_| true, is_right);
+    let clock_stays_wrong = Arc::new(AtomicBool::new(false));
+    let transferring = transfer::run(groups(), Arc::clone(&clock_stays_wrong));
+    ctx.lifelong("leadership-transfer", transferring);
+    let give_up = move || clock_stays_wrong.store(true, Ordering::Relaxed);
     ctx.lifelong("clocks", clocks::run::run(Arc::clone(ctx), give_up));
-    ctx.lifelong("one-way-links", one_way::run(groups()));
+    ctx.lifelong("one-way-links", one_way::run(Arc::clone(ctx)));
+    let monitoring = vitals::monitor::run(
+        groups(),
+        Arc::clone(recovery),
+        Arc::clone(&services.hibernation),
+    );
+    ctx.lifelong("vitals", monitoring);
     let hibernation = Arc::clone(&services.hibernation);
     ctx.lifelong("hibernation", hibernation::sweep::run(hibernation));
     ctx.lifelong("agenda", agenda::run::run(groups()));

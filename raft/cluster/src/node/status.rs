@@ -62,7 +62,7 @@ impl Node {
             .iter()
             .find(|node| **node != self.id() && self.ctx().takes_part(group.id, **node));
         let call = up
-            .and_then(|node| group.ask(*node, kind::STATUS, kind::APPEND_DEADLINE))
+            .and_then(|node| group.ask(*node, kind::STATUS, kind::CLIENT_DEADLINE))
             .ok_or(ReadError::NoLeader)?;
         let answer = call.await.map_err(|_| ReadError::NoLeader)?;
         let answer = StatusAnswer::decode(&answer).map_err(|_| ReadError::NoLeader)?;

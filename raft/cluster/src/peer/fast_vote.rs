@@ -53,6 +53,6 @@ async fn vote_for(
         group.want();
     }
     let replica = group.replica().await.map_err(Rejection::of)?;
-    let is_dead = |leader| !ctx.takes_part(group.id, leader);
+    let is_dead = |leader| !ctx.may_lead(group.id, leader);
     replica.consensus.on_fast_vote(request, is_dead).await
 }

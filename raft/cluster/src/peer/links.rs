@@ -5,7 +5,7 @@ use std::sync::Arc;
 use accord_transport::NodeId;
 
 use crate::elections::Line;
-use crate::hibernation::positions;
+use crate::readmission;
 use crate::recovery::news;
 use crate::services::Services;
 
@@ -24,23 +24,13 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
         let Some(replica) = group.open_replica() else {
             continue;
         };
-        if replica.consensus.detached().contains(&node) {
-            // Not for all groups at once, any more than elections are.
-            let elections = Arc::clone(&groups.elections);
-            tokio::spawn(async move {
-                let _turn = elections.turn(Line::Lost).await;
-                let last = positions::end_of_log(&group.ctx, node, group.id).await;
-                let consensus = &replica.consensus;
-                if !last.is_some_and(|last| consensus.readmit(node, last)) {
-                    // A replica that has stopped meanwhile has no follower to catch up.
-                    let _ = consensus.fall_back().await;
-                }
-            });
+        if readmission::is_detached(&group, node) {
+            tokio::spawn(readmission::readmit(Arc::clone(groups), group, node));
             continue;
         }
         let leader = replica.consensus.leadership().confirmed();
         // There may be a majority again.
-        if !leader.is_some_and(|leader| ctx.takes_part(group.id, leader)) {
+        if !leader.is_some_and(|leader| ctx.may_lead(group.id, leader)) {
             groups.elections.ensure_leader(&group, Line::Lost);
         }
     }
@@ -49,6 +39,11 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
 /// Another node cannot be reached any more.
 pub(crate) fn went_down(services: &Arc<Services>, node: NodeId) {
     tracing::warn!(node, "lost a peer");
+    replace_leader(services, node);
+}
+
+/// Starts elections in the open groups that `node` leads.
+pub(super) fn replace_leader(services: &Arc<Services>, node: NodeId) {
     for group in services.groups.all() {
         group.look();
         let led = group

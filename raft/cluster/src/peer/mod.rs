@@ -35,6 +35,7 @@ mod status;
 mod submit;
 mod term;
 mod transfer_leader;
+mod vitals;
 mod vote;
 
 use std::sync::Arc;
@@ -106,7 +107,9 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<clock::Clock>()
     .with::<differs::Differs>()
     .with::<presence::Presence>()
-    .with::<repair::Repair>();
+    .with::<repair::Repair>()
+    .with::<vitals::Vitals>()
+    .with::<vitals::Probe>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -231,6 +234,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=29).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
     }
 }

@@ -23,7 +23,7 @@ impl ReplicaRequest for Vote {
         // Also one that it only remembers: a replica that slept has had no request from a leader yet.
         let leader = consensus.leadership().likely();
         let ctx = &asked.services.ctx;
-        let leader_dead = leader.is_some_and(|leader| !ctx.takes_part(asked.group.id, leader));
+        let leader_dead = leader.is_some_and(|leader| !ctx.may_lead(asked.group.id, leader));
         consensus.on_vote(&asked.body, leader_dead).await
     }
 }

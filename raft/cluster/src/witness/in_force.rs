@@ -33,13 +33,13 @@ impl Witness {
         self.wants_introductions.store(wants, Ordering::Relaxed);
     }
 
-    /// Of the others, those that are down or whose programs cannot do all that this one can.
-    pub(crate) fn behind(&self) -> Vec<NodeId> {
+    /// Of the others, those that are down or whose programs do not offer `level`.
+    pub(crate) fn behind(&self, level: u32) -> Vec<NodeId> {
         let met = self.met.borrow();
         let offers = |node: &NodeId| {
             let levels = met.get(node).map(|met| met.levels);
             let is_up = self.ctx.is_up(*node);
-            is_up && levels.is_some_and(|it| it.highest >= levels::OURS.highest)
+            is_up && levels.is_some_and(|it| it.highest >= level)
         };
         let behind = self.others.iter().filter(|node| !offers(node));
         behind.copied().collect()

@@ -25,16 +25,19 @@ pub(crate) const FIRST: Levels = Levels {
 /// This program.
 ///
 /// 2: nodes report to each other how far their disks are, and the directory has a level. 3: grants and bans.
+/// 4: placement avoids nodes that are down, slow or far.
 ///
-/// Some programs of level 3 do not check the stored level at start. Finalizing a higher level must therefore also
-/// raise the disk format, which they do check.
+/// Some programs of level 3 do not check the stored level at start. So a higher level also raises the disk format,
+/// which they do check (`raft/consensus/src/applier.rs`).
 pub(crate) const OURS: Levels = Levels {
     lowest: 1,
-    highest: 3,
+    highest: 4,
 };
 
 /// The level that grants and bans came with.
 pub(crate) const RULES_LEVEL: u32 = 3;
+/// The level that `CreateChannelAvoiding` came with.
+pub(crate) const PLACEMENT_LEVEL: u32 = 4;
 
 impl Levels {
     fn offers(self, level: u32) -> bool {

@@ -117,7 +117,7 @@ async fn create(common: &Common, node: &Node) {
     }
 }
 
-fn draft(key: Option<IdempotencyKey>) -> Draft {
+pub fn draft(key: Option<IdempotencyKey>) -> Draft {
     let bytes = [random().to_le_bytes(), random().to_le_bytes()].concat();
     let id = Uuid::from_slice(&bytes).expect("two numbers have sixteen bytes");
     Draft {
@@ -131,8 +131,13 @@ fn draft(key: Option<IdempotencyKey>) -> Draft {
     }
 }
 
-/// Sends one message and reports its outcome to the checker. Answers whether that is final.
-async fn send(common: &Common, node: &Node, channel: &Arc<Channel>, draft: Draft) -> bool {
+/// Sends one message and reports its outcome to the checker.
+pub async fn send(
+    common: &Common,
+    node: &Node,
+    channel: &Arc<Channel>,
+    draft: Draft,
+) -> Result<(), WriteError> {
     let result = node.submit(channel, draft).await;
     let mut checker = common.checker.borrow_mut();
     match result {
@@ -143,27 +148,27 @@ async fn send(common: &Common, node: &Node, channel: &Arc<Channel>, draft: Draft
                 id: position.id.into_bytes(),
                 timestamp_ms: position.timestamp_ms,
             });
-            true
+            Ok(())
         }
         Err(WriteError::OutcomeUnknown) => {
             checker.coverage.unknown += 1;
             checker
                 .trace
                 .note(format_args!("unknown {}", channel.group));
-            false
+            Err(WriteError::OutcomeUnknown)
         }
         Err(error) => {
             checker.coverage.refused += 1;
             checker
                 .trace
                 .note(format_args!("refused {} {error}", channel.group));
-            false
+            Err(error)
         }
     }
 }
 
 async fn post(common: &Common, node: &Node, channel: &Arc<Channel>, key: Option<IdempotencyKey>) {
-    send(common, node, channel, draft(key)).await;
+    let _ = send(common, node, channel, draft(key)).await;
 }
 
 /// Sends a message under a key until it is known to be there. The checker sees it twice in the channel
@@ -173,7 +178,7 @@ async fn post_with_key(common: &Common, node: &Node, channel: &Arc<Channel>) {
         IdempotencyKey::parse(format!("k{}", random())).expect("letters and digits are a key");
     let draft = draft(Some(key));
     for _ in 0..common.shape.tries_max {
-        if send(common, node, channel, draft.clone()).await {
+        if send(common, node, channel, draft.clone()).await.is_ok() {
             return;
         }
     }
@@ -186,7 +191,7 @@ async fn command(common: &Common, node: &Node, channel: &Arc<Channel>) {
         ..draft(None)
     };
     let id = draft.id.into_bytes();
-    if send(common, node, channel, draft).await {
+    if send(common, node, channel, draft).await.is_ok() {
         common.checker.borrow_mut().commanded(channel.group, id);
     }
 }
@@ -289,6 +294,6 @@ fn below(bound: usize) -> usize {
     clippy::disallowed_methods,
     reason = "a client thinks for a time that is simulated"
 )]
-async fn pause(ms: u64) {
+pub async fn pause(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }

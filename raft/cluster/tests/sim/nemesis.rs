@@ -1,5 +1,5 @@
-//! What goes wrong: crashes with and without a loss of power, partitions, slow and full disks, slow links,
-//! clocks that jump. All of it falls as the seed says.
+//! What goes wrong: crashes with and without a loss of power, partitions, slow and full disks, stalled and
+//! narrow links, bursts of load, stuttering, clocks that jump. All of it falls as the seed says.
 
 use accord_raft::NodeId;
 use accord_storage::Space;
@@ -7,6 +7,7 @@ use accord_storage::sim::Fsync;
 use accord_storage::sim::Loss;
 use accord_storage::sim::random;
 
+use crate::load::Load;
 use crate::world::World;
 use crate::world::name;
 
@@ -18,6 +19,11 @@ const LASTS_MS: (u64, u64) = (20, 6_000);
 const JUMP_MS_MAX: i64 = 3_600_000;
 /// An fsync of a slow disk takes from this on, in milliseconds.
 const SLOW_MS: (u64, u64) = (100, 1_500);
+
+/// Bounds of the bandwidth of a narrow link, in bytes per second.
+const NARROW: (u64, u64) = (30_000, 300_000);
+/// Bounds of one freeze of a stuttering node, and of one run, in milliseconds.
+const STUTTER_MS: (u64, u64) = (20, 900);
 
 /// Until when something is wrong, and what ends it.
 struct Ongoing {
@@ -33,6 +39,8 @@ enum Fault {
     Held(Vec<(NodeId, NodeId)>),
     SlowDisk(NodeId),
     FullDisk(NodeId),
+    Narrow(Vec<NodeId>),
+    Stutter(NodeId),
 }
 
 #[derive(Default)]
@@ -73,6 +81,7 @@ impl Nemesis {
             accord_raft::sim::set_clock(node, 0);
             world.restart(node);
         }
+        world.common.loads.end();
         world.note(format_args!("healed"));
     }
 
@@ -88,7 +97,7 @@ impl Nemesis {
                 Fault::Cut(_) | Fault::OneWay(..) | Fault::Held(_)
             )
         });
-        match random() % 16 {
+        match random() % 19 {
             0..3 => self.down(world, one, until_ms),
             3 => {
                 let leader = leader(world).unwrap_or(one);
@@ -163,6 +172,34 @@ impl Nemesis {
                 world.set_space(one, space);
                 self.add(until_ms, Fault::FullDisk(one));
             }
+            16 | 17 => {
+                let nodes = if random().is_multiple_of(2) {
+                    vec![one]
+                } else {
+                    ids.clone()
+                };
+                let rate = u32::try_from(between(NARROW)).ok();
+                nodes
+                    .iter()
+                    .for_each(|node| world.set_bandwidth(*node, rate));
+                self.add(until_ms, Fault::Narrow(nodes));
+                // A burst of two to thirty times what such a link carries.
+                world.common.loads.add(Load {
+                    nodes: ids,
+                    channels: 0..1,
+                    bytes: 4_000,
+                    per_second: 50 * (random() % 2),
+                    during: world.now_ms()..until_ms.min(world.now_ms() + 3_000),
+                });
+            }
+            18 => {
+                world.note(format_args!("stutter {one}"));
+                accord_raft::sim::set_stutter(
+                    one,
+                    Some((between(STUTTER_MS), between(STUTTER_MS))),
+                );
+                self.add(until_ms, Fault::Stutter(one));
+            }
             _ => {
                 // One at a time: the time is right while most clocks that are known are.
                 if let Some(before) = self.wrong.replace(one) {
@@ -217,6 +254,10 @@ fn end(world: &mut World, fault: &Fault) {
                 disk.set_fsync(Fsync::default());
             }
         }
+        Fault::Narrow(nodes) => nodes
+            .iter()
+            .for_each(|node| world.set_bandwidth(*node, None)),
+        Fault::Stutter(node) => accord_raft::sim::set_stutter(*node, None),
         Fault::FullDisk(node) => world.set_space(*node, Space::Ample),
     }
 }

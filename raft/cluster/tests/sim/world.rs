@@ -40,6 +40,8 @@ use crate::agents::Agent;
 use crate::check::Checker;
 use crate::check::Delivered;
 use crate::clients;
+use crate::load;
+use crate::load::Loads;
 
 const PORT: u16 = 7_000;
 /// What one step of the simulation passes.
@@ -88,6 +90,7 @@ impl Shape {
 pub struct Common {
     pub shape: Shape,
     pub checker: RefCell<Checker>,
+    pub loads: Loads,
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub channels: RefCell<Vec<Arc<Channel>>>,
     /// Nodes whose clients do nothing new.
@@ -267,6 +270,7 @@ impl World {
         let common = Rc::new(Common {
             shape,
             checker: RefCell::new(Checker::new(&ids)),
+            loads: Loads::default(),
             nodes: RefCell::default(),
             channels: RefCell::default(),
             quiet: RefCell::default(),
@@ -406,6 +410,32 @@ impl World {
         if let Some(disk) = self.disks.get(&node) {
             disk.set_space(space);
         }
+    }
+
+    /// Limits both directions between a node and each other one to `rate` bytes per second.
+    pub fn set_bandwidth(&self, node: NodeId, rate: Option<u32>) {
+        self.note(format_args!("bandwidth {node} {rate:?}"));
+        let own = self.sim.lookup(name(node));
+        for other in self.ids().into_iter().filter(|other| *other != node) {
+            let other = self.sim.lookup(name(other));
+            accord_raft::sim::set_bandwidth(own, other, rate);
+            accord_raft::sim::set_bandwidth(other, own, rate);
+        }
+    }
+
+    /// Sets the round trip between a node and each other one.
+    pub fn set_round_trip(&self, node: NodeId, ms: u64) {
+        for other in self.ids().into_iter().filter(|other| *other != node) {
+            let one_way = Duration::from_millis(ms / 2);
+            self.sim.set_link_latency(name(node), name(other), one_way);
+        }
+    }
+
+    /// The bytes that the links to a node have carried.
+    pub fn carried_to(&self, node: NodeId) -> u64 {
+        let address = |node| self.sim.lookup(name(node));
+        let carried = |from| accord_raft::sim::carried(address(from), address(node));
+        self.ids().into_iter().map(carried).sum()
     }
 
     /// Drops what goes between a node and all others.
@@ -655,6 +685,7 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
         tokio::task::spawn_local(clients::run(Rc::clone(&common), node.clone(), client));
     }
     tokio::task::spawn_local(agents::run(node.clone(), agent));
+    tokio::task::spawn_local(load::run(Rc::clone(&common), node.clone()));
     tokio::task::spawn_local(clients::listen(Rc::clone(&common), node.clone()));
     tokio::task::spawn_local(clients::watch(Rc::clone(&common), node.clone()));
     leave.notified().await;

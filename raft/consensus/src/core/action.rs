@@ -49,8 +49,8 @@ pub(crate) enum Action {
     Apply(Vec<Entry>),
     /// `Event::Due` follows, on a task of its own.
     Defer(Deferred),
-    /// Whether proposals should wait for a follower's in-flight window.
-    BackPressure(bool),
+    /// Read some entries that follow `after`, when the link to `node` has room for them; `Event::Read` follows.
+    Read { node: NodeId, after: LogId },
     /// Hand the replica to full Raft.
     FallBack,
 }
@@ -87,6 +87,13 @@ pub(crate) struct Sent {
     pub(super) bytes: usize,
     /// Index of its last entry; none in a commit notification.
     pub(super) upto: Option<u64>,
+}
+
+impl Sent {
+    /// Whether the request carries entries, all of them committed: no client waits for it.
+    pub(crate) fn is_catch_up(self, request: &FastAppend) -> bool {
+        self.upto.is_some_and(|upto| upto <= request.commit.index)
+    }
 }
 
 /// Some voters, by their places in the list of voters: a request is encoded once, and no list is allocated for it.

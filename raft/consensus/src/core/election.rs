@@ -10,6 +10,7 @@ use super::Context;
 use super::action::Action;
 use super::event::Declined;
 use super::event::Event;
+use super::event::Presence;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::request::FastVoteRequest;
@@ -33,7 +34,8 @@ impl Candidate {
         replaces: NodeId,
         ctx: &mut Context<'_>,
     ) -> Result<Candidate, Declined> {
-        let is_asked = |node: &NodeId| *node == ctx.node || ctx.facts.takes_part(*node);
+        let is_asked =
+            |node: &NodeId| *node == ctx.node || ctx.facts.presence(*node) == Presence::TakesPart;
         let asked: Vec<NodeId> = ctx.voters.iter().copied().filter(is_asked).collect();
         if follower.vote.node != replaces || asked.len() < quorum(ctx.voters.len()) {
             return Err(Declined);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use accord_storage::Entry;
 use accord_storage::LogId;
 use accord_transport::NodeId;
 use bytes::Bytes;
@@ -30,6 +31,12 @@ pub(crate) enum Event<'a> {
     /// For a leader: the node of a detached follower is back.
     Readmit { node: NodeId, missed: &'a Missed },
 
+    /// For a leader: the result of an `Action::Read`.
+    Read {
+        node: NodeId,
+        after: LogId,
+        entries: &'a [Entry],
+    },
     /// For a follower.
     Append(&'a FastAppend),
     /// For a follower. `dead`: its leader, if this node sees that process dead.
@@ -65,8 +72,11 @@ pub(crate) trait Facts {
     /// Whether a socket, a feed or a read on this node waits for commits.
     fn has_listeners(&self) -> bool;
 
+    /// Whether much live data waits for the link to this node.
+    fn is_congested(&self, node: NodeId) -> bool;
+
     fn takes_part(&self, node: NodeId) -> bool {
-        self.presence(node) == Presence::TakesPart
+        matches!(self.presence(node), Presence::TakesPart | Presence::Slow)
     }
 }
 
@@ -76,5 +86,7 @@ pub(crate) enum Presence {
     Down,
     /// Up, but it recovers from a lost disk or its disk is full.
     Unable,
+    /// It takes entries, but no election should wait for its vote.
+    Slow,
     TakesPart,
 }

@@ -3,11 +3,13 @@
 //! Without a bound a follower whose disk is slow would make the leader's queue to it, and its own to
 //! its disk, as long as a busy channel likes, since the others commit without it.
 
-/// Requests without an answer from which on a leader waits: those of a tenth of a second of a busy
+/// Requests without an answer from which on a follower lags: those of a tenth of a second of a busy
 /// channel, in which an fsync may take that long, and a quarter of what a follower lets wait.
 pub(super) const REQUESTS_MAX: usize = 64;
 /// Bytes of them: two of the largest batches.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Requests in flight to a lagging follower: one travels while the other is written.
+const CATCH_UP_REQUESTS_MAX: usize = 2;
 
 /// What a follower has been sent and has not answered. Commit notifications are not counted: there are no
 /// more than two for each entry.
@@ -33,9 +35,12 @@ impl InFlight {
         self.requests >= REQUESTS_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// Whether a leader that waited goes on: not for one answer at a time.
-    pub(super) fn is_relieved(&self) -> bool {
-        self.requests <= REQUESTS_MAX / 2 && self.bytes <= BYTES_MAX / 2
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests == 0
+    }
+
+    pub(super) fn admits_catch_up(&self) -> bool {
+        self.requests < CATCH_UP_REQUESTS_MAX
     }
 }
 
@@ -44,20 +49,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_full_by_requests_or_by_bytes_and_relieved_by_both() {
+    fn it_is_full_by_requests_or_by_bytes() {
         let mut in_flight = InFlight::default();
-        assert!(in_flight.is_relieved());
         (0..REQUESTS_MAX - 1).for_each(|_| in_flight.sent(1));
         assert!(!in_flight.is_full());
         in_flight.sent(1);
         assert!(in_flight.is_full());
-        (0..REQUESTS_MAX / 2 - 1).for_each(|_| in_flight.answered(1));
-        assert!(!in_flight.is_full() && !in_flight.is_relieved());
         in_flight.answered(1);
-        assert!(in_flight.is_relieved());
+        assert!(!in_flight.is_full() && !in_flight.admits_catch_up());
+        in_flight = InFlight::default();
         in_flight.sent(BYTES_MAX);
         assert!(in_flight.is_full());
         in_flight.answered(BYTES_MAX);
-        assert!(!in_flight.is_full() && in_flight.is_relieved());
+        assert!(in_flight.is_empty() && in_flight.admits_catch_up());
     }
 }

@@ -10,6 +10,7 @@ use super::action::Action;
 use super::action::Deferred;
 use super::action::Recipients;
 use super::action::Sent;
+use super::catch_up::Lag;
 use super::event::Declined;
 use super::event::Event;
 use super::in_flight::InFlight;
@@ -33,17 +34,17 @@ pub(super) struct Leader {
     pub(super) awaited: u64,
     /// [`Deferred::NotifyAll`] is to come.
     pub(super) awaits_lull: bool,
-    has_back_pressure: bool,
 }
 
-/// A follower that gets every entry.
+/// A follower that gets every entry, at once or from the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Attached {
     pub(super) node: NodeId,
     /// The number of the re-admission that attached it, or 0.
     since: u64,
     pub(super) commits: CommitView,
-    in_flight: InFlight,
+    pub(super) in_flight: InFlight,
+    pub(super) lag: Option<Lag>,
 }
 
 impl Attached {
@@ -53,7 +54,13 @@ impl Attached {
             since,
             commits: CommitView::new(committed),
             in_flight: InFlight::default(),
+            lag: None,
         }
+    }
+
+    /// Whether it has been sent the whole log.
+    pub(super) fn is_current(&self) -> bool {
+        self.lag.is_none()
     }
 }
 
@@ -74,7 +81,6 @@ impl Leader {
             under_way: 0,
             awaited: 0,
             awaits_lull: false,
-            has_back_pressure: false,
         };
         for other in voters.iter().copied().filter(|voter| *voter != node) {
             match follows(other) {
@@ -113,6 +119,11 @@ impl Leader {
             Event::Answered { by, sent, learns } => self.answered(by, sent, learns, ctx),
             Event::Failed { to, sent } => self.failed(to, sent, ctx),
             Event::Readmit { node, missed } => self.readmit(node, missed, ctx)?,
+            Event::Read {
+                node,
+                after,
+                entries,
+            } => self.catch_up(node, after, entries, ctx),
             Event::FlushCommitIndex => {
                 self.awaited = ctx.log.last.index;
                 self.notify_listening(ctx);
@@ -121,8 +132,13 @@ impl Leader {
             Event::Due(Deferred::NotifyAll) => self.notify_after_lull(ctx),
             _ => return Err(Declined),
         }
-        self.update_back_pressure(ctx);
+        self.request_reads(ctx);
         Ok(())
+    }
+
+    /// Whether anything is under way, or has yet to be sent.
+    pub(super) fn is_busy(&self) -> bool {
+        self.under_way > 0 || self.lagging().next().is_some()
     }
 
     pub(super) fn append(&mut self, payload: Bytes, ctx: &mut Context<'_>) {
@@ -138,7 +154,8 @@ impl Leader {
         // First: an index that the store refuses may be given away again, and must not be in another log.
         ctx.actions.push(Action::Append(entry));
         self.under_way += 1;
-        self.send(prev, vec![payload], ctx, |_| true);
+        self.leave_behind(prev, payload.len(), ctx);
+        self.send(prev, vec![payload], ctx, Attached::is_current);
     }
 
     /// Sends some followers the entries after `prev`, and how far this node is.
@@ -152,7 +169,7 @@ impl Leader {
         if !self.followers.iter().any(&is_meant) {
             return;
         }
-        let request = FastAppend {
+        let mut request = FastAppend {
             leader: ctx.node,
             term: self.term,
             prev,
@@ -160,6 +177,13 @@ impl Leader {
             durable: self.quorum_tracker.held_by(ctx.node),
             payloads,
         };
+        // A lagging follower is told of no commit beyond the end of its log.
+        if let Some(last) = request
+            .last()
+            .filter(|last| last.index < request.commit.index)
+        {
+            request.commit = last;
+        }
         let sent = Sent {
             readmissions: self.detached.readmissions,
             bytes: request.bytes(),
@@ -222,18 +246,5 @@ impl Leader {
             term: self.term,
             index: self.quorum_tracker.committed(),
         })
-    }
-
-    fn update_back_pressure(&mut self, ctx: &mut Context<'_>) {
-        let mut windows = self.followers.iter().map(|follower| &follower.in_flight);
-        let changes = match self.has_back_pressure {
-            true => windows.all(InFlight::is_relieved),
-            false => windows.any(InFlight::is_full),
-        };
-        if changes {
-            self.has_back_pressure = !self.has_back_pressure;
-            ctx.actions
-                .push(Action::BackPressure(self.has_back_pressure));
-        }
     }
 }

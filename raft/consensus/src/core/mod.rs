@@ -12,6 +12,7 @@
 //! of a small group.
 
 mod action;
+mod catch_up;
 mod election;
 mod event;
 mod follower;
@@ -28,6 +29,7 @@ mod request;
 mod tests;
 mod unapplied;
 
+use accord_storage::LogId;
 use accord_transport::NodeId;
 
 use election::Candidate;
@@ -136,7 +138,7 @@ impl Core {
     pub(crate) fn is_idle(&self) -> bool {
         let is_done = match &self.role {
             Role::Follower(_) => true,
-            Role::Leader(leader) => leader.under_way == 0 && self.log.is_committed(),
+            Role::Leader(leader) => !leader.is_busy() && self.log.is_committed(),
             Role::Candidate(_) | Role::Ended => false,
         };
         is_done && self.log.has_applied_commits()
@@ -153,12 +155,17 @@ impl Core {
     /// As leader, whether all that a follower may lack is on its way: it arrives, or the request fails.
     pub(crate) fn is_replicating(&self, facts: &dyn Facts) -> bool {
         self.leader()
-            .is_some_and(|leader| leader.under_way > 0 && !leader.detached.is_any_back(facts))
+            .is_some_and(|leader| leader.is_busy() && !leader.detached.is_any_back(facts))
     }
 
     /// As leader, the voters that get no entries.
     pub(crate) fn detached(&self) -> &[NodeId] {
         self.leader().map_or(&[], |leader| &leader.detached.nodes)
+    }
+
+    /// As leader, the lagging followers, each with the last entry that it was sent.
+    pub(crate) fn lagging(&self) -> impl Iterator<Item = (NodeId, LogId)> {
+        self.leader().into_iter().flat_map(Leader::lagging)
     }
 
     /// As leader, how far the match index of each other voter is behind the end of the log.

@@ -75,7 +75,7 @@ impl Leader {
     /// The commit index may have risen.
     pub(super) fn notify_of_commits(&mut self, ctx: &mut Context<'_>) {
         let (committed, awaited) = (ctx.log.committed.index, self.awaited);
-        let is_urgent = |it: &Attached| it.commits.is_urgent(committed, awaited);
+        let is_urgent = |it: &Attached| it.is_current() && it.commits.is_urgent(committed, awaited);
         self.notify(ctx, |it| is_urgent(it) && !it.commits.finds_out(committed));
         if self.followers.iter().any(is_urgent) {
             ctx.actions.push(Action::Defer(Deferred::NotifyListening));
@@ -84,7 +84,7 @@ impl Leader {
             && self
                 .followers
                 .iter()
-                .any(|it| it.commits.is_behind(committed))
+                .any(|it| it.is_current() && it.commits.is_behind(committed))
         {
             self.awaits_lull = true;
             self.under_way += 1;
@@ -122,6 +122,8 @@ impl Leader {
     }
 
     pub(super) fn notify(&mut self, ctx: &mut Context<'_>, is_meant: impl Fn(&Attached) -> bool) {
-        self.send(ctx.log.last, Vec::new(), ctx, is_meant);
+        self.send(ctx.log.last, Vec::new(), ctx, |it| {
+            it.is_current() && is_meant(it)
+        });
     }
 }

@@ -1,14 +1,14 @@
 //! A follower whose node is gone is detached: it gets no more entries, so it cannot find a gap either. When the node
-//! is back and its log is the beginning of the leader's, it is sent the rest and re-admitted.
+//! is back and its log is the beginning of the leader's, it is re-admitted, and catches up as a lagging follower.
 
 use std::time::Duration;
 
 use accord_storage::Entry;
 use accord_storage::LogId;
 use accord_transport::NodeId;
-use bytes::Bytes;
 
 use super::Context;
+use super::catch_up::Lag;
 use super::event::Declined;
 use super::event::Facts;
 use super::event::Presence;
@@ -39,24 +39,25 @@ impl Detached {
 pub(crate) struct Missed {
     /// The end of the follower's log.
     pub(crate) after: LogId,
-    /// The leader's log from that index on, as much as may go into one request.
+    /// The leader's log from that index on: two entries are enough.
     pub(crate) entries: Vec<Entry>,
     /// The last entry that the leader has purged.
     pub(crate) purged: Option<LogId>,
 }
 
 impl Missed {
-    /// All that follows the follower's log up to `last`. None unless the logs match, and it is all of `term`: a request
-    /// has one term for its entries.
-    fn payloads(&self, term: u64, last: LogId) -> Option<Vec<Bytes>> {
+    /// Whether the logs match, and all that follows up to `last` is of `term`: a request has one term for its entries.
+    fn is_of_term(&self, term: u64, last: LogId) -> bool {
         let missed = match self.entries.split_first() {
             Some((first, missed)) if first.log_id == self.after => missed,
             _ if self.purged == Some(self.after) => &self.entries[..],
-            _ => return None,
+            _ => return false,
         };
-        let is_all = last.index.checked_sub(self.after.index) == Some(missed.len() as u64);
-        let is_of_term = missed.iter().all(|entry| entry.log_id.term == term);
-        (is_all && is_of_term).then(|| missed.iter().map(|entry| entry.payload.clone()).collect())
+        let next = LogId {
+            term,
+            index: self.after.index + 1,
+        };
+        self.after == last || missed.first().is_some_and(|it| it.log_id == next)
     }
 }
 
@@ -83,8 +84,10 @@ impl Leader {
         let Some(place) = self.detached.nodes.iter().position(|it| *it == node) else {
             return Ok(());
         };
-        let payloads = missed.payloads(self.term, ctx.log.last).ok_or(Declined)?;
-        let has_missed = !payloads.is_empty();
+        if !missed.is_of_term(self.term, ctx.log.last) {
+            return Err(Declined);
+        }
+        let has_missed = missed.after != ctx.log.last;
         // The commit may need this follower's match index, and an empty request does not ask for that.
         if !has_missed && !ctx.log.is_committed() {
             return Err(Declined);
@@ -92,13 +95,10 @@ impl Leader {
         self.detached.nodes.swap_remove(place);
         self.detached.back_since = None;
         self.detached.readmissions += 1;
-        self.followers
-            .push(Attached::new(node, self.detached.readmissions, 0));
-        self.send(missed.after, payloads, ctx, |it| it.node == node);
-        if has_missed {
-            // A follower without listeners keeps even committed entries until more come, or a notification.
-            self.notify(ctx, |it| it.node == node);
-        }
+        let mut follower = Attached::new(node, self.detached.readmissions, 0);
+        follower.lag = has_missed.then(|| Lag::after(missed.after));
+        self.followers.push(follower);
+        self.notify(ctx, |it| it.node == node);
         Ok(())
     }
 

@@ -9,13 +9,14 @@ use accord_storage as storage;
 use accord_storage::vital;
 use accord_transport::CallError;
 use accord_transport::NodeId;
+use accord_transport::Traffic;
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::Driver;
 use super::Locked;
 use crate::applier::after_the_woken;
 use crate::core::Action;
+use crate::core::Core;
 use crate::core::Deferred;
 use crate::core::Event;
 use crate::core::FastAppend;
@@ -24,7 +25,7 @@ use crate::core::LearnsOfCommits;
 use crate::core::Recipients;
 use crate::core::Sent;
 use crate::kind;
-use crate::kind::APPEND_DEADLINE;
+use crate::kind::REPLICATION_DEADLINE;
 use crate::store::completion;
 use crate::store::purge;
 use crate::wire;
@@ -115,10 +116,7 @@ impl Driver {
             }
             Action::Apply(entries) => self.apply(entries, locked),
             Action::Defer(work) => self.defer(work),
-            Action::BackPressure(is_on) => {
-                self.back_pressure_since
-                    .send_replace(is_on.then(Instant::now));
-            }
+            Action::Read { node, after } => self.read_for(node, after),
             Action::FallBack => {
                 locked.elected = None;
                 if let Some(fall_back) = self.on_fall_back.get() {
@@ -132,12 +130,17 @@ impl Driver {
     fn send(self: &Arc<Self>, request: &FastAppend, to: Recipients, sent: Sent, locked: &Locked) {
         let group = self.parts.group.id().0;
         let body = wire::fast_path::encode(group, request);
+        let traffic = match sent.is_catch_up(request) {
+            true => Traffic::Bulk(group),
+            false => Traffic::Live(group),
+        };
         for node in to.among(locked.core.voters()) {
             self.call(
                 node,
+                traffic,
                 kind::FAST_APPEND,
                 &body,
-                APPEND_DEADLINE,
+                REPLICATION_DEADLINE,
                 move |answer| match answer {
                     Ok(answer) => Event::Answered {
                         by: node,
@@ -155,18 +158,24 @@ impl Driver {
 
     fn request_vote(self: &Arc<Self>, request: &FastVoteRequest, to: NodeId) {
         let body = [request.encode(self.parts.group.id().0)];
-        self.call(to, kind::FAST_VOTE, &body, VOTE_DEADLINE, move |answer| {
-            Event::Vote {
+        self.call(
+            to,
+            Traffic::Control,
+            kind::FAST_VOTE,
+            &body,
+            VOTE_DEADLINE,
+            move |answer| Event::Vote {
                 by: to,
                 is_granted: answer.is_ok(),
-            }
-        });
+            },
+        );
     }
 
     /// The task that reads the node's answers handles the event.
     fn call(
         self: &Arc<Self>,
         node: NodeId,
+        traffic: Traffic,
         kind: u8,
         body: &[Bytes],
         deadline: Duration,
@@ -183,7 +192,7 @@ impl Driver {
         let Some(peer) = self.surroundings.peer(node) else {
             return self.spawn(async move { then(Err(CallError::Down)) });
         };
-        if let Err(unsent) = peer.call_then(kind, body, deadline, then) {
+        if let Err(unsent) = peer.call_then(traffic, kind, body, deadline, then) {
             self.spawn(async move { unsent.tell() });
         }
     }
@@ -202,7 +211,7 @@ impl Driver {
     }
 
     fn apply(self: &Arc<Self>, entries: Vec<storage::Entry>, locked: &mut Locked) {
-        self.purge();
+        self.purge(&locked.core);
         let responders = &mut locked.responders;
         let entries = entries.into_iter().map(|entry| {
             let responder = match responders.front() {
@@ -222,14 +231,18 @@ impl Driver {
         }
     }
 
-    /// Shortens the log once it holds much more than it should.
-    fn purge(&self) {
+    /// Shortens the log once it holds much more than it should, but keeps what lagging followers lack.
+    fn purge(&self, core: &Core) {
         let (group, options) = (&self.parts.group, &self.parts.options);
         let purged = group.log_state().purged.map_or(0, |id| id.index);
         let applied = group.applied().map_or(0, |id| id.index);
+        let needed = core
+            .lagging()
+            .map(|(_, after)| after.index)
+            .fold(applied, u64::min);
         let kept = options.snapshot_keep_entries;
-        if applied.saturating_sub(purged) >= kept.saturating_add(options.snapshot_after_entries) {
-            purge(group, applied - kept);
+        if needed.saturating_sub(purged) >= kept.saturating_add(options.snapshot_after_entries) {
+            purge(group, needed - kept);
         }
     }
 
@@ -272,7 +285,7 @@ impl Driver {
     }
 
     /// The whole group depends on this work, so a panic in it ends the node.
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(vital::task("replication", work));
     }
 }

@@ -40,10 +40,17 @@ impl Facts for Surroundings {
 
     fn presence(&self, node: NodeId) -> Presence {
         match self.peer(node) {
-            Some(peer) if peer.is_whole() => Presence::TakesPart,
+            Some(peer) if peer.is_whole() => match peer.has_resigned() {
+                true => Presence::Slow,
+                false => Presence::TakesPart,
+            },
             Some(peer) if peer.is_up() => Presence::Unable,
             _ => Presence::Down,
         }
+    }
+
+    fn is_congested(&self, node: NodeId) -> bool {
+        self.peer(node).is_some_and(Peer::is_congested)
     }
 
     fn has_listeners(&self) -> bool {

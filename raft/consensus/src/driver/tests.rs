@@ -1,5 +1,7 @@
 //! The driver on a real store, with peers that never answer. The protocol is tested in `core/tests`.
 
+use std::time::Duration;
+
 use std::sync::mpsc;
 
 use accord_machine::Kind;
@@ -200,17 +202,6 @@ async fn a_replica_that_cannot_write_what_it_applies_ends() {
     replica.store.clone().close().await.unwrap();
     while replica.accept(SECOND, SECOND, 0).await.is_some() {}
     assert_eq!(replica.group.applied(), Some(FIRST));
-}
-
-#[tokio::test(start_paused = true)]
-async fn back_pressure_is_waited_for_only_so_long() {
-    let replica = Replica::open(&[NODE, 1, 3], true).await;
-    while !replica.driver.has_back_pressure() {
-        assert!(replica.propose());
-    }
-    assert!(!replica.driver.relieved().await);
-    replica.driver.end();
-    assert!(replica.driver.relieved().await);
 }
 
 #[tokio::test]

@@ -22,8 +22,8 @@ use super::types::Vote;
 use crate::store::completion;
 
 /// Bytes of entries that one append request to a follower carries at most, unless a single entry is
-/// larger: enough to fill a link, small enough not to delay votes and heartbeats behind it.
-const REQUEST_BYTES_MAX: usize = 1024 * 1024;
+/// larger: each group that catches up holds one in memory while it waits for the link.
+const REQUEST_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone)]
 pub struct LogStore {

@@ -9,6 +9,7 @@ mod incoming;
 mod log_store;
 pub(crate) mod membership;
 mod network;
+mod pipeline;
 mod runtime;
 #[cfg(test)]
 mod seeds;

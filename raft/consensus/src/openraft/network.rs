@@ -1,18 +1,12 @@
 //! openraft's network over the node's links to its peers.
-//!
-//! Append requests are enqueued on the link as they come and their answers are handed back in
-//! order, so a follower's fsync overlaps the next request's way.
 
-use std::collections::VecDeque;
 use std::future::Future;
-use std::pin::Pin;
-use std::task::Poll;
 use std::time::Duration;
 
-use accord_transport::Call;
 use accord_transport::CallError;
 use accord_transport::NodeId;
 use accord_transport::Peer;
+use accord_transport::Traffic;
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::StreamExt;
@@ -32,26 +26,21 @@ use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::AppendEntriesRequest;
 use openraft::raft::AppendEntriesResponse;
 use openraft::raft::SnapshotResponse;
-use openraft::raft::StreamAppendError;
-use openraft::raft::StreamAppendResult;
 use openraft::raft::TransferLeaderRequest;
 use openraft::raft::TransferLeaderResponse;
 use openraft::raft::VoteRequest;
 use openraft::raft::VoteResponse;
 use openraft::type_config::alias::SnapshotOf;
 
+use super::pipeline::Answer;
+use super::pipeline::Pipeline;
+use super::pipeline::Sent;
 use super::snapshot::SnapshotData;
 use super::snapshot::send_snapshot;
-use super::types::LogId;
 use super::types::TypeConfig;
 use super::types::Vote;
 use super::wire;
 use crate::kind;
-use crate::kind::APPEND_DEADLINE;
-
-/// Append requests under way to one follower: enough to cover a disk's and a network's delay, few
-/// enough to bound what a broken link makes the leader send again.
-const PIPELINE_MAX: usize = 32;
 
 /// Makes the clients of one group.
 pub struct Network {
@@ -86,14 +75,9 @@ pub struct Client {
 }
 
 impl Client {
-    fn append(&self, request: AppendEntriesRequest<TypeConfig>, deadline: Duration) -> Sent {
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let call = self.peer.as_ref().map(|peer| {
-            let parts = wire::encode_append(self.group, request);
-            peer.call_parts(kind::APPEND, parts, deadline)
-        });
-        Sent { call, prev, last }
+    fn peer(&self) -> Result<&Peer, RPCError<TypeConfig>> {
+        let peer = self.peer.as_ref();
+        peer.ok_or_else(|| unreachable("no such node in the configuration"))
     }
 
     async fn call(
@@ -102,54 +86,10 @@ impl Client {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, RPCError<TypeConfig>> {
-        let Some(peer) = &self.peer else {
-            return Err(unreachable("no such node in the configuration"));
-        };
-        peer.call(kind, body, deadline).await.map_err(rpc_error)
-    }
-}
-
-/// An append request on its way.
-struct Sent {
-    call: Option<Call>,
-    prev: Option<LogId>,
-    last: Option<LogId>,
-}
-
-impl Future for Sent {
-    type Output = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut std::task::Context<'_>) -> Poll<Self::Output> {
-        let Some(call) = &mut self.call else {
-            return Poll::Ready(Err(unreachable("no such node in the configuration")));
-        };
-        let Poll::Ready(answer) = Pin::new(call).poll(context) else {
-            return Poll::Pending;
-        };
-        Poll::Ready(match answer {
-            Ok(body) => wire::decode_appended(&body)
-                .map_err(|error| unreachable(&error.to_string()))
-                .and_then(|response| self.result(response)),
-            Err(error) => Err(rpc_error(error)),
-        })
-    }
-}
-
-impl Sent {
-    fn result(
-        &self,
-        response: AppendEntriesResponse<TypeConfig>,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        match response {
-            AppendEntriesResponse::Success => Ok(Ok(self.last)),
-            AppendEntriesResponse::PartialSuccess(matching) => Ok(Ok(matching)),
-            AppendEntriesResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
-            AppendEntriesResponse::Conflict => match self.prev {
-                Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
-                // Nothing conflicts with the beginning of the log.
-                None => Err(unreachable("a conflict where none can be")),
-            },
-        }
+        self.peer()?
+            .call(kind, body, deadline)
+            .await
+            .map_err(rpc_error)
     }
 }
 
@@ -161,31 +101,27 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.append(request, APPEND_DEADLINE).await.map(Into::into)
+        let mut sent = Sent::new(self.group, self.peer()?, Traffic::Live(self.group), request);
+        sent.answer().await.map(Into::into)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Answer>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         // No error before the input is polled: back-off happens only inside the request stream, and
         // an early error would be retried without a pause.
-        let pipeline = Pipeline {
-            client: self,
-            input: Some(input),
-            sent: VecDeque::new(),
+        let answers = match self.peer() {
+            Ok(peer) => Pipeline::new(self.group, peer.clone(), input)
+                .answers()
+                .boxed(),
+            Err(error) => input.take(1).map(move |_| Err(error.clone())).boxed(),
         };
-        Box::pin(async move { Ok(pipeline.answers().boxed()) })
+        Box::pin(async move { Ok(answers) })
     }
 
     async fn vote(
@@ -215,9 +151,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let Some(peer) = self.peer.clone() else {
-            return Err(unreachable("no such node in the configuration").into());
-        };
+        let peer = self.peer()?.clone();
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             result = send_snapshot(peer, self.group, vote, snapshot) => match result {
@@ -252,62 +186,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 }
 
-/// Requests go out as they come, answers come back in the same order; the stream ends at the first
-/// that is not a full success, since what was sent behind it no longer fits.
-struct Pipeline<'s, S> {
-    client: &'s Client,
-    input: Option<S>,
-    sent: VecDeque<Sent>,
-}
-
-impl<'s, S> Pipeline<'s, S>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-{
-    fn answers(
-        mut self,
-    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + 's {
-        let mut ended = false;
-        futures_util::stream::poll_fn(move |context| {
-            if ended {
-                return Poll::Ready(None);
-            }
-            self.send(context);
-            let Some(first) = self.sent.front_mut() else {
-                ended = self.input.is_none();
-                return if ended {
-                    Poll::Ready(None)
-                } else {
-                    Poll::Pending
-                };
-            };
-            let last = first.last;
-            let Poll::Ready(answer) = Pin::new(first).poll(context) else {
-                return Poll::Pending;
-            };
-            self.sent.pop_front();
-            ended = !matches!(&answer, Ok(Ok(matching)) if *matching == last);
-            Poll::Ready(Some(answer))
-        })
-    }
-
-    fn send(&mut self, context: &mut std::task::Context<'_>) {
-        while self.sent.len() < PIPELINE_MAX {
-            let Some(input) = &mut self.input else {
-                return;
-            };
-            match input.poll_next_unpin(context) {
-                Poll::Ready(Some(request)) => self
-                    .sent
-                    .push_back(self.client.append(request, APPEND_DEADLINE)),
-                Poll::Ready(None) => self.input = None,
-                Poll::Pending => return,
-            }
-        }
-    }
-}
-
-fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
+pub(super) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     match error {
         // Tried again at once, a few times: the follower is there and only this request went wrong.
         CallError::Lost | CallError::TimedOut => {
@@ -320,6 +199,6 @@ fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
 }
 
 /// Makes openraft wait before it tries again.
-fn unreachable(why: &str) -> RPCError<TypeConfig> {
+pub(super) fn unreachable(why: &str) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(why)))
 }

@@ -7,6 +7,7 @@ use std::io;
 use accord_storage as storage;
 use accord_transport::CallError;
 use accord_transport::Peer;
+use accord_transport::Traffic;
 use bytes::Bytes;
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::mpsc;
@@ -16,12 +17,11 @@ use super::types::SnapshotMeta;
 use super::types::TypeConfig;
 use super::types::Vote;
 use crate::kind;
-use crate::kind::SNAPSHOT_DEADLINE;
+use crate::kind::REPLICATION_DEADLINE;
 use crate::store::completion;
 use crate::wire;
 
-/// Bytes of one chunk: large enough to keep the follower's disk busy, small enough that frames of
-/// other groups on the same link wait a few milliseconds at most.
+/// Bytes of one chunk: large enough to keep the follower's disk busy.
 const CHUNK_BYTES_MAX: usize = 512 * 1024;
 /// Chunks read ahead of the link.
 const CHUNKS_AHEAD_MAX: usize = 2;
@@ -62,7 +62,7 @@ pub async fn send_snapshot(
         vote: (&vote).into(),
     });
     let answer = peer
-        .call(kind::SNAPSHOT_BEGIN, begin, SNAPSHOT_DEADLINE)
+        .call(kind::SNAPSHOT_BEGIN, begin, REPLICATION_DEADLINE)
         .await?;
     let have: wire::SnapshotHave = wire::decode(&answer)?;
     let transfer = have.transfer;
@@ -82,8 +82,15 @@ pub async fn send_snapshot(
             number,
         };
         let parts = wire::encode_parts(&header, chunk);
-        peer.call_parts(kind::SNAPSHOT_CHUNK, parts, SNAPSHOT_DEADLINE)
-            .await?;
+        let turn = peer.bulk_turn().await;
+        let call = peer.call_parts(
+            Traffic::Bulk(group),
+            kind::SNAPSHOT_CHUNK,
+            &parts,
+            REPLICATION_DEADLINE,
+        );
+        drop(turn);
+        call.await?;
         number += 1;
     }
     let end = wire::encode(&wire::SnapshotEnd {
@@ -95,7 +102,7 @@ pub async fn send_snapshot(
         membership: types::encode_stored_membership(&snapshot.meta.last_membership),
     });
     let answer = peer
-        .call(kind::SNAPSHOT_END, end, SNAPSHOT_DEADLINE)
+        .call(kind::SNAPSHOT_END, end, REPLICATION_DEADLINE)
         .await?;
     let vote: wire::WireVote = wire::decode(&answer)?;
     tracing::info!(group, to = peer.node(), chunks = number, "sent a snapshot");

@@ -29,6 +29,23 @@ pub fn is_blank(request: &AppendRequest) -> bool {
     entries.all(|entry| matches!(entry.payload, openraft::EntryPayload::Blank))
 }
 
+pub(crate) fn term_of(request: &AppendRequest) -> u64 {
+    types::stored_vote(&request.vote).term
+}
+
+pub(super) fn payload_bytes(request: &AppendRequest) -> usize {
+    let payloads = request.entries.iter().map(|entry| match &entry.payload {
+        openraft::EntryPayload::Normal(batch) => batch.0.len(),
+        _ => 0,
+    });
+    payloads.sum()
+}
+
+/// The answer to an append request of an earlier term than `vote`.
+pub(crate) fn encode_higher_vote(vote: storage::Vote) -> Bytes {
+    encode_appended(&AppendEntriesResponse::HigherVote(types::vote(vote)))
+}
+
 impl From<&types::Vote> for WireVote {
     fn from(vote: &types::Vote) -> Self {
         let stored = types::stored_vote(vote);

@@ -26,6 +26,8 @@ use super::session::Sessions;
 use super::{Applied, MachineError, Outcome, Overlay, View, codec};
 use keys::ChannelKey;
 
+pub use placement::Avoided;
+
 /// Most replicas of a channel.
 pub const REPLICATION_MAX: u32 = 31;
 /// Most bytes in the name of a server or channel: what the longest valid name
@@ -43,6 +45,8 @@ const LEVEL_VERSION: u8 = 1;
 
 /// The feature level of a directory in which it was never raised.
 pub const FIRST_LEVEL: u32 = 1;
+/// The last feature level whose programs open data without looking at its level.
+pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 
 /// What can be asked of the directory. New kinds are added at the end, because
 /// the position is what is encoded.
@@ -91,6 +95,17 @@ pub enum Command<'a> {
         scope: rules::Scope,
         /// What holds from now on.
         change: rules::Change,
+    },
+    /// As [`Command::CreateChannel`], while some nodes are unfit; from feature level 4 on.
+    CreateChannelAvoiding {
+        /// Its id, minted by the proposer.
+        id: [u8; 16],
+        /// The server that it belongs to.
+        server: [u8; 16],
+        /// Its name.
+        name: &'a str,
+        /// The proposer's view of the nodes.
+        avoided: Avoided,
     },
 }
 
@@ -350,6 +365,7 @@ fn decide(
     match command {
         Command::CreateServer { name, .. }
         | Command::CreateChannel { name, .. }
+        | Command::CreateChannelAvoiding { name, .. }
         | Command::ChangeRule { user: name, .. }
             if name.len() > NAME_BYTES_MAX =>
         {
@@ -357,8 +373,14 @@ fn decide(
         }
         Command::CreateServer { id, name } => create_server(overlay, head, id, name),
         Command::CreateChannel { id, server, name } => {
-            create_channel(overlay, head, id, server, name)
+            create_channel(overlay, head, id, server, name, &Avoided::default())
         }
+        Command::CreateChannelAvoiding {
+            id,
+            server,
+            name,
+            avoided,
+        } => create_channel(overlay, head, id, server, name, &avoided),
         Command::SetNodes { replication, nodes } => set_nodes(overlay, head, replication, &nodes),
         Command::RaiseLevel { level } => raise_level(overlay, level),
         Command::ChangeRule {
@@ -401,6 +423,7 @@ fn create_channel(
     id: [u8; 16],
     of_server: [u8; 16],
     name: &str,
+    avoided: &Avoided,
 ) -> Result<Outcome, MachineError> {
     if let Some(existing) = channel(overlay, &id)? {
         return Ok(Outcome::ChannelCreated(existing));
@@ -408,7 +431,7 @@ fn create_channel(
     if server(overlay, &of_server)?.is_none() {
         return Ok(Outcome::NoSuchServer);
     }
-    let replicas = placement::choose(&nodes(overlay)?, head.replication);
+    let replicas = placement::choose(&nodes(overlay)?, head.replication, avoided);
     if replicas.is_empty() {
         return Ok(Outcome::NoNodes);
     }

@@ -9,15 +9,32 @@
 //! many channels two nodes hold, and how many they prefer to lead, differs by
 //! at most one after any number of creations. No zone gets a second replica
 //! before every zone has one. The answer depends on nothing but the arguments.
+//!
+//! A node that is down gets a replica only to spread the channel over zones or to reach the replication factor, and
+//! never so many that the others lack a majority while there are enough of them.
 
 use std::collections::BTreeMap;
 
+use bincode::Decode;
+use bincode::Encode;
+
 use super::Node;
+
+/// The nodes that a new channel should not depend on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Avoided {
+    /// Nodes that take no entries now.
+    pub down: Vec<u64>,
+    /// Nodes that would have to hand its leadership over.
+    pub poor_leaders: Vec<u64>,
+}
 
 /// Chooses `replication` of the nodes, or all if there are fewer, the preferred
 /// leader first and the others in order of number. Nodes without a zone count
 /// as a zone each.
-pub(super) fn choose(nodes: &[Node], replication: u32) -> Vec<u64> {
+pub(super) fn choose(nodes: &[Node], replication: u32, avoided: &Avoided) -> Vec<u64> {
+    let is_down = |node: &Node| avoided.down.contains(&node.id);
+    let down_max = (replication as usize).saturating_sub(1) / 2;
     let mut left: Vec<&Node> = nodes.iter().collect();
     left.sort_unstable_by_key(|node| (node.channels, node.id));
     let mut used: BTreeMap<&str, u32> = BTreeMap::new();
@@ -27,8 +44,10 @@ pub(super) fn choose(nodes: &[Node], replication: u32) -> Vec<u64> {
             let zone = node.zone.as_deref();
             zone.and_then(|zone| used.get(zone)).copied().unwrap_or(0)
         };
+        let spares_one = chosen.iter().filter(|node| is_down(node)).count() < down_max;
+        let rank = |node: &Node| (is_down(node) && !spares_one, crowd(node), is_down(node));
         // Of several that are equally good, the first is taken.
-        let Some(best) = (0..left.len()).min_by_key(|place| crowd(left[*place])) else {
+        let Some(best) = (0..left.len()).min_by_key(|place| rank(left[*place])) else {
             break;
         };
         let node = left.remove(best);
@@ -38,7 +57,11 @@ pub(super) fn choose(nodes: &[Node], replication: u32) -> Vec<u64> {
         chosen.push(node);
     }
     chosen.sort_unstable_by_key(|node| node.id);
-    let lead = |place: &usize| (chosen[*place].preferred, chosen[*place].channels);
+    let lead = |place: &usize| {
+        let node = chosen[*place];
+        let is_poor = avoided.poor_leaders.contains(&node.id);
+        (is_down(node), is_poor, node.preferred, node.channels)
+    };
     if let Some(leader) = (0..chosen.len()).min_by_key(lead) {
         chosen[..=leader].rotate_right(1);
     }
@@ -63,7 +86,7 @@ mod tests {
 
     /// Places one channel, as the machine does.
     fn place(nodes: &mut [Node], replication: u32) -> Vec<u64> {
-        let chosen = choose(nodes, replication);
+        let chosen = choose(nodes, replication, &Avoided::default());
         for node in nodes.iter_mut().filter(|node| chosen.contains(&node.id)) {
             node.channels += 1;
             node.preferred += u64::from(chosen[0] == node.id);
@@ -98,6 +121,25 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_new_channel_has_a_majority_and_a_leader_that_are_up() {
+        let check =
+            |zones: &[Option<&str>], down: &[u64], poor_leaders: &[u64], expected: &[u64]| {
+                let avoided = Avoided {
+                    down: down.to_vec(),
+                    poor_leaders: poor_leaders.to_vec(),
+                };
+                assert_eq!(choose(&nodes(zones), 3, &avoided), expected);
+            };
+        check(&[None; 7], &[1, 2], &[], &[3, 4, 5]);
+        check(&[None; 3], &[1], &[], &[2, 1, 3]);
+        check(&[None; 3], &[1], &[2], &[3, 1, 2]);
+        check(&[None; 3], &[1, 2, 3], &[], &[1, 2, 3]);
+        let zones = ["a", "a", "b", "b", "c", "c"].map(Some);
+        check(&zones, &[1, 2], &[], &[3, 1, 5]);
+        check(&zones, &[1, 2, 3, 4], &[], &[5, 1, 6]);
     }
 
     #[test]
@@ -136,9 +178,9 @@ mod tests {
 
     #[test]
     fn fewer_nodes_than_replicas() {
-        assert_eq!(choose(&[], 3), Vec::<u64>::new());
-        assert_eq!(choose(&nodes(&[None]), 3), [1]);
-        let mut two = choose(&nodes(&[None; 2]), 3);
+        assert_eq!(choose(&[], 3, &Avoided::default()), Vec::<u64>::new());
+        assert_eq!(choose(&nodes(&[None]), 3, &Avoided::default()), [1]);
+        let mut two = choose(&nodes(&[None; 2]), 3, &Avoided::default());
         two.sort_unstable();
         assert_eq!(two, [1, 2]);
     }
@@ -170,8 +212,8 @@ mod tests {
                     preferred: *preferred,
                 })
                 .collect();
-            let chosen = choose(&nodes, replication);
-            prop_assert_eq!(&chosen, &choose(&nodes, replication));
+            let chosen = choose(&nodes, replication, &Avoided::default());
+            prop_assert_eq!(&chosen, &choose(&nodes, replication, &Avoided::default()));
             prop_assert_eq!(chosen.len(), nodes.len().min(replication as usize));
             let mut sorted = chosen.clone();
             sorted.sort_unstable();

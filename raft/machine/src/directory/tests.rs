@@ -89,6 +89,19 @@ fn golden_commands() {
         nodes,
     };
     check(command, &[&[2, 3, 2], &[1, 1, 1], b"a", &[251, 44, 1, 0]]);
+    let command = Command::CreateChannelAvoiding {
+        id: [7; 16],
+        server: [8; 16],
+        name: "abc",
+        avoided: Avoided {
+            down: vec![1, 2],
+            poor_leaders: vec![3],
+        },
+    };
+    check(
+        command,
+        &[&[5], &[7; 16], &[8; 16], b"\x03abc", &[2, 1, 2, 1, 3]],
+    );
 }
 
 #[test]

@@ -92,9 +92,12 @@ async fn bodies_of_all_sizes_arrive_whole() {
         );
         let mut rest = pattern(size);
         let parts = [0, size / 3, 10.min(size - size / 3), 0].map(|bytes| rest.split_to(bytes));
-        let parts = parts.into_iter().chain([rest]).collect();
+        let parts: Vec<_> = parts.into_iter().chain([rest]).collect();
         assert!(
-            peer.call_parts(ECHO, parts, LONG).await.unwrap() == pattern(size),
+            peer.call_parts(Traffic::Live(1), ECHO, &parts, LONG)
+                .await
+                .unwrap()
+                == pattern(size),
             "{size} bytes in parts"
         );
     }
@@ -162,9 +165,9 @@ async fn deadlines_pass_also_while_nothing_can_be_written() {
         .map(|_| peer.call(ECHO, body.clone(), LONG * 60))
         .collect();
     let mut written = 0;
-    until("the sockets are full", || {
+    until("the window is full", || {
         let before = std::mem::replace(&mut written, cluster.nodes[&1].transport.stats().bytes_out);
-        written > 1 << 20 && written == before
+        written > 16 << 10 && written == before
     })
     .await;
     let hasty = peer.call(ECHO, body, Duration::from_millis(1));
@@ -176,6 +179,30 @@ async fn deadlines_pass_also_while_nothing_can_be_written() {
     for call in stuck {
         assert!(call.await.is_ok());
     }
+    let received = lock(&cluster.nodes[&2].desk.requests).len();
+    assert_eq!(received, 40, "the expired request is not sent");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_quiet_flow_overtakes_a_backlog_and_a_withdrawn_request_is_not_sent() {
+    let cluster = pair().await;
+    let peer = cluster.nodes[&1].peer(2);
+    cluster.wires[&(1, 2)].hold_still(true);
+    let call = |group, bytes| {
+        let body = [Bytes::from(vec![7; bytes])];
+        peer.call_parts(Traffic::Live(group), ECHO, &body, LONG)
+    };
+    let backlog = [call(1, 1 << 20), call(1, 1 << 20)];
+    drop(call(2, 200));
+    let quiet = call(3, 100);
+    cluster.wires[&(1, 2)].hold_still(false);
+    for call in backlog.into_iter().chain([quiet]) {
+        call.await.unwrap();
+    }
+    let requests = lock(&cluster.nodes[&2].desk.requests).clone();
+    let sizes: Vec<_> = requests.iter().map(|(.., body)| body.len()).collect();
+    assert_eq!(sizes, [100, 1 << 20, 1 << 20]);
     cluster.stop().await;
 }
 

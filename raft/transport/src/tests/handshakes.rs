@@ -138,7 +138,7 @@ async fn another_version_is_refused_with_a_reason() {
     assert_eq!(reason, Reason::Version);
     assert_eq!(
         text,
-        "the programs do not fit: one speaks protocol versions 4 to 4, the other 7 to 9"
+        "the programs do not fit: one speaks protocol versions 4 to 5, the other 7 to 9"
     );
     dialler.closed().await;
     assert_eq!(node.refused(Reason::Version), 1);

@@ -60,7 +60,7 @@ async fn a_cut_in_the_middle_of_a_frame_delivers_nothing_of_it() {
         .map(|i| peer.call(ECHO, vec![i; 1 << 20].into(), LONG))
         .collect();
     let stats = || cluster.nodes[&1].transport.stats();
-    until("a part is written", || stats().bytes_out > 1 << 20).await;
+    until("a part is written", || stats().bytes_out > 16 << 10).await;
     cluster.wires[&(1, 2)].cut();
     cluster.wires[&(1, 2)].hold_still(false);
     for call in calls {
@@ -212,14 +212,19 @@ async fn who_asks_but_does_not_listen_is_left_unread_until_it_does() {
     })
     .await;
     let mut input = BytesMut::new();
-    let mut answered = 0;
-    while answered < ALL {
+    let mut answered = std::collections::BTreeSet::new();
+    while (answered.len() as u64) < ALL {
         let reading = tokio::time::timeout(PATIENCE, reader.read_buf(&mut input));
         reading.await.expect("answers go on").unwrap();
         while let Some(Frame { header, .. }) = frame::decode(&mut input).unwrap() {
             if header.frame_type == FrameType::Answer {
-                assert_eq!(header.id, answered);
-                answered += 1;
+                assert!(answered.insert(header.id));
+            } else {
+                assert_eq!(
+                    header.frame_type,
+                    FrameType::Ping,
+                    "version 4 has no others"
+                );
             }
         }
     }

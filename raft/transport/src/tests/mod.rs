@@ -226,13 +226,12 @@ impl Dialler {
         Self(TcpStream::connect(addr).await.unwrap())
     }
 
-    /// Agreed as node 1 with the node at `addr`, which must be 2.
+    /// Agreed as node 1 with the node at `addr`, which must be 2, on protocol version 4: without flow control.
     async fn agreed(addr: SocketAddr) -> Self {
         let mut dialler = Self::connect(addr).await;
-        dialler
-            .send(&hello::encode(&Message::Hello(hello_of(1, 2))))
-            .await
-            .unwrap();
+        let mut greeting = hello::encode(&Message::Hello(hello_of(1, 2)));
+        greeting[10..12].copy_from_slice(&4_u16.to_le_bytes());
+        dialler.send(&greeting).await.unwrap();
         assert_eq!(
             dialler.receive().await.unwrap(),
             Message::Welcome(hello_of(2, 1))

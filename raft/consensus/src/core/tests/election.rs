@@ -114,3 +114,17 @@ fn a_leader_whose_log_is_committed_only_announces_itself() {
     };
     assert!(request.is_empty());
 }
+
+#[test]
+fn a_candidate_does_not_wait_for_a_slow_voter() {
+    let mut candidate = Replica::open(2, &VOTERS);
+    candidate.facts.slow = vec![1];
+    candidate.takes(Event::Campaign { replaces: 1 });
+    for by in [2, 3] {
+        candidate.takes(Event::Vote {
+            by,
+            is_granted: true,
+        });
+    }
+    assert_eq!(candidate.core.detached(), [1]);
+}

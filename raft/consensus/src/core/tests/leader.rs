@@ -81,28 +81,72 @@ fn among_five_three_disks_commit_and_no_follower_finds_out() {
     assert_eq!(leader.core.lags(), [(2, 0), (3, 0), (4, 1), (5, 1)]);
 }
 
-#[test]
-fn back_pressure_lasts_until_every_attached_follower_has_answered_half() {
-    let mut leader = Replica::open(1, &VOTERS);
-    let sent: Vec<Sent> = (1..in_flight::REQUESTS_MAX)
-        .map(|_| leader.propose())
-        .collect();
-    assert!(
-        leader
-            .takes(Event::Propose(&BLANK))
-            .contains(&Action::BackPressure(true))
-    );
-    for sent in &sent[..in_flight::REQUESTS_MAX / 2] {
-        assert_eq!(leader.takes(answered(2, *sent, Later)), []);
+/// The result of a read for node 3.
+fn read(after: LogId, entries: &[Entry]) -> Event<'_> {
+    Event::Read {
+        node: 3,
+        after,
+        entries,
     }
-    leader.facts.down = vec![3];
-    assert_eq!(
-        leader.takes(Event::Failed {
-            to: 3,
-            sent: sent[0]
-        }),
-        [Action::BackPressure(false)]
-    );
+}
+
+#[test]
+fn a_follower_with_a_full_window_lags_and_catches_up_from_the_log() {
+    let mut leader = Replica::open(1, &VOTERS);
+    let mut owed = Vec::new();
+    for _ in 0..in_flight::REQUESTS_MAX {
+        let sent = leader.propose();
+        leader.takes(answered(2, sent, Later));
+        owed.push(sent);
+    }
+    let after = id(1, leader.core.last_index());
+    let missed = [1, 2].map(|more| entry(id(1, after.index + more)));
+    for entry in &missed {
+        assert_eq!(leader.sends(Event::Propose(&BLANK)), [2]);
+        let sent = Sent {
+            upto: Some(entry.log_id.index),
+            ..owed[0]
+        };
+        leader.takes(answered(2, sent, Later));
+    }
+    leader.takes(Event::Durable(missed[1].log_id));
+    let answers = owed.iter().map(|sent| answered(3, *sent, Later));
+    let mut actions: Vec<Action> = answers.flat_map(|event| leader.takes(event)).collect();
+    actions.retain(|action| matches!(action, Action::Read { .. }));
+    assert_eq!(actions, [Action::Read { node: 3, after }]);
+
+    let actions = leader.takes(read(after, &missed[..1]));
+    let [Action::Send { request, .. }, Action::Read { .. }] = &actions[..] else {
+        panic!("{actions:?}");
+    };
+    assert_eq!((request.prev, request.commit), (after, missed[0].log_id));
+    assert_eq!(leader.takes(read(after, &missed)), [], "an outdated read");
+    assert_eq!(leader.sends(read(missed[0].log_id, &missed[1..])), [3, 3]);
+    assert_eq!(leader.sends(Event::Propose(&BLANK)), [2, 3]);
+}
+
+#[test]
+fn a_follower_on_a_congested_link_lags_only_if_a_majority_does_not() {
+    for (congested, current) in [(vec![3], vec![2]), (vec![2, 3], vec![2, 3])] {
+        let mut leader = Replica::open(1, &VOTERS);
+        leader.facts.congested = congested;
+        assert_eq!(
+            leader.sends(Event::Propose(&BLANK)),
+            [2, 3],
+            "a quiet group"
+        );
+        assert_eq!(leader.sends(Event::Propose(&BLANK)), current);
+    }
+}
+
+#[test]
+fn a_read_that_does_not_continue_the_followers_log_ends_the_fast_path() {
+    for entries in [vec![], vec![entry(id(1, 3))], vec![entry(id(0, 2))]] {
+        let (mut leader, _) = with_entry();
+        leader.facts.congested = vec![3];
+        leader.takes(Event::Propose(&BLANK));
+        assert_eq!(leader.takes(read(id(1, 1), &entries)), [Action::FallBack]);
+    }
 }
 
 #[test]
@@ -150,7 +194,19 @@ fn a_follower_is_readmitted_if_its_log_is_the_beginning_of_the_leaders() {
         missed(FIRST, &[last], Some(FIRST)),
     ] {
         let (mut leader, _) = with_detached();
-        assert_eq!(leader.sends(Event::Readmit { node: 2, missed }), [2, 2]);
+        let (node, after, entries) = (2, FIRST, &[entry(last)]);
+        assert_eq!(
+            leader.takes(Event::Readmit { node, missed }),
+            [Action::Read { node, after }]
+        );
+        assert_eq!(
+            leader.sends(Event::Read {
+                node,
+                after,
+                entries
+            }),
+            [2, 2]
+        );
         assert_eq!(leader.takes(Event::Readmit { node: 2, missed }), []);
         assert_eq!(
             leader.takes(Event::Failed {

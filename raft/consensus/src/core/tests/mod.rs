@@ -65,6 +65,8 @@ fn stored(voters: &[NodeId]) -> Stored {
 struct Given {
     now: Duration,
     down: Vec<NodeId>,
+    slow: Vec<NodeId>,
+    congested: Vec<NodeId>,
     has_listeners: bool,
 }
 
@@ -76,8 +78,13 @@ impl Facts for Given {
     fn presence(&self, node: NodeId) -> Presence {
         match self.down.contains(&node) {
             true => Presence::Down,
+            false if self.slow.contains(&node) => Presence::Slow,
             false => Presence::TakesPart,
         }
+    }
+
+    fn is_congested(&self, node: NodeId) -> bool {
+        self.congested.contains(&node)
     }
 
     fn has_listeners(&self) -> bool {

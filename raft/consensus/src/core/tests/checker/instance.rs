@@ -42,9 +42,11 @@ pub enum Fault {
     Hibernation,
     /// A follower is re-admitted by an end that its log no longer has.
     StaleEnd,
+    /// A follower is left behind at a proposal, and catches up from the log.
+    Lag,
 }
 
-const FAULTS: [(&str, Fault); 7] = [
+const FAULTS: [(&str, Fault); 8] = [
     ("loss", Fault::Loss),
     ("reordering", Fault::Reordering),
     ("duplicate", Fault::Duplicate),
@@ -52,6 +54,7 @@ const FAULTS: [(&str, Fault); 7] = [
     ("fall_back", Fault::FallBack),
     ("hibernation", Fault::Hibernation),
     ("stale_end", Fault::StaleEnd),
+    ("lag", Fault::Lag),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +63,7 @@ pub enum Cost {
     Entry,
     Election,
     Fault(Fault),
+    EntryWith(Fault),
 }
 
 impl Instance {
@@ -100,6 +104,9 @@ impl Instance {
         match cost {
             Cost::Free => {}
             Cost::Entry => budget.entries = budget.entries.checked_sub(1)?,
+            Cost::EntryWith(fault) => {
+                budget = self.pay(self.pay(budget, Cost::Entry)?, Cost::Fault(fault))?;
+            }
             Cost::Election => budget.elections = budget.elections.checked_sub(1)?,
             Cost::Fault(fault) => {
                 budget.faults = budget

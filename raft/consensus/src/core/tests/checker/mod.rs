@@ -22,6 +22,7 @@ const INSTANCE: &str = "ACCORD_CHECKER";
 const USUAL: &[&str] = &[
     "entries=3",
     "entries=2 faults=1",
+    "entries=3 faults=1 lag",
     "entries=1 faults=2",
     "entries=2 elections=1",
     "entries=1 elections=2",

@@ -24,6 +24,8 @@ pub struct Node {
     pub knowledge: Knowledge,
     pub disk: Disk,
     pub deferred: Vec<Deferred>,
+    /// The reads of the log that are under way.
+    pub reads: Vec<(NodeId, LogId)>,
     /// See [`Call::opening`].
     pub opening: u8,
     /// A new program has begun since the last entry came. It does not know which commit index was sent before.
@@ -41,6 +43,12 @@ pub enum Program {
 pub enum Step {
     /// The payload is unlike that of any other proposal.
     Propose(u8),
+    /// The same while the link to this follower is congested.
+    ProposeWithout(u8, NodeId),
+    /// The oldest read of the log returns one entry, or all.
+    Read {
+        is_whole: bool,
+    },
     /// The store's writer completes a write, and may find the replica locked.
     Complete {
         is_locked: bool,
@@ -125,7 +133,7 @@ impl Node {
     }
 
     pub fn has_work(&self) -> bool {
-        !self.deferred.is_empty() || !self.disk.completions.is_empty()
+        !self.deferred.is_empty() || !self.reads.is_empty() || !self.disk.completions.is_empty()
     }
 
     /// All but proposals and re-admissions by the true end of a log, which depend on more than this node.
@@ -142,6 +150,12 @@ impl Node {
         }
         for work in &self.deferred {
             add(Step::Run(*work), Cost::Free);
+        }
+        if let Some((_, after)) = self.reads.first() {
+            add(Step::Read { is_whole: true }, Cost::Free);
+            if self.disk.visible().last().index > after.index + 1 {
+                add(Step::Read { is_whole: false }, Cost::Free);
+            }
         }
         if is_fast {
             add(Step::FallBack, Cost::Fault(Fault::FallBack));

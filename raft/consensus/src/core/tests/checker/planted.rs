@@ -167,12 +167,8 @@ impl Bug {
         {
             request.payloads.fill(BLANK);
         }
-        if let (
-            Bug::ReadmissionSendsNoNotification,
-            Event::Readmit { .. },
-            Role::Leader(leader),
-            2,
-        ) = (self, event, &mut core.role, actions.len())
+        if let (Bug::ReadmissionSendsNoNotification, Event::Read { .. }, Role::Leader(leader), 2) =
+            (self, event, &mut core.role, actions.len())
         {
             actions.pop();
             leader.under_way -= 1;

@@ -148,6 +148,14 @@ impl Search<'_> {
             if node.leads() {
                 add(Step::Propose(world.budget.entries), Cost::Entry);
             }
+            if node.leads() && node.core().is_some() {
+                for other in VOTERS.into_iter().filter(|other| *other != node.id) {
+                    add(
+                        Step::ProposeWithout(world.budget.entries, other),
+                        Cost::EntryWith(Fault::Lag),
+                    );
+                }
+            }
             for &node in node.detached() {
                 let last = self.memo.nodes[world.nodes[place_of(node)]]
                     .disk

@@ -65,6 +65,7 @@ impl<'a> Shell<'a> {
             knowledge: Knowledge::new(id, None, false),
             disk: Disk::new(),
             deferred: Vec::new(),
+            reads: Vec::new(),
             opening: 0,
             is_fresh: true,
         };
@@ -76,6 +77,23 @@ impl<'a> Shell<'a> {
     pub fn take(&mut self, step: Step) {
         match step {
             Step::Propose(number) => self.propose(Bytes::from(vec![1, number])),
+            Step::ProposeWithout(number, node) => {
+                self.facts.congested.push(node);
+                self.propose(Bytes::from(vec![1, number]));
+            }
+            Step::Read { is_whole } => {
+                let (node, after) = self.node.reads.remove(0);
+                let all = self.node.disk.visible().from(after.index + 1).to_vec();
+                let entries = if is_whole { &all } else { &all[..1] };
+                self.handle(
+                    Event::Read {
+                        node,
+                        after,
+                        entries,
+                    },
+                    None,
+                );
+            }
             Step::Complete { is_locked } => {
                 let completion = self.node.disk.complete_next().unwrap();
                 self.complete(completion, is_locked);
@@ -237,7 +255,7 @@ impl<'a> Shell<'a> {
             Action::Defer(work) => self.node.deferred.push(work),
             Action::FallBack => drop(self.fall_back()),
             Action::Lead { term } => self.lead(term),
-            Action::BackPressure(_) => {}
+            Action::Read { node, after } => self.node.reads.push((node, after)),
         }
     }
 
@@ -364,6 +382,7 @@ impl<'a> Shell<'a> {
     fn end(&mut self) {
         self.node.program = Program::FullRaft(Textbook { leads: false });
         self.node.deferred.clear();
+        self.node.reads.clear();
         self.node.is_fresh = true;
         while let Some(completion) = self.node.disk.complete_next() {
             self.complete(completion, false);

@@ -1,4 +1,4 @@
-//! Leaves to others what this node cannot lead well, since one of its links goes one way only.
+//! Finds the nodes with a link that goes one way only. They should not lead.
 //!
 //! Two nodes are linked by a connection each way, and one of them may be broken for long: a wrong address, a
 //! firewall. Both nodes are well and serve their clients. But one receives nothing of the groups that the other
@@ -15,34 +15,25 @@ use accord_transport::View;
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::groups::Groups;
-use crate::handover::Leaving;
 
 const LOOK_EVERY: Duration = PING_EVERY.saturating_mul(5);
 /// How long a link may take to go both ways: each node dials again when it sees the other, and says so later.
 const MUTUAL_WITHIN: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops.
-pub(crate) async fn run(groups: Arc<Groups>) {
-    let ctx = &groups.ctx;
+pub(crate) async fn run(ctx: Arc<Context>) {
     let mut since: BTreeMap<NodeId, Instant> = BTreeMap::new();
-    let mut leaving = Leaving::new("one of its links goes one way only");
     while !ctx.is_stopping() {
         let now = Instant::now();
-        let found = half_linked(ctx);
+        let found = half_linked(&ctx);
         since.retain(|node, _| found.contains(node));
         for node in found {
             since.entry(node).or_insert(now);
         }
         let lasts = |since: Instant| now.saturating_duration_since(since) >= MUTUAL_WITHIN;
         let lasting = since.iter().filter(|(_, since)| lasts(**since));
-        let lasting: BTreeSet<_> = lasting.map(|(node, _)| *node).collect();
-        let is_meant = lasting.contains(&ctx.node());
-        ctx.half_linked.set(lasting);
-        if is_meant {
-            let is_linked = |ctx: &Context, node| !ctx.half_linked.contains(node);
-            leaving.begin(&groups, |_| true, is_linked);
-        }
+        ctx.half_linked
+            .set(lasting.map(|(node, _)| *node).collect());
         tokio::time::sleep_until(ctx.next_beat(LOOK_EVERY)).await;
     }
 }

@@ -1,0 +1,146 @@
+//! One lane's access to the [`Gate`] of its leader, and the decision to refuse writes under overload.
+//!
+//! A lane is *overloaded* while it waits at a gate that is moving: the cluster commits, but less than is offered.
+//! It then refuses new commands once its oldest has waited a quarter of the request timeout, and refuses a command
+//! that has waited half of it. So whatever is sent is acknowledged in time, and no bandwidth goes into writes whose
+//! clients have given up. A gate that does not move is a failover or a stall: commands wait as long as they may.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use accord_runtime::lock::lock;
+use accord_transport::NodeId;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::gate::Demand;
+use super::gate::Gate;
+use super::gate::Permit;
+
+/// How often a lane that waits at its gate checks for commands to refuse.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// The gates of one node, by leader.
+#[derive(Default)]
+pub(crate) struct Gates {
+    by_leader: Mutex<BTreeMap<NodeId, Arc<Gate>>>,
+    refused: AtomicU64,
+}
+
+impl Gates {
+    /// The number of writes refused under overload since the start.
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) struct Admission {
+    gates: Arc<Gates>,
+    gate: Option<(NodeId, Arc<Gate>)>,
+    turn: Turn,
+    /// Since when the lane has had to wait, without getting empty.
+    held_since: Option<Instant>,
+}
+
+enum Turn {
+    None,
+    InLine {
+        place: oneshot::Receiver<Permit>,
+        check_at: Instant,
+    },
+    Granted(Permit),
+}
+
+impl Admission {
+    pub(super) fn new(gates: &Arc<Gates>) -> Admission {
+        Admission {
+            gates: Arc::clone(gates),
+            gate: None,
+            turn: Turn::None,
+            held_since: None,
+        }
+    }
+
+    /// Directs the lane's commands to this leader from now on.
+    pub(super) fn aim_at(&mut self, leader: NodeId) {
+        if self.gate.as_ref().is_none_or(|(node, _)| *node != leader) {
+            self.leave();
+            let mut gates = lock(&self.gates.by_leader);
+            let gate = gates
+                .entry(leader)
+                .or_insert_with(|| Gate::new(Instant::now()));
+            self.gate = Some((leader, Arc::clone(gate)));
+        }
+    }
+
+    /// Gives up the lane's turn: it has nothing to send, or nobody to send it to.
+    pub(super) fn leave(&mut self) {
+        (self.turn, self.held_since) = (Turn::None, None);
+    }
+
+    /// A permit for the next part. Without one the lane is in line, until [`Admission::granted`] resolves.
+    pub(super) fn admit(
+        &mut self,
+        demand: impl FnOnce() -> Demand,
+        now: Instant,
+    ) -> Option<Permit> {
+        let (_, gate) = self.gate.as_ref()?;
+        match std::mem::replace(&mut self.turn, Turn::None) {
+            Turn::Granted(permit) => return Some(permit),
+            in_line @ Turn::InLine { .. } => self.turn = in_line,
+            Turn::None => match gate.enter(demand(), now) {
+                Ok(permit) => return Some(permit),
+                Err(place) => {
+                    let check_at = now + CHECK_EVERY;
+                    self.turn = Turn::InLine { place, check_at };
+                    self.held_since.get_or_insert(now);
+                }
+            },
+        }
+        None
+    }
+
+    /// Resolves when the lane's turn has come. May be dropped and called again.
+    pub(super) async fn granted(&mut self) {
+        let Turn::InLine { place, .. } = &mut self.turn else {
+            return std::future::pending().await;
+        };
+        self.turn = place.await.map_or(Turn::None, Turn::Granted);
+    }
+
+    /// When [`Admission::check`] is due.
+    pub(super) fn check_at(&self) -> Option<Instant> {
+        match self.turn {
+            Turn::InLine { check_at, .. } => Some(check_at),
+            Turn::None | Turn::Granted(_) => None,
+        }
+    }
+
+    /// Moves the line on where no acknowledgement does.
+    pub(super) fn check(&mut self, now: Instant) {
+        if let (Turn::InLine { check_at, .. }, Some((_, gate))) = (&mut self.turn, &self.gate) {
+            *check_at = now + CHECK_EVERY;
+            gate.serve(now);
+        }
+    }
+
+    /// For how long the lane has been overloaded.
+    pub(super) fn overloaded_for(&self, now: Instant) -> Duration {
+        let since = || {
+            Some(
+                self.held_since?
+                    .max(self.gate.as_ref()?.1.moving_since(now)?),
+            )
+        };
+        since().map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
+    pub(super) fn count_refused(&self, commands: usize) {
+        let refused = &self.gates.refused;
+        refused.fetch_add(commands as u64, Ordering::Relaxed);
+    }
+}

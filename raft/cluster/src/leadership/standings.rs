@@ -1,0 +1,76 @@
+//! Gathers the input of the leadership [`policy`](super::policy) from what this node knows of the others.
+
+use std::time::Duration;
+
+use accord_consensus::quorum;
+use accord_machine::directory::Avoided;
+use accord_transport::NodeId;
+
+use super::policy;
+use super::policy::Candidate;
+use super::policy::Handicap;
+use crate::context::Context;
+use crate::disk_space;
+
+/// The most severe handicap of a node.
+pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Handicap {
+    if node == ctx.node() && ctx.is_draining() {
+        Handicap::Draining
+    } else if disk_space::is_short(ctx, node) {
+        Handicap::LowDiskSpace
+    } else if ctx.vitals.slowness(node).is_some() {
+        Handicap::Slow
+    } else if ctx.half_linked.contains(node) {
+        Handicap::OneWayLink
+    } else if ctx.clocks.is_wrong(node) {
+        Handicap::WrongClock
+    } else {
+        Handicap::None
+    }
+}
+
+/// Describes the `available` ones of a group's `voters`, in their order.
+pub(crate) fn candidates(ctx: &Context, available: &[NodeId], voters: usize) -> Vec<Candidate> {
+    let is_quick = |node: &&NodeId| ctx.vitals.slowness(**node).is_none();
+    let has_quick_quorum = available.iter().filter(is_quick).count() >= quorum(voters);
+    let candidate = |&node: &NodeId| Candidate {
+        node,
+        handicap: match handicap(ctx, node) {
+            // Every commit waits for a slow node then, whoever leads.
+            Handicap::Slow if !has_quick_quorum => Handicap::None,
+            handicap => handicap,
+        },
+        round_trip: round_trip(ctx, node, available, voters),
+    };
+    available.iter().map(candidate).collect()
+}
+
+/// The nodes that a channel should avoid if it is made now.
+pub(crate) fn avoided(ctx: &Context) -> Avoided {
+    let view = ctx.transport().map(|links| links.alive());
+    // One that only this node has yet to reach is not down.
+    let is_seen =
+        |node| !ctx.is_up(node) && view.as_ref().is_some_and(|view| view.seen_by(node) > 0);
+    let nodes = ctx.nodes().into_iter();
+    let (mut up, down): (Vec<_>, Vec<_>) =
+        nodes.partition(|node| ctx.is_whole(*node) || is_seen(*node));
+    let preferred = policy::preferred(&candidates(ctx, &up, ctx.options.replication));
+    up.retain(|node| !preferred.contains(node));
+    Avoided {
+        down,
+        poor_leaders: up,
+    }
+}
+
+fn round_trip(
+    ctx: &Context,
+    node: NodeId,
+    available: &[NodeId],
+    voters: usize,
+) -> Option<Duration> {
+    let others = available.iter().filter(|other| **other != node);
+    let distances = others.map(|other| ctx.vitals.distance(node, *other));
+    let mut distances = distances.collect::<Option<Vec<_>>>()?;
+    distances.sort_unstable();
+    distances.get(quorum(voters).checked_sub(2)?).copied()
+}

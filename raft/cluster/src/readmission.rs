@@ -1,0 +1,30 @@
+//! Re-admits a follower that a fast-path leader has detached.
+
+use std::sync::Arc;
+
+use accord_transport::NodeId;
+
+use crate::elections::Line;
+use crate::group::GroupHandle;
+use crate::groups::Groups;
+use crate::hibernation::positions;
+
+/// Whether this node leads the group without `node`.
+pub(crate) fn is_detached(group: &GroupHandle, node: NodeId) -> bool {
+    let replica = group.open_replica();
+    replica.is_some_and(|replica| replica.consensus.detached().contains(&node))
+}
+
+/// Asks the node where its log ends, and re-admits it. Falls back to full Raft if that is not possible.
+pub(crate) async fn readmit(groups: Arc<Groups>, group: GroupHandle, node: NodeId) {
+    // Not for all groups at once, any more than elections are.
+    let _turn = groups.elections.turn(Line::Lost).await;
+    let Some(replica) = group.open_replica() else {
+        return;
+    };
+    let last = positions::end_of_log(&group.ctx, node, group.id).await;
+    if !last.is_some_and(|last| replica.consensus.readmit(node, last)) {
+        // A replica that has stopped meanwhile has no follower to catch up.
+        let _ = replica.consensus.fall_back().await;
+    }
+}

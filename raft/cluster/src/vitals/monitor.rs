@@ -1,0 +1,267 @@
+//! The task that measures this node, reports to the others, and resigns while this node is slow.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_consensus::quorum;
+use accord_runtime::pause_until;
+use accord_transport::CallError;
+use accord_transport::NodeId;
+use accord_transport::PING_EVERY;
+use accord_transport::Peer;
+use accord_transport::Traffic;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::gauges::DelayGauge;
+use super::gauges::DiskSampler;
+use super::link::LinkGauge;
+use super::probes;
+use super::probes::Probes;
+use super::report::Report;
+use super::stragglers::Stragglers;
+use super::verdict;
+use super::verdict::Verdict;
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::hibernation::Hibernation;
+use crate::kind;
+use crate::readmission;
+use crate::recovery::state::Recovery;
+
+/// Beats between two reports: about a second.
+const REPORT_BEATS: u32 = 3;
+/// How long a report or a probe may wait for its link and its answer.
+const DEADLINE: Duration = Duration::from_secs(3);
+/// Between the end of a slow node's proposals and the report of its resignation. Its last entries arrive meanwhile,
+/// so that the followers' logs end alike and they can elect on the fast path.
+const RESIGNATION_DELAY: Duration = Duration::from_millis(600);
+/// The flow of probes, which no group has.
+const PROBE_FLOW: u64 = u64::MAX;
+
+struct Monitor {
+    groups: Arc<Groups>,
+    recovery: Arc<Recovery>,
+    hibernation: Arc<Hibernation>,
+    peers: Vec<Peer>,
+    links: BTreeMap<NodeId, LinkGauge>,
+    sampler: DiskSampler,
+    disk: DelayGauge,
+    pauses: DelayGauge,
+    stragglers: Stragglers,
+    probes: Probes,
+    verdict: Verdict,
+    report: Report,
+    measured_at: Instant,
+    resigned_at: Option<Instant>,
+    round_trips: mpsc::Sender<(NodeId, Duration)>,
+    readmitting: Option<JoinHandle<()>>,
+}
+
+/// Runs until the node stops.
+pub(crate) async fn run(
+    groups: Arc<Groups>,
+    recovery: Arc<Recovery>,
+    hibernation: Arc<Hibernation>,
+) {
+    let ctx = Arc::clone(&groups.ctx);
+    let peers = ctx.peers();
+    // More answers than this between two beats come only after a pause, and say nothing of the distance.
+    let (round_trips, mut answered) = mpsc::channel(2 * peers.len().max(1));
+    let mut monitor = Monitor {
+        groups,
+        recovery,
+        hibernation,
+        peers,
+        links: BTreeMap::new(),
+        sampler: DiskSampler::default(),
+        disk: DelayGauge::of_disk(),
+        pauses: DelayGauge::of_pauses(),
+        stragglers: Stragglers::default(),
+        probes: Probes::default(),
+        verdict: Verdict::default(),
+        report: Report::default(),
+        measured_at: Instant::now(),
+        resigned_at: None,
+        round_trips,
+        readmitting: None,
+    };
+    for beat in (0..REPORT_BEATS).cycle() {
+        let due = ctx.next_beat(PING_EVERY);
+        pause_until(due).await;
+        if ctx.is_stopping() {
+            return;
+        }
+        let now = Instant::now();
+        while let Ok((node, round_trip)) = answered.try_recv() {
+            let reverse = ctx
+                .vitals
+                .of(node)
+                .and_then(|it| Some(it.link(ctx.node())?.rate));
+            let link = monitor.links.entry(node).or_default();
+            link.record_round_trip(round_trip, reverse.unwrap_or(0));
+        }
+        monitor.measure_node(&ctx, now.saturating_duration_since(due), now);
+        if beat == 0 {
+            monitor.measure_links(now);
+        }
+        if monitor.judge(&ctx, now) || beat == 0 {
+            monitor.publish(&ctx);
+        }
+        if beat == 0 {
+            monitor.probe(&ctx, now);
+        }
+        monitor.attend_to_resigned_peers(&ctx);
+    }
+}
+
+impl Monitor {
+    fn measure_node(&mut self, ctx: &Context, lateness: Duration, now: Instant) {
+        self.pauses.record(lateness, now);
+        if let Some(delay) = self.sampler.sample(ctx.store.write_progress(), now) {
+            self.disk.record(delay, now);
+        }
+        (self.report.disk, self.report.pauses) = (self.disk.read(now), self.pauses.read(now));
+        self.report.unrecovered = match self.recovery.is_complete() {
+            true => 0,
+            false => self.recovery.groups_left(),
+        };
+    }
+
+    fn measure_links(&mut self, now: Instant) {
+        let period = now - std::mem::replace(&mut self.measured_at, now);
+        let behind = self.stragglers.count(&self.groups.open());
+        self.report.links.clear();
+        for peer in &self.peers {
+            let (node, load) = (peer.node(), peer.take_load());
+            let link = self.links.entry(node).or_default();
+            link.record_load(load.unwrap_or_default(), period);
+            let behind = behind.get(&node).unwrap_or(&0) + self.hibernation.asleep_without(node);
+            self.report
+                .links
+                .extend(load.map(|_| link.report(node, behind)));
+        }
+    }
+
+    /// Updates the verdict. Returns whether the others should get a report at once.
+    fn judge(&mut self, ctx: &Context, now: Instant) -> bool {
+        let reports: Vec<_> = self
+            .peers
+            .iter()
+            .filter_map(|it| ctx.vitals.of(it.node()))
+            .collect();
+        let reports: Vec<&Report> = reports.iter().map(Arc::as_ref).collect();
+        let slowness = self.verdict.update(ctx.node(), &self.report, &reports, now);
+        let resigns = slowness.is_some() && self.is_dispensable(ctx);
+        self.resigned_at = resigns.then(|| self.resigned_at.unwrap_or(now));
+        if resigns != ctx.vitals.has_resigned() {
+            ctx.vitals.set_resigned(resigns);
+            self.groups.all().iter().for_each(|group| group.look());
+        }
+        match slowness {
+            _ if slowness == self.report.slowness => {}
+            Some(slowness) => tracing::warn!("this node is slow: {slowness}"),
+            None => tracing::info!("this node is no longer slow"),
+        }
+        let has_resigned = self
+            .resigned_at
+            .is_some_and(|at| now - at >= RESIGNATION_DELAY);
+        let before = (self.report.slowness, self.report.has_resigned);
+        (self.report.slowness, self.report.has_resigned) = (slowness, has_resigned);
+        before != (slowness, has_resigned)
+    }
+
+    /// Whether every group has a majority that can replace this node. A peer without a report runs an older version,
+    /// which would not.
+    fn is_dispensable(&self, ctx: &Context) -> bool {
+        let is_fit = |peer: &&Peer| {
+            let report = ctx.vitals.of(peer.node());
+            peer.is_whole() && report.is_some_and(|it| it.slowness.is_none())
+        };
+        let unfit = 1 + self.peers.len() - self.peers.iter().filter(is_fit).count();
+        let replicas = ctx.options.replication.min(self.peers.len() + 1);
+        unfit + quorum(replicas) <= replicas
+    }
+
+    fn publish(&self, ctx: &Context) {
+        ctx.vitals.post(ctx.node(), self.report.clone());
+        let body = [self.report.encode()];
+        for peer in &self.peers {
+            let (node, sent_at, round_trips) =
+                (peer.node(), Instant::now(), self.round_trips.clone());
+            let answered = move |answer| {
+                // An older version refuses the request, which takes a round trip too.
+                if let Ok(_) | Err(CallError::Refused(_)) = answer {
+                    let _ = round_trips.try_send((node, sent_at.elapsed()));
+                }
+            };
+            // A node that is down gets the next report.
+            drop(peer.call_then(Traffic::Control, kind::VITALS, &body, DEADLINE, answered));
+        }
+    }
+
+    fn probe(&mut self, ctx: &Context, now: Instant) {
+        let report_of = |node| Some((node, ctx.vitals.of(node)?));
+        let by_node: Vec<_> = ctx.nodes().into_iter().filter_map(report_of).collect();
+        let all: Vec<&Report> = by_node.iter().map(|(_, report)| report.as_ref()).collect();
+        let bottlenecks = by_node
+            .iter()
+            .flat_map(|(node, own)| verdict::bottlenecks(*node, own, &all));
+        let Some(rate) = self.probes.due(bottlenecks.map(|it| it.rate), now) else {
+            return;
+        };
+        for peer in &self.peers {
+            if let Some(bytes) = self
+                .links
+                .get(&peer.node())
+                .and_then(|it| it.probe_bytes(rate))
+            {
+                let body = [Bytes::from(vec![0; bytes.min(probes::BYTES_MAX)])];
+                // The link measures it; the answer says nothing.
+                drop(peer.call_then(
+                    Traffic::Bulk(PROBE_FLOW),
+                    kind::PROBE,
+                    &body,
+                    DEADLINE,
+                    drop,
+                ));
+            }
+        }
+    }
+
+    /// Ends resignations whose report has expired, and re-admits resigned nodes to the groups that were elected
+    /// without their votes.
+    fn attend_to_resigned_peers(&mut self, ctx: &Context) {
+        let mut resigned = Vec::new();
+        for peer in self.peers.iter().filter(|peer| peer.has_resigned()) {
+            match ctx.vitals.of(peer.node()) {
+                None => drop(peer.set_resigned(false)),
+                Some(_) => resigned.extend(peer.is_whole().then(|| peer.node())),
+            }
+        }
+        let is_idle = self
+            .readmitting
+            .as_ref()
+            .is_none_or(JoinHandle::is_finished);
+        if resigned.is_empty() || !is_idle {
+            return;
+        }
+        let mut tasks = Vec::new();
+        for group in self.groups.open() {
+            let detached = resigned
+                .iter()
+                .filter(|node| readmission::is_detached(&group, **node));
+            let readmit = |node: &NodeId| {
+                readmission::readmit(Arc::clone(&self.groups), group.clone(), *node)
+            };
+            tasks.extend(detached.map(readmit));
+        }
+        self.readmitting = Some(tokio::spawn(
+            futures_util::future::join_all(tasks).map(drop),
+        ));
+    }
+}

@@ -1,0 +1,213 @@
+//! One stream of openraft's append requests to one follower.
+//!
+//! Requests leave as they come and answers are handed back in order, so a follower's fsync overlaps the next request.
+//! The stream ends at the first answer that is not a full success, since what was sent behind it no longer fits.
+//!
+//! openraft searches for the end of a follower's log by sending entries, most of which are refused or already there.
+//! So before a large request the pipeline asks with empty ones, and sends only what is missing.
+
+use std::collections::VecDeque;
+
+use accord_transport::Call;
+use accord_transport::Peer;
+use accord_transport::Traffic;
+use futures_util::Stream;
+use futures_util::StreamExt;
+use openraft::errors::RPCError;
+use openraft::raft::AppendEntriesResponse;
+use openraft::raft::StreamAppendError;
+use openraft::raft::StreamAppendResult;
+
+use super::network::rpc_error;
+use super::network::unreachable;
+use super::types::LogId;
+use super::types::TypeConfig;
+use super::wire;
+use super::wire::AppendRequest;
+use crate::kind;
+use crate::kind::REPLICATION_DEADLINE;
+
+/// Requests in flight: enough to cover the delay of a disk and a network, few enough to bound what a broken link
+/// makes the leader send again.
+const REQUESTS_MAX: usize = 32;
+/// Bytes of them.
+const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// A smaller request costs less than the round trip that could save it.
+const UNPROBED_BYTES_MAX: usize = 4 * 1024;
+/// The intervals into which probes divide a request. At most one of them is sent in vain.
+const PROBE_INTERVALS: usize = 16;
+
+pub(super) type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+pub(super) struct Pipeline<S> {
+    group: u64,
+    peer: Peer,
+    /// `None` once it has ended.
+    input: Option<S>,
+    sent: VecDeque<Sent>,
+    /// The follower has taken entries of this stream, so it needs all that follow.
+    is_matched: bool,
+}
+
+/// An append request in flight.
+pub(super) struct Sent {
+    call: Call,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+    bytes: usize,
+}
+
+impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
+    pub(super) fn new(group: u64, peer: Peer, input: S) -> Self {
+        Pipeline {
+            group,
+            peer,
+            input: Some(input),
+            sent: VecDeque::new(),
+            is_matched: false,
+        }
+    }
+
+    pub(super) fn answers(self) -> impl Stream<Item = Answer> {
+        futures_util::stream::unfold(self, |mut pipeline| async {
+            Some((pipeline.next().await?, pipeline))
+        })
+    }
+
+    async fn next(&mut self) -> Option<Answer> {
+        loop {
+            let may_send = self.may_send();
+            let (input, first) = (self.input.as_mut(), self.sent.front_mut());
+            let request = tokio::select! {
+                biased;
+                Some(request) = async { Some(input?.next().await) }, if may_send => request,
+                Some(answer) = async { Some(first?.answer().await) } => {
+                    let last = self.sent.pop_front()?.last;
+                    self.is_matched = true;
+                    return Some(self.end_unless_matched(answer, last));
+                }
+                else => return None,
+            };
+            let Some(request) = request else {
+                self.input = None;
+                continue;
+            };
+            let last = last_of(&request);
+            if let Some(answer) = self.send(request).await {
+                return Some(self.end_unless_matched(answer, last));
+            }
+        }
+    }
+
+    /// One request may always be in flight. More follow once the follower has taken one, unless the link is congested.
+    fn may_send(&self) -> bool {
+        let bytes: usize = self.sent.iter().map(|sent| sent.bytes).sum();
+        self.sent.is_empty()
+            || self.is_matched
+                && self.sent.len() < REQUESTS_MAX
+                && bytes < BYTES_MAX
+                && !self.peer.is_congested()
+    }
+
+    /// Sends what the follower lacks of the request. Returns the answer if probes have brought it already.
+    async fn send(&mut self, mut request: AppendRequest) -> Option<Answer> {
+        let bytes = wire::payload_bytes(&request);
+        let is_large = bytes > UNPROBED_BYTES_MAX;
+        if is_large && !self.is_matched {
+            match probe(self.group, &self.peer, &request).await {
+                Ok(held) if held == request.entries.len() => {
+                    return Some(Ok(Ok(last_of(&request))));
+                }
+                Ok(held) => {
+                    request.prev_log_id = id_before(&request, held);
+                    request.entries.drain(..held);
+                }
+                Err(answer) => return Some(answer),
+            }
+        }
+        // No client waits for entries that are committed already.
+        let is_catch_up = is_large && last_of(&request) <= request.leader_commit;
+        let (traffic, _turn) = match is_catch_up {
+            true => (Traffic::Bulk(self.group), Some(self.peer.bulk_turn().await)),
+            false => (Traffic::Live(self.group), None),
+        };
+        let sent = Sent::new(self.group, &self.peer, traffic, request);
+        self.sent.push_back(sent);
+        None
+    }
+
+    fn end_unless_matched(&mut self, answer: Answer, last: Option<LogId>) -> Answer {
+        if !matches!(&answer, Ok(Ok(matching)) if *matching == last) {
+            self.input = None;
+            // Withdraws the requests that still wait for the link.
+            self.sent.clear();
+        }
+        answer
+    }
+}
+
+/// Finds out how many of the request's entries the follower holds at least.
+///
+/// # Errors
+/// The answer to the request itself, if the follower would not take it.
+async fn probe(group: u64, peer: &Peer, request: &AppendRequest) -> Result<usize, Answer> {
+    let count = request.entries.len();
+    let points = (0..count).step_by(count.div_ceil(PROBE_INTERVALS));
+    // In the group's flow: behind whatever an earlier stream, or the fast path, still has in flight.
+    let probes = points.chain([count]).map(|held| {
+        let empty = AppendRequest {
+            vote: request.vote,
+            prev_log_id: id_before(request, held),
+            leader_commit: request.leader_commit,
+            entries: Vec::new(),
+        };
+        (held, Sent::new(group, peer, Traffic::Live(group), empty))
+    });
+    let mut known = 0;
+    for (held, mut sent) in probes.collect::<Vec<_>>() {
+        match sent.answer().await {
+            Ok(Ok(matching)) if matching == sent.last => known = held,
+            Ok(Err(StreamAppendError::Conflict(_))) if held > 0 => break,
+            answer => return Err(answer),
+        }
+    }
+    Ok(known)
+}
+
+/// The id that precedes the entry at this place of the request.
+fn id_before(request: &AppendRequest, place: usize) -> Option<LogId> {
+    let before = request.entries[..place].last();
+    before.map(|entry| entry.log_id).or(request.prev_log_id)
+}
+
+fn last_of(request: &AppendRequest) -> Option<LogId> {
+    id_before(request, request.entries.len())
+}
+
+impl Sent {
+    pub(super) fn new(group: u64, peer: &Peer, traffic: Traffic, request: AppendRequest) -> Sent {
+        let (prev, last) = (request.prev_log_id, last_of(&request));
+        let bytes = wire::payload_bytes(&request);
+        let parts = wire::encode_append(group, request);
+        Sent {
+            call: peer.call_parts(traffic, kind::APPEND, &parts, REPLICATION_DEADLINE),
+            prev,
+            last,
+            bytes,
+        }
+    }
+
+    /// May be dropped and called again until it has returned.
+    pub(super) async fn answer(&mut self) -> Answer {
+        let body = (&mut self.call).await.map_err(rpc_error)?;
+        match wire::decode_appended(&body).map_err(|error| unreachable(&error.to_string()))? {
+            AppendEntriesResponse::Success => Ok(Ok(self.last)),
+            AppendEntriesResponse::PartialSuccess(matching) => Ok(Ok(matching)),
+            AppendEntriesResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
+            AppendEntriesResponse::Conflict => match self.prev {
+                Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
+                None => Err(unreachable("a conflict at the beginning of the log")),
+            },
+        }
+    }
+}
