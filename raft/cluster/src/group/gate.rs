@@ -19,7 +19,8 @@ const LIMITS: WindowLimits = WindowLimits {
     bytes_min: 64 * 1024,
     // Far above what a busy cluster needs to gather entries, far below the time that clients wait.
     slack: Duration::from_millis(300),
-    base_max: Duration::from_secs(1),
+    // So the longest span is 1.3 s, and a post that has waited half of the request timeout is still in time.
+    base_max: Duration::from_millis(500),
 };
 /// A window holds at least so many parts, so that forwarding and replication overlap.
 const PARTS_MIN: usize = 4;

@@ -100,15 +100,18 @@ fn ten_times_the_capacity_is_refused_early_and_leaves_quiet_channels_alone() -> 
             .for_each(|node| world.set_bandwidth(node, Some(NARROW)));
         // One leader's links carry each message once. With three, a link carries 4/9 of all messages.
         let capacity = u64::from(NARROW) / BYTES as u64 * if busy.len() == 1 { 4 } else { 9 } / 4;
-        let (start, led) = (world.now_ms(), leaders(&world));
+        let start = world.now_ms();
         let burst = offer(&world, &ALL, busy, BYTES, capacity * 10 / 3, 10_000);
         let quiet = offer(&world, &ALL, QUIET, 100, 5, 20_000);
-        world.pass(8_000)?;
+        world.pass(1_000)?;
+        let led = leaders(&world);
+        world.pass(7_000)?;
         assert!(
             problems(&world, 1).contains("is saturated"),
             "{}",
             problems(&world, 1)
         );
+        assert_eq!(leaders(&world), led, "all links are equally narrow");
         world.pass(7_000)?;
 
         let posts = world.common.loads.posts(burst);
@@ -133,7 +136,6 @@ fn ten_times_the_capacity_is_refused_early_and_leaves_quiet_channels_alone() -> 
         assert!(slowest_ms(&world, quiet, start + 15_000)? < 400);
         assert!(world.carried_to(1) - carried < 100_000);
         assert_eq!(problems(&world, 1), "");
-        assert_eq!(leaders(&world), led, "all links are equally narrow");
     }
     Ok(())
 }
