@@ -135,7 +135,7 @@ impl Access {
             tokio::join!(
                 self.keyring.refresh(),
                 self.changes.follow(&self.node),
-                prepare_for_rules(&self.node, &self.has_caught_up)
+                catch_up_with_rules(&self.node, &self.has_caught_up)
             );
         }
     }
@@ -157,17 +157,14 @@ impl Access {
     }
 }
 
-/// A cluster without a server has no upgrade to take back. Its level rises at once, or its first ban would need all
-/// nodes to be up.
-async fn prepare_for_rules(node: &Node, has_caught_up: &AtomicBool) {
-    loop {
-        let first = node.servers(Consistency::Linearizable, None, 1).await;
-        has_caught_up.fetch_or(first.is_ok(), Ordering::Release);
-        if let Ok(first) = first
-            && (!first.items.is_empty() || node.raise_feature_level().await.is_ok())
-        {
-            return;
-        }
+/// Sets `has_caught_up` once this node's copy of the directory has been current.
+async fn catch_up_with_rules(node: &Node, has_caught_up: &AtomicBool) {
+    while node
+        .servers(Consistency::Linearizable, None, 1)
+        .await
+        .is_err()
+    {
         tokio::time::sleep_until(node.next_beat()).await;
     }
+    has_caught_up.store(true, Ordering::Release);
 }
