@@ -31,6 +31,7 @@ mod disk;
 mod eras;
 mod events;
 mod fast_path;
+mod formats;
 mod full_disk;
 mod hangup;
 mod hibernation;

@@ -185,21 +185,15 @@ impl Operator<'_> {
         Ok(level)
     }
 
-    /// The old program must not serve any more, and must leave the node's data usable.
+    /// The old program must refuse to start, and must leave the node's data usable.
     async fn check_refused(&self, old: &Path, new: &Path) -> Result<(), Failure> {
         let node = 1;
         self.cluster.stop(node, STOPS_WITHIN).await?;
         self.cluster.start_program(node, old)?;
-        let ended = self
-            .cluster
+        self.cluster
             .wait_ended(node, Instant::now(), SERVES_WITHIN)
-            .await;
-        let api = self.cluster.api(node);
-        if ended.is_err() && api.post(&self.probes[0], "probe", "old").await.is_ok() {
-            return Err("the old program took a write after the finalization".into());
-        }
+            .await?;
         (self.say)("the old program is refused");
-        self.cluster.kill(node)?;
         self.cluster.start_program(node, new)?;
         Ok(self.cluster.wait_ready(node).await?)
     }
