@@ -27,6 +27,8 @@ use crate::data_owner;
 use crate::listen::address;
 use crate::logging;
 use crate::logging::LogFormat;
+use crate::probe::Probe;
+use crate::rejoin::consult;
 use crate::target::Target;
 use crate::tls::Tls;
 
@@ -39,6 +41,7 @@ const COUNTED_MAX: usize = 100;
 pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
     let (config, own) = target.load()?;
     let tls = Tls::load(&config.tls, &own)?;
+    let probe = Probe::new(&config);
     data_owner::assume(&own.data_dir)?;
     if !check_data_dir(&own.data_dir, &config.cluster, own.id)? {
         return Err(RecoverError::Nothing(own.data_dir).into());
@@ -49,6 +52,11 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
         .enable_all()
         .build()?;
     let result = runtime.block_on(async {
+        let others: Vec<_> = config.nodes.iter().filter(|it| it.id != own.id).collect();
+        if let Some(witness) = consult::connected_to(&probe, &others, &config.cluster, own.id).await {
+            let id = own.id;
+            return Err(format!("node {witness} is connected to node {id}. Stop node {id}, and only this node, first").into());
+        }
         let node = start(&config, &own, &tls).await?;
         let result = repair(&node, yes).await;
         node.drain().await;

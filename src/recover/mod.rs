@@ -41,9 +41,6 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let (config, own) = options.target.load()?;
     let others: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
     let others: Vec<u64> = others.into_iter().filter(|other| *other != node).collect();
-    if others.is_empty() {
-        return Err("a cluster of one node has no other copy: there is nothing to decide".into());
-    }
     let probe = Probe::new(&config);
     data_owner::assume(&own.data_dir)?;
     refuse_while_serving(&probe, &config.nodes, node)?;
@@ -55,24 +52,35 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     })?;
     let dir = own.data_dir.display();
     println!("{}", described(copy.inventory(), node, &dir.to_string()));
-    let listed: Vec<_> = others.iter().map(u64::to_string).collect();
-    let listed = listed.join(", ");
-    println!(
-        "\nIf you go on, this copy is the only one that counts. What the nodes {listed} hold and this one \
-         does not is lost, and they are refused until each has given up its data with `accord rejoin`. Go on \
-         only if they cannot be brought back: a majority that still has its data needs no recovery."
-    );
+    println!("\n{}", consequence(&others));
     if !options.yes {
         confirm()?;
         refuse_while_serving(&probe, &config.nodes, node)?;
     }
     copy.begin()?;
     let config = options.target.file.config.display();
-    println!(
-        "\nDone. Next: `accord serve --config {config} --node {node}` here, and on each other node `accord rejoin \
-         --config {config} --node N`, then `accord serve`. The cluster takes writes when a majority is there."
-    );
+    let rejoins = match others.is_empty() {
+        true => String::new(),
+        false => format!(
+            " here, and on each other node `accord rejoin --config {config} --node N`, then `accord serve`. The \
+             cluster takes writes when a majority is there"
+        ),
+    };
+    println!("\nDone. Next: `accord serve --config {config} --node {node}`{rejoins}.");
     Ok(())
+}
+
+fn consequence(others: &[u64]) -> String {
+    if others.is_empty() {
+        return "If you go on, a new era begins: listeners are told that sequence numbers may be reused.".into();
+    }
+    let listed: Vec<_> = others.iter().map(u64::to_string).collect();
+    format!(
+        "If you go on, this copy is the only one that counts. What the nodes {} hold and this one does not is \
+         lost, and they are refused until each has given up its data with `accord rejoin`. Go on only if they \
+         cannot be brought back: a majority that still has its data needs no recovery.",
+        listed.join(", ")
+    )
 }
 
 /// Fails if another node is ready, which it is only while it sees a majority and a leader of the directory.

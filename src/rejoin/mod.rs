@@ -1,6 +1,6 @@
 //! `accord rejoin`: what an operator gives for a node whose data is damaged or lost.
 
-mod consult;
+pub mod consult;
 
 use accord_raft::Holding;
 use accord_raft::OldData;
@@ -32,7 +32,7 @@ pub struct Options {
 enum RejoinError {
     #[error(
         "node {node} is the only one of its cluster: there is nobody to copy its data from. \
-         Restore the directory from a backup, or remove it to begin anew"
+         Restore the directory from a backup and run `accord recover`, or remove it to begin anew"
     )]
     Alone { node: u64 },
     #[error(
@@ -70,12 +70,15 @@ fn read_holdings(
     };
     match holdings(&own.data_dir, &config.cluster, own.id, asked_max) {
         // Damaged, which is what this command is for.
-        Err(
-            StartError::Read(_)
-            | StartError::Storage(
-                OpenError::Damaged { .. } | OpenError::Engine { .. } | OpenError::Io { .. },
-            ),
-        ) => Ok(Some(Vec::new())),
+        Err(StartError::Read(_) | StartError::Storage(OpenError::Damaged { .. })) => {
+            Ok(Some(Vec::new()))
+        }
+        // The store may be sound, as when the disk is full, and hold the only copy of a channel.
+        Err(StartError::Storage(OpenError::Engine { .. } | OpenError::Io { .. }))
+            if !options.delete =>
+        {
+            Ok(Some(Vec::new()))
+        }
         read => read,
     }
 }

@@ -6,7 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use accord_jepsen::{ChannelRef, Cluster, ClusterOptions, Message, post_until_acknowledged};
+use accord_jepsen::{
+    ChannelRef, Cluster, ClusterOptions, Message, post_until_acknowledged, wait_until,
+};
 
 use crate::copies::{back_up, beside, copy};
 use crate::rejoin::{assert_rejoined, ended_with, said, wait_equal, wait_log};
@@ -210,6 +212,63 @@ fn a_restore_drill_does_not_stop_the_cluster() {
         cluster.stop(2, SOON).await.unwrap();
         cluster.restart(2).await.unwrap();
         assert!(cluster.ids().iter().all(|node| cluster.is_running(*node)));
+    });
+}
+
+#[test]
+fn a_rejoining_node_drops_its_link_to_a_node_of_the_old_era() {
+    run(180, async {
+        let cluster = own_cluster(3).await;
+        let (channel, ..) = filled_channel(&cluster).await;
+        cluster.kill_all().unwrap();
+        assert_done(&cluster.run_command(1, "recover", &["--yes"]).unwrap());
+        lose_disks(&cluster, &[2]);
+        rejoin_and_start(&cluster, &[2]);
+        // Node 3 was only thought dead, and meets node 2 before that knows of the recovery.
+        let links = || cluster.log(3).matches("link to peer is up").count();
+        let before = links();
+        cluster.start_node(3).unwrap();
+        let linked = wait_until("a link to node 2", SOON, || async {
+            (links() > before)
+                .then_some(())
+                .ok_or_else(|| cluster.log(3))
+        });
+        linked.await.unwrap();
+        cluster.start_node(1).unwrap();
+        assert_eq!(ended_with(&cluster, 3).await, Some(70));
+        fill(&cluster.apis(&[1, 2]), &channel, "after", 3).await;
+    });
+}
+
+#[test]
+fn a_copy_that_rejoins_elsewhere_does_not_lock_the_running_node_out() {
+    run(180, async {
+        let cluster = own_cluster(3).await;
+        let (channel, ..) = filled_channel(&cluster).await;
+        // Its file has the real peer addresses of nodes 1 and 2, but other client ports.
+        let drill = beside(&cluster, 3, &[1, 2]);
+        rejoin_and_start(&drill, &[3]);
+        for node in [1, 2] {
+            wait_log(&cluster, node, "still runs at its configured address").await;
+        }
+        drill.kill(3).unwrap();
+        cluster.stop(3, SOON).await.unwrap();
+        cluster.restart(3).await.unwrap();
+        fill(&cluster.apis(&[3]), &channel, "after", 3).await;
+    });
+}
+
+#[test]
+fn a_single_node_can_begin_a_new_era() {
+    run(120, async {
+        let cluster = cluster_of(1, 1).await;
+        let channel = cluster.api(1).new_channel().await.unwrap();
+        let before = era(&cluster, &channel).await;
+        cluster.stop(1, SOON).await.unwrap();
+        assert_done(&cluster.run_command(1, "recover", &["--yes"]).unwrap());
+        cluster.restart(1).await.unwrap();
+        assert_ne!(era(&cluster, &channel).await, before);
+        fill(&cluster.apis(&[1]), &channel, "after", 3).await;
     });
 }
 

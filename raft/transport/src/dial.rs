@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use accord_runtime::{self as edge, TcpStream};
 use tokio::time::Instant;
@@ -105,6 +106,7 @@ async fn tend(
         stream,
     );
     let mut link = pin!(link.ended());
+    let reconnections = shared.reconnections.load(Ordering::SeqCst);
     let introduced = tokio::select! {
         introduced = introduce(shared, peer.node, &mailbox) => introduced.map_err(|why| {
             Failure::Ours(Refusal::new(Reason::OtherIdentity, why.to_string()))
@@ -117,7 +119,7 @@ async fn tend(
         return false;
     }
     peer.went_up(Arc::clone(&mailbox));
-    if shared.is_stopped() {
+    if shared.is_stopped() || shared.reconnections.load(Ordering::SeqCst) != reconnections {
         mailbox.close();
     }
     shared.counters.connects.add(1);

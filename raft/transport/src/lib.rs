@@ -52,6 +52,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -267,6 +268,12 @@ impl Transport {
         self.shared.alive_changes.subscribe()
     }
 
+    /// Closes every connection, also those that are being introduced, so that all nodes are judged again.
+    pub fn reconnect(&self) {
+        self.shared.reconnections.fetch_add(1, Ordering::SeqCst);
+        self.shared.each_mailbox(|mailbox| mailbox.close());
+    }
+
     pub fn stats(&self) -> TransportStats {
         self.shared.counters.read()
     }
@@ -301,6 +308,8 @@ struct Shared {
     counters: Counters,
     warnings: Mutex<LogLimit>,
     stopped: watch::Sender<bool>,
+    /// Counts the calls of [`Transport::reconnect`].
+    reconnections: AtomicU64,
 }
 
 impl Shared {
@@ -319,6 +328,7 @@ impl Shared {
             counters: Counters::default(),
             warnings: Mutex::default(),
             stopped: watch::Sender::new(false),
+            reconnections: AtomicU64::new(0),
         }
     }
 

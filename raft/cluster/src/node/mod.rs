@@ -329,6 +329,9 @@ impl Node {
         if self.ctx().is_draining() {
             return Err(WriteError::Stopping);
         }
+        if self.services().witness.is_left_behind() {
+            return Err(WriteError::NoLeader);
+        }
         group.admit()
     }
 

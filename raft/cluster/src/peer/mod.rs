@@ -191,6 +191,11 @@ impl Service for PeerService {
         let known = known.as_deref().map(Disk::decode).transpose()?;
         match disk.judged(node, known)? {
             Admitted::Known => Ok(()),
+            // A copy that was told to rejoin elsewhere must not lock the running node out.
+            Admitted::New if known.is_some() && ctx.is_up(node) => Err(format!(
+                "node {node} still runs at its configured address, with another disk"
+            )
+            .into()),
             Admitted::New => {
                 if known.is_some() {
                     tracing::warn!(

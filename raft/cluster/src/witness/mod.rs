@@ -33,6 +33,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_machine::directory::FIRST_LEVEL;
 use accord_runtime::lock::lock;
@@ -139,6 +140,8 @@ pub(crate) struct Witness {
     era: Mutex<Era>,
     /// The eras that other nodes have last claimed at their configured addresses.
     claims: Mutex<BTreeMap<NodeId, Era>>,
+    /// One of them is later than this node's.
+    is_superseded: AtomicBool,
     pub(crate) repairs: Repairs,
     /// Wakes the task that sends repairs to the nodes that lack them.
     repairs_changed: Notify,
@@ -213,6 +216,7 @@ impl Witness {
             is_new: store.position(DIRECTORY)?.last.is_none() && recovery.is_complete(),
             era: Mutex::new(era),
             claims: Mutex::default(),
+            is_superseded: AtomicBool::new(false),
             repairs: Repairs::load(store, era)?,
             repairs_changed: Notify::new(),
             level: AtomicU32::new(FIRST_LEVEL),
@@ -235,6 +239,17 @@ impl Witness {
 
     fn era(&self) -> Era {
         *lock(&self.era)
+    }
+
+    /// Whether a later era has begun, and this node's era has no majority. A rejoin would discard what it acknowledges.
+    pub(crate) fn is_left_behind(&self) -> bool {
+        let up = || {
+            self.others
+                .iter()
+                .filter(|node| self.ctx.is_up(**node))
+                .count()
+        };
+        self.is_superseded.load(Ordering::Relaxed) && 1 + up() < quorum(1 + self.others.len())
     }
 
     /// Lists the current disk of this node and of every other node that is known.
@@ -476,6 +491,11 @@ impl Witness {
             *lock(&self.era) = said.era;
             self.repairs.forget_all();
             self.look_at_strangers();
+            // The nodes that were met so far are of the old era, and must not replicate to this one.
+            self.met.send_modify(BTreeMap::clear);
+            if let Some(links) = self.ctx.transport() {
+                links.reconnect();
+            }
         }
         let ours = self.era();
         let mut claims = lock(&self.claims);
@@ -484,6 +504,8 @@ impl Witness {
             false => claims.remove(&node),
         };
         let claims: Vec<Era> = claims.values().copied().collect();
+        let is_superseded = claims.iter().any(|era| *era > ours);
+        self.is_superseded.store(is_superseded, Ordering::Relaxed);
         match era::outvoted(ours, &claims, self.others.len() + 1) {
             None => Ok(()),
             Some(Outvoted::ByLater) => Err(Refusal::Outvoted(of_earlier_era(self.node))),
