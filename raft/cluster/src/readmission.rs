@@ -1,12 +1,8 @@
 //! Re-admits a follower that a fast-path leader has detached.
 
-use std::sync::Arc;
-
 use accord_transport::NodeId;
 
-use crate::elections::Line;
 use crate::group::GroupHandle;
-use crate::groups::Groups;
 use crate::hibernation::positions;
 
 /// Whether this node leads the group without `node`.
@@ -16,9 +12,7 @@ pub(crate) fn is_detached(group: &GroupHandle, node: NodeId) -> bool {
 }
 
 /// Asks the node where its log ends, and re-admits it. Falls back to full Raft if that is not possible.
-pub(crate) async fn readmit(groups: Arc<Groups>, group: GroupHandle, node: NodeId) {
-    // Not for all groups at once, any more than elections are.
-    let _turn = groups.elections.turn(Line::Lost).await;
+pub(crate) async fn readmit(group: GroupHandle, node: NodeId) {
     let Some(replica) = group.open_replica() else {
         return;
     };

@@ -29,6 +29,7 @@ use crate::group::Replica;
 /// Begins a simulation on this thread, those of the crates below included.
 pub fn begin(seed: u64) {
     accord_runtime::sim::begin(seed);
+    accord_runtime::shaped::reset();
     accord_consensus::sim::begin();
 }
 

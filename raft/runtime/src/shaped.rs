@@ -38,7 +38,8 @@ thread_local! {
     static LINKS: RefCell<BTreeMap<(IpAddr, IpAddr), Link>> = RefCell::default();
 }
 
-pub(crate) fn reset() {
+/// Forgets all links, at the start of a simulation.
+pub fn reset() {
     LINKS.take();
 }
 

@@ -34,7 +34,6 @@ pub fn begin(seed: u64) {
     CLOCKS.set(Clocks::default());
     REPORTS.take();
     STUTTERS.take();
-    crate::shaped::reset();
 }
 
 /// Says that the runtime which this is called on is `node`'s.

@@ -126,7 +126,8 @@ impl Gate {
             let mut state = lock(&self.0);
             let window = state.size(now);
             let share = window / state.line.len().max(PARTS_MIN);
-            if state.total() >= window {
+            // The reserves refill past the line, and must not starve it.
+            if state.total() >= window && state.used(Pool::Window) >= window / PARTS_MIN {
                 return;
             }
             let Some((demand, lane)) = state.line.pop_front() else {
@@ -282,6 +283,20 @@ mod tests {
         let (single, _) = fill(&gate, quiet(8_192));
         let (small, _) = fill(&gate, quiet(128));
         assert_eq!((single.len(), small.len()), (8, 1_024));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_reserves_do_not_starve_the_line() {
+        let gate = Gate::new(Instant::now());
+        let (busy, mut place) = fill(&gate, BUSY);
+        let small = Demand {
+            first: 128,
+            waiting: 128,
+            in_flight: 0,
+        };
+        let _small = fill(&gate, small);
+        drop(busy);
+        assert!(place.try_recv().is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -128,6 +128,15 @@ impl Groups {
         Ok(page(found, limit.min(PAGE_MAX)))
     }
 
+    /// The number of channels, and of their replicas on all nodes. `None` while the directory cannot be read.
+    pub(crate) fn channels_and_replicas(&self) -> Option<(u64, u64)> {
+        let replica = self.directory().open_replica()?;
+        // Every number was given to a channel, from 1 on.
+        let channels = directory::next_group(&replica.rows).ok()? - 1;
+        let nodes = directory::nodes(&replica.rows).ok()?;
+        Some((channels, nodes.iter().map(|node| node.channels).sum()))
+    }
+
     /// Whether the directory knows the configured nodes already.
     pub(crate) fn knows_nodes(&self) -> bool {
         let Some(replica) = self.directory().open_replica() else {

@@ -21,6 +21,8 @@ use crate::groups::Groups;
 
 /// How long the same replica is asked to lead, in milliseconds.
 const TURN_MS: u64 = 1_000;
+/// Between two scans of the groups that this node leads.
+const SCAN_EVERY: Duration = PING_EVERY.saturating_mul(3);
 /// Transfers at the same time: each starts openraft on all replicas of its group.
 const TRANSFERS_MAX: usize = 16;
 /// The followers of a slow node replace it without its disk and without openraft. It leaves that to them for so long.
@@ -47,7 +49,8 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
         if is_due {
             transfer_all(&groups, handicap).await;
         }
-        tokio::time::sleep_until(ctx.next_beat(PING_EVERY)).await;
+        let pause = if is_due { SCAN_EVERY } else { PING_EVERY };
+        tokio::time::sleep_until(ctx.next_beat(pause)).await;
     }
 }
 
@@ -100,10 +103,14 @@ async fn transfer(group: GroupHandle) -> bool {
         if !leads(&group) || group.ctx.is_draining() {
             return true;
         }
-        // After the first request openraft takes no writes of this leader: any other replica is better now.
-        let mut others = available(&group);
+        // After the first request openraft takes no writes of this leader. So all replicas that can take over at once
+        // are asked in turn now, whatever the policy says.
+        let (mut others, behind) = (available(&group), replica.consensus.behind());
         others.retain(|node| *node != group.ctx.node());
-        if !hand_over(&group).await && !ask(&group, others).await {
+        if others.iter().any(|node| !behind.contains(node)) {
+            others.retain(|node| !behind.contains(node));
+        }
+        if !ask(&group, others).await {
             return false;
         }
     }
@@ -132,12 +139,12 @@ fn successors(group: &Group) -> Vec<NodeId> {
         return Vec::new();
     };
     let leader = others.remove(place);
-    // Writes would wait until such a successor has caught up. Only a handicap can be worth that.
+    // Writes would wait until such a successor has caught up. That is worth it only if this node cannot go on.
     let behind = replica.consensus.behind();
     let mut current = others.clone();
     current.retain(|it| !behind.contains(&it.node));
     match policy::successors(leader, &current) {
-        none if none.is_empty() && leader.handicap > Handicap::None => {
+        none if none.is_empty() && leader.handicap >= Handicap::LowDiskSpace => {
             policy::successors(leader, &others)
         }
         successors => successors,

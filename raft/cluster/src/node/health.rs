@@ -100,15 +100,9 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
 
 /// Channels keep the replicas that they were made with, whatever the configuration says since.
 pub(super) fn other_replication(services: &Services) -> Option<String> {
-    let directory = services.groups.directory().open_replica()?;
-    // Every number was given to a channel, from 1 on.
-    let channels = directory::next_group(&directory.rows).ok()? - 1;
+    let (channels, held) = services.groups.channels_and_replicas()?;
     let replication = services.ctx.options.replication;
     let copies = channels * u64::try_from(replication).ok()?;
-    let held: u64 = channels_by_node(services)
-        .iter()
-        .map(|(_, held)| held)
-        .sum();
     (copies != held).then(|| {
         format!(
             "there are {held} replicas of {channels} channels, and not {replication} of each: cluster.replication \

@@ -25,7 +25,12 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
             continue;
         };
         if readmission::is_detached(&group, node) {
-            tokio::spawn(readmission::readmit(Arc::clone(groups), group, node));
+            // Not for all groups at once, any more than elections are.
+            let elections = Arc::clone(&groups.elections);
+            tokio::spawn(async move {
+                let _turn = elections.turn(Line::Lost).await;
+                readmission::readmit(group, node).await;
+            });
             continue;
         }
         let leader = replica.consensus.leadership().confirmed();

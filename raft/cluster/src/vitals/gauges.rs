@@ -50,7 +50,7 @@ impl DelayGauge {
             .samples
             .iter()
             .filter(|(at, _)| now - *at < SAMPLE_AGE_MAX);
-        let mut delays: Vec<u32> = recent.map(|(_, delay)| micros(*delay)).collect();
+        let mut delays: Vec<u32> = recent.map(|(_, delay)| micros(*delay).max(1)).collect();
         let latest_us = delays.last().copied().unwrap_or(0);
         delays.sort_unstable();
         Delay {

@@ -12,7 +12,7 @@ use accord_transport::PING_EVERY;
 use accord_transport::Peer;
 use accord_transport::Traffic;
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -40,6 +40,8 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// Between the end of a slow node's proposals and the report of its resignation. Its last entries arrive meanwhile,
 /// so that the followers' logs end alike and they can elect on the fast path.
 const RESIGNATION_DELAY: Duration = Duration::from_millis(600);
+/// Re-admissions of resigned nodes at the same time. They take no turns from elections: such a node answers slowly.
+const READMISSIONS_MAX: usize = 16;
 /// The flow of probes, which no group has.
 const PROBE_FLOW: u64 = u64::MAX;
 
@@ -178,13 +180,25 @@ impl Monitor {
     /// Whether every group has a majority that can replace this node. A peer without a report runs an older version,
     /// which would not.
     fn is_dispensable(&self, ctx: &Context) -> bool {
-        let is_fit = |peer: &&Peer| {
-            let report = ctx.vitals.of(peer.node());
-            peer.is_whole() && report.is_some_and(|it| it.slowness.is_none())
+        let fit_report = |peer: &Peer| {
+            let report = ctx.vitals.of(peer.node())?;
+            (peer.is_whole() && report.slowness.is_none()).then(|| (peer.node(), report))
         };
-        let unfit = 1 + self.peers.len() - self.peers.iter().filter(is_fit).count();
+        let fit: Vec<_> = self.peers.iter().filter_map(fit_report).collect();
+        let are_linked = fit.iter().all(|(node, report)| {
+            fit.iter()
+                .all(|(other, _)| other == node || report.link(*other).is_some())
+        });
+        let unfit = 1 + self.peers.len() - fit.len();
         let replicas = ctx.options.replication.min(self.peers.len() + 1);
+        // Channels that were made with fewer replicas may have no majority without this node.
+        let are_replicated = |(channels, held)| held >= channels * replicas as u64;
         unfit + quorum(replicas) <= replicas
+            && are_linked
+            && self
+                .groups
+                .channels_and_replicas()
+                .is_some_and(are_replicated)
     }
 
     fn publish(&self, ctx: &Context) {
@@ -255,13 +269,9 @@ impl Monitor {
             let detached = resigned
                 .iter()
                 .filter(|node| readmission::is_detached(&group, **node));
-            let readmit = |node: &NodeId| {
-                readmission::readmit(Arc::clone(&self.groups), group.clone(), *node)
-            };
-            tasks.extend(detached.map(readmit));
+            tasks.extend(detached.map(|node| readmission::readmit(group.clone(), *node)));
         }
-        self.readmitting = Some(tokio::spawn(
-            futures_util::future::join_all(tasks).map(drop),
-        ));
+        let tasks = futures_util::stream::iter(tasks).buffer_unordered(READMISSIONS_MAX);
+        self.readmitting = Some(tokio::spawn(tasks.collect()));
     }
 }

@@ -30,6 +30,7 @@ pub(crate) struct Report {
 pub(crate) struct Delay {
     /// What most of the recent samples exceed, in microseconds.
     pub(crate) typical_us: u32,
+    /// 0 if there is no recent sample.
     pub(crate) latest_us: u32,
 }
 

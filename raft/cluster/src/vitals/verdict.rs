@@ -74,9 +74,9 @@ fn suspect(node: NodeId, own: &Report, peers: &[&Report]) -> Option<Slowness> {
     let exceeds = |delay: fn(&Report) -> Delay, margin_us| {
         // The latest sample too: a peer that has had fewer samples may be just as slow.
         let worst = |peer: &&Report| delay(peer).typical_us.max(delay(peer).latest_us);
-        let usual = sorted(peers.iter().map(worst))
-            .into_iter()
-            .nth(peers.len() / 2);
+        // An idle disk has no samples, and is no measure.
+        let measured = sorted(peers.iter().map(worst).filter(|us| *us > 0));
+        let usual = measured.get(measured.len() / 2).copied();
         usual.is_some_and(|usual| {
             u64::from(delay(own).typical_us) > u64::from(usual) * DELAY_FACTOR + margin_us
         })
@@ -181,7 +181,8 @@ mod tests {
         check(&[disk(6_000), disk(1), disk(2)], Some(Slowness::Disk));
         check(&[disk(6_000), disk(6_000), disk(6_000)], None);
         check(&[disk(6_000), disk(6_000), disk(1)], None);
-        check(&[disk(15), disk(0), disk(0)], None);
+        check(&[disk(24), disk(1), disk(1)], None);
+        check(&[disk(30), disk(30), disk(0), disk(0), disk(0)], None);
         check(&[disk(6_000)], None);
         let five = [disk(900), disk(900), disk(1), disk(1), disk(1)];
         check(&five, Some(Slowness::Disk));

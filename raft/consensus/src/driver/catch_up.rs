@@ -51,8 +51,8 @@ impl Driver {
     async fn catch_up(self: Arc<Self>, node: NodeId, after: LogId, bytes_max: usize) {
         let last = self.parts.group.log_state().last;
         if last.is_some_and(|last| last.index <= after.index + READ_ENTRIES_MAX) {
-            // Under the lock, or the follower would never reach the end of a busy log. These entries are recent, and
-            // mostly in memory.
+            // Under the lock, or the follower would never reach the end of a busy log. In such a log these
+            // entries are in memory.
             let locked = self.lock();
             let entries = &self.read_after(after, bytes_max);
             drop(self.run(
