@@ -177,12 +177,12 @@ impl Leader {
             durable: self.quorum_tracker.held_by(ctx.node),
             payloads,
         };
-        // A lagging follower is told of no commit beyond the end of its log.
-        if let Some(last) = request
-            .last()
-            .filter(|last| last.index < request.commit.index)
-        {
-            request.commit = last;
+        // A lagging follower would refuse a request that speaks of entries beyond its own.
+        if let Some(last) = request.last() {
+            request.durable = request.durable.min(last.index);
+            if last.index < request.commit.index {
+                request.commit = last;
+            }
         }
         let sent = Sent {
             readmissions: self.detached.readmissions,

@@ -120,6 +120,7 @@ fn a_follower_with_a_full_window_lags_and_catches_up_from_the_log() {
         panic!("{actions:?}");
     };
     assert_eq!((request.prev, request.commit), (after, missed[0].log_id));
+    assert_eq!(request.durable, missed[0].log_id.index);
     assert_eq!(leader.takes(read(after, &missed)), [], "an outdated read");
     assert_eq!(leader.sends(read(missed[0].log_id, &missed[1..])), [3, 3]);
     assert_eq!(leader.sends(Event::Propose(&BLANK)), [2, 3]);

@@ -240,6 +240,9 @@ impl<'a> Shell<'a> {
             }
             Action::Answer => self.answer(call, Answer::Taken(self.when_answering(learns))),
             Action::Send { request, to, sent } => {
+                let end = request.last().unwrap_or(request.prev).index;
+                let is_decodable = request.commit.index.max(request.durable) <= end;
+                assert!(is_decodable || self.instance.bug.is_some(), "{request:?}");
                 for to in to.among(&VOTERS) {
                     self.send(to, Body::Append(request.clone(), new_call(Some(sent))));
                 }
