@@ -27,7 +27,7 @@ const ASLEEP_WITHIN: Duration = Duration::from_secs(5);
 /// What stands before the name of a vital task.
 const STARTS: [&str; 3] = ["vital::run(", "vital::task(", "lifelong("];
 
-/// It begins when a follower has been slow for a second, and not silent, which nobody can bring about at will.
+/// This task starts only when the fast path itself switches to full Raft. `live` does not cause that reliably.
 const RARE: &str = "takeover";
 
 #[test]
