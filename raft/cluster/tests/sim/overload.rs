@@ -122,19 +122,16 @@ fn ten_times_the_capacity_is_refused_early_and_leaves_quiet_channels_alone() -> 
         let unclear = |it: &&Post| it.error.as_ref().is_some_and(|it| *it != WriteError::Busy);
         let unclear: Vec<_> = posts.iter().filter(unclear).collect();
         let slowest = slowest_ms(&world, quiet, start)?;
-        let longest = posts
-            .iter()
-            .filter(|it| it.error.is_none())
-            .map(|it| it.ended_ms - it.sent_ms)
-            .max();
-        eprintln!("{rate} of {capacity} a second; longest {longest:?} ms, quiet {slowest} ms");
         assert!(unclear.is_empty(), "from {start} on: {unclear:?}");
         assert!(slowest < 1_000, "a quiet post took {slowest} ms");
 
+        // Posts are fast again 5 s after the burst. A follower that lagged may take a little longer to catch up.
+        world.pass(2_000)?;
         let carried = world.carried_to(1);
-        world.pass(5_000)?;
+        world.pass(3_000)?;
         assert!(slowest_ms(&world, quiet, start + 15_000)? < 400);
-        assert!(world.carried_to(1) - carried < 100_000);
+        let after = world.carried_to(1) - carried;
+        assert!(after < 50_000, "the links still carried {after} bytes");
         assert_eq!(problems(&world, 1), "");
     }
     Ok(())
