@@ -44,7 +44,7 @@ pub use crate::opening::Opening;
 pub use crate::openraft::wire::AppendRequest;
 pub use crate::openraft::wire::decode_append;
 pub use crate::openraft::wire::decode_vote_request;
-pub use crate::openraft::wire::is_blank;
+pub use crate::openraft::wire::last_payload_index;
 pub use crate::proposal::Proposal;
 pub use crate::proposal::ProposeError;
 pub use crate::quorum::quorum;

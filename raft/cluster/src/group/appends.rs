@@ -29,11 +29,11 @@ pub(crate) enum Append {
 }
 
 impl Append {
-    /// There are no commands in it: nothing, or what a new leader's term begins with.
-    pub(crate) fn is_blank(&self) -> bool {
+    /// The index of its last entry that is not blank. A new leader starts its term with a blank entry.
+    pub(crate) fn last_payload_index(&self) -> Option<u64> {
         match self {
-            Append::FullRaft(request) => accord_consensus::is_blank(request),
-            Append::Fast(request) => request.is_blank(),
+            Append::FullRaft(request) => accord_consensus::last_payload_index(request),
+            Append::Fast(request) => request.last_payload_index(),
         }
     }
 

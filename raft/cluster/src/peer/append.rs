@@ -49,8 +49,10 @@ pub(super) fn append(
         }
     };
     let ctx = &services.ctx;
-    // A request that only announces a leader needs no disk space.
-    if !request.is_blank() && !disk_space::takes_entries(ctx, group) {
+    // Blank entries need no disk space, nor do entries that the log already has. A new leader sends both, and serves
+    // no read until a majority has accepted them.
+    let is_new = |index: u64| index > services.groups.get(group).status().last;
+    if !disk_space::takes_entries(ctx, group) && request.last_payload_index().is_some_and(is_new) {
         reply.refuse(TOO_FULL);
         return Ok(());
     }

@@ -26,9 +26,10 @@ impl FastAppend {
         self.payloads.is_empty()
     }
 
-    /// Whether it has no entries but one with which a leader begins its term.
-    pub fn is_blank(&self) -> bool {
-        self.payloads.iter().all(|payload| *payload == BLANK)
+    /// The index of its last entry that is not blank.
+    pub fn last_payload_index(&self) -> Option<u64> {
+        let last = self.payloads.iter().rposition(|payload| *payload != BLANK);
+        last.map(|offset| self.prev.index + 1 + offset as u64)
     }
 
     /// The last entry in it.

@@ -23,10 +23,11 @@ use crate::wire::with_length;
 /// An append request of a leader, opaque outside this folder.
 pub type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
-/// Whether it has no entries but those with which leaders begin their terms.
-pub fn is_blank(request: &AppendRequest) -> bool {
+/// The index of the request's last entry that is not blank.
+pub fn last_payload_index(request: &AppendRequest) -> Option<u64> {
     let mut entries = request.entries.iter();
-    entries.all(|entry| matches!(entry.payload, openraft::EntryPayload::Blank))
+    let last = entries.rfind(|entry| !matches!(entry.payload, openraft::EntryPayload::Blank));
+    last.map(|entry| entry.log_id.index)
 }
 
 pub(crate) fn term_of(request: &AppendRequest) -> u64 {
