@@ -1,4 +1,4 @@
-//! Gathers the input of the leadership [`policy`](super::policy) from what this node knows of the others.
+//! Gathers the input of the leadership [`policy`] from what this node knows of the others.
 
 use std::time::Duration;
 
