@@ -74,7 +74,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::witness::levels;
 
     fn introduction(records: u64) -> Introduction {
         let mut history = History::default();
@@ -85,7 +84,10 @@ mod tests {
         };
         let reached = history.reached(records).unwrap();
         Introduction {
-            levels: levels::OURS,
+            levels: Levels {
+                lowest: 1,
+                highest: 3,
+            },
             level: 1,
             era: Era::default(),
             has_directory: true,
