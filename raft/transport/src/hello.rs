@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let mut expected = b"\x89ACCORD\n\x04\x00\x04\x00\x01\x28\x00\x06accord\x01\x02".to_vec();
+        let mut expected = b"\x89ACCORD\n\x04\x00\x05\x00\x01\x28\x00\x06accord\x01\x02".to_vec();
         expected.extend_from_slice(&[7; 16]);
         expected.push(9);
         expected.extend_from_slice(b"\x0dreplication=3");
@@ -451,7 +451,7 @@ mod tests {
         let refusal = Message::Refused(Refusal::new(Reason::OtherCluster, "no"));
         assert_eq!(
             encode(&refusal),
-            b"\x89ACCORD\n\x04\x00\x04\x00\x04\x03\x00\x02no"
+            b"\x89ACCORD\n\x04\x00\x05\x00\x04\x03\x00\x02no"
         );
     }
 
@@ -572,15 +572,15 @@ mod tests {
     #[test]
     fn other_versions_can_be_refused_with_a_reason() {
         let mut bytes = encode(&Message::Hello(hello()));
-        bytes[8..12].copy_from_slice(&[5, 0, 6, 0]);
+        bytes[8..12].copy_from_slice(&[6, 0, 7, 0]);
         let refusal = decode(&bytes).unwrap_err();
         assert_eq!(refusal.reason, Reason::Version);
         assert!(
-            refusal.text.contains("versions 4 to 4, the other 5 to 6"),
+            refusal.text.contains("versions 4 to 5, the other 6 to 7"),
             "{refusal}"
         );
         let mut bytes = encode(&Message::Refused(refusal.clone()));
-        bytes[8..12].copy_from_slice(&[5, 0, 6, 0]);
+        bytes[8..12].copy_from_slice(&[6, 0, 7, 0]);
         assert_eq!(decode(&bytes), Ok(Message::Refused(refusal)));
     }
 

@@ -3,6 +3,8 @@
 //! The window is the number of bytes delivered during the last *span*: twice the base round trip, plus some slack.
 //! On a path with spare capacity more than one window is delivered per span, so the window grows. On a full path
 //! the round trip settles at one span, which bounds the queue. Pure: time is an argument.
+//!
+//! The base round trip is measured only behind a short queue. A path that stays full keeps its old value.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -141,6 +143,12 @@ mod tests {
             }
             (busy.as_secs_f64(), longest)
         }
+
+        /// Sends nothing for a second.
+        fn pause(&mut self) {
+            self.in_flight.clear();
+            self.now += Duration::from_secs(1);
+        }
     }
 
     #[test]
@@ -148,18 +156,29 @@ mod tests {
         for (mbit, delay_ms) in [(10, 2), (10, 30), (10, 150), (1_000, 2), (200, 150)] {
             let (utilization, longest) = Path::new().run(mbit, delay_ms);
             assert!(utilization > 0.95, "{mbit} {delay_ms}: {utilization}");
-            let bound = Duration::from_millis(2 * delay_ms + 110);
+            // The base round trip may include the smallest window: 30 ms at 10 Mbit/s.
+            let bound = Duration::from_millis(2 * (delay_ms + 30) + 70);
             assert!(longest < bound, "{mbit} {delay_ms}: {longest:?}");
         }
     }
 
     #[test]
-    fn follows_a_path_that_becomes_longer_or_narrower() {
+    fn follows_a_change_of_bandwidth_under_load() {
         let mut path = Path::new();
         path.run(100, 1);
-        path.run(100, 150);
-        assert!(path.run(100, 150).0 > 0.95);
+        assert!(path.run(10, 1).1 < Duration::from_millis(130));
+        assert!(path.run(100, 1).0 > 0.95);
+    }
+
+    #[test]
+    fn follows_a_change_of_distance_after_a_pause() {
+        let mut path = Path::new();
         path.run(100, 1);
-        assert!(path.run(10, 1).1 < Duration::from_millis(100));
+        assert!(path.run(100, 150).0 > 0.25);
+        path.pause();
+        assert!(path.run(100, 150).0 > 0.95);
+        assert!(path.run(100, 1).1 < Duration::from_millis(400));
+        path.pause();
+        assert!(path.run(100, 1).1 < Duration::from_millis(100));
     }
 }
