@@ -1,4 +1,4 @@
-//! What every part of a node may hold: its options, its store, its links, its clocks, and whether it stops.
+//! The state that all components of a node share: options, store, transport, clocks and shutdown signals.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -36,7 +36,7 @@ pub(crate) struct Context {
     pub(crate) draining: watch::Sender<bool>,
     transport: OnceLock<Transport>,
     started: Instant,
-    /// What periodic work goes by.
+    /// The schedule that aligns periodic work.
     beat: Beat,
 }
 
@@ -62,7 +62,7 @@ impl Context {
         })
     }
 
-    /// Called once, when the links have been started.
+    /// Sets the transport. Must be called exactly once, after the transport has started.
     pub(crate) fn set_transport(&self, transport: Transport) {
         assert!(
             self.transport.set(transport).is_ok(),
@@ -74,7 +74,8 @@ impl Context {
         self.transport.get()
     }
 
-    /// Single rows of the directory as this node has applied it, whether or not its replica is open.
+    /// Returns a reader for the locally applied directory rows. It works even if the directory's replica is
+    /// not open.
     pub(crate) fn directory_rows(&self) -> UnopenedRows {
         UnopenedRows::new(self.store.clone(), DIRECTORY)
     }
@@ -83,7 +84,7 @@ impl Context {
         self.options.node
     }
 
-    /// All nodes, in the order of the configuration.
+    /// Returns all nodes, in configuration order.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.options
             .members
@@ -96,7 +97,7 @@ impl Context {
         self.transport()?.peer(node)
     }
 
-    /// All other nodes.
+    /// Returns all other nodes.
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let nodes = self.nodes().into_iter();
         nodes.filter_map(|node| self.peer(node)).collect()
@@ -106,13 +107,13 @@ impl Context {
         node == self.node() || self.peer(node).is_some_and(|peer| peer.is_up())
     }
 
-    /// Whether a node can be reached that has its memory: one that recovers from the loss of its disk counts
-    /// as gone for all channels, and catches up by itself.
+    /// Whether a node is reachable and not recovering. A node that is recovering from the loss of its disk
+    /// counts as down for all channels, and catches up by itself.
     pub(crate) fn is_whole(&self, node: NodeId) -> bool {
         node == self.node() || self.peer(node).is_some_and(|peer| peer.is_whole())
     }
 
-    /// Whether a node can be reached that does its part in the group.
+    /// Whether a node is reachable and able to replicate the group.
     pub(crate) fn takes_part(&self, group: GroupId, node: NodeId) -> bool {
         match group == DIRECTORY {
             true => self.is_up(node),
@@ -120,7 +121,8 @@ impl Context {
         }
     }
 
-    /// Whether a node is slow, and its followers are to replace it as if it were dead. It still takes entries.
+    /// Whether a node has resigned because it is slow. Its followers replace it as if it were dead, but it
+    /// still accepts entries.
     pub(crate) fn has_resigned(&self, node: NodeId) -> bool {
         match node == self.node() {
             true => self.vitals.has_resigned(),
@@ -128,12 +130,12 @@ impl Context {
         }
     }
 
-    /// Whether a node counts as the group's leader, or as a candidate.
+    /// Whether a node is eligible as the group's leader or as a candidate.
     pub(crate) fn may_lead(&self, group: GroupId, node: NodeId) -> bool {
         self.takes_part(group, node) && !self.has_resigned(node)
     }
 
-    /// The other nodes among a group's replicas that should be asked for its data: a slow one only if there is no other.
+    /// Returns the peers among `replicas` to read from. Slow nodes are included only if there are no others.
     pub(crate) fn readable(&self, group: GroupId, replicas: &[NodeId]) -> Vec<NodeId> {
         let mut nodes = replicas.to_vec();
         nodes.retain(|node| *node != self.node() && self.takes_part(group, *node));
@@ -147,12 +149,12 @@ impl Context {
         *self.stopping.borrow()
     }
 
-    /// Whether this node takes no new work any more.
+    /// Whether this node has stopped accepting new work.
     pub(crate) fn is_draining(&self) -> bool {
         self.is_stopping() || *self.draining.borrow()
     }
 
-    /// Milliseconds since the node started, by a clock that never jumps.
+    /// Returns the milliseconds since the node started, by the monotonic clock.
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -161,19 +163,19 @@ impl Context {
         self.beat
     }
 
-    /// When periodic work that has just been done is to be done again: after about `length`, and at least
-    /// half of it.
+    /// Returns the next run time of periodic work that has just run: in about `length`, and in at least half
+    /// of it.
     pub(crate) fn next_beat(&self, length: Duration) -> Instant {
         self.beat.next(length, Instant::now() + length / 2)
     }
 
-    /// Hands messages to this node's clients that did not come by a replica here.
+    /// Delivers messages from a remote replica to this node's clients.
     pub(crate) fn deliver(&self, channel: GroupId, batch: Committed) {
         self.delivery.committed(channel, &Arc::new(batch));
         self.delivery.announce(channel);
     }
 
-    /// Runs a task without which the node is none, until the node stops.
+    /// Spawns a task that must run until the node stops. The process exits if the task ends sooner.
     pub(crate) fn lifelong(
         self: &Arc<Self>,
         name: &'static str,

@@ -1,4 +1,5 @@
-//! One candidacy of this node: when its turn has come, and whether it should stand at all.
+//! One campaign of this node: the order of candidates, and the conditions under which the node runs or
+//! yields.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,25 +22,26 @@ use crate::leadership::policy;
 use crate::leadership::standings;
 use crate::status::StatusAnswer;
 
-/// Between the first candidate's try and the next one's, so that they do not split the votes.
+/// The delay between successive candidates, which avoids split votes.
 const STAGGER: Duration = Duration::from_millis(120);
-/// How long another voter may take to say how long its log is.
+/// The timeout for another voter's status response.
 const STATUS_DEADLINE: Duration = Duration::from_millis(500);
-/// Tries before the election timeout is left to do the rest.
+/// The maximum number of attempts. After that, openraft's election timeout takes over.
 const TRIES_MAX: usize = 20;
-/// Of these, how many a candidate gives away to one that goes before it and says that it stands.
+/// The number of attempts during which a candidate yields to an active candidate with higher priority.
 const YIELDS_MAX: usize = 12;
-/// And how many more to a node that says that it leads, but whose first request has not arrived here.
+/// The number of attempts during which a candidate yields to a node that claims to lead but has sent no
+/// append request yet.
 const WAITS_MAX: usize = 3;
 
-/// Campaigns when this node's turn has come, and again until there is a leader.
+/// Campaigns after the candidates with higher priority, and retries until the group has a leader.
 pub(super) async fn campaign_in_turn(
     elections: Arc<Elections>,
     group: GroupHandle,
     line: Line,
     mut dead: Option<NodeId>,
 ) {
-    // All must go by one order of the replicas: the directory's.
+    // Load the directory record, so that all candidates use the same order of replicas.
     group.learn();
     let ctx = &elections.ctx;
     let Some(replica) = group.open_replica() else {
@@ -51,7 +53,7 @@ pub(super) async fn campaign_in_turn(
     let stagger = STAGGER.saturating_mul(u32::try_from(before.len()).unwrap_or(u32::MAX));
     let candidacy = group.become_candidate();
     if !before.is_empty() {
-        // Nobody may have opened the group there yet, and then nobody stands before this node.
+        // The status request also opens the group on those nodes. Otherwise they might never campaign.
         let first = others(&group, &before).await;
         let behind = first.iter().filter(|other| other.is_behind(&group));
         if behind.count() < before.len() {
@@ -60,7 +62,7 @@ pub(super) async fn campaign_in_turn(
     }
     let is_over = |dead: Option<NodeId>| {
         let returned = dead.is_some_and(|dead| ctx.may_lead(group.id, dead));
-        // A node that hands its groups over must not take one back.
+        // A draining node must not win back a group that it is handing over.
         let is_out = group.is_recovering()
             || disk_space::stands_aside(ctx, group.id)
             || ctx.is_draining()
@@ -72,7 +74,7 @@ pub(super) async fn campaign_in_turn(
         if let Some(dead) = dead
             && !seen_dead(&replica, ctx, dead).await
         {
-            // It waits without a turn: where a majority has died there is nothing to take one for.
+            // Wait without a permit: if a majority is down, a campaign cannot succeed anyway.
             if is_over(Some(dead)) {
                 return;
             }
@@ -85,10 +87,10 @@ pub(super) async fn campaign_in_turn(
             && let Some(gone) = remembered_dead(&replica, ctx)
             && seen_dead(&replica, ctx, gone).await
         {
-            // Another replica may still hold its lease, which protects nobody.
+            // Treat it as dead, because another replica may still honour its lease and reject a pre-vote.
             dead = Some(gone);
         }
-        // Looked up anew: who waits for another must mean the same turns.
+        // Recompute the order, so that candidates that yield to each other agree on it.
         let Some(before) = self::before(&group, dead) else {
             return;
         };
@@ -102,15 +104,16 @@ pub(super) async fn campaign_in_turn(
         {
             return;
         }
-        // The first candidate asks for no status at first: a pre-vote harms nobody, and most often it wins.
+        // The first candidate skips the status requests on its first attempt: a pre-vote is harmless and
+        // usually wins.
         let others = match dead.is_none() && before.is_empty() && tries == 0 {
             true => Vec::new(),
             false => others(&group, &replica.consensus.voters()).await,
         };
         confirm_leader(&group, &replica, &others);
         if is_led(&replica, ctx, dead) || ctx.is_draining() {
-            // Elected while this node asked: a campaign now would depose it, and both would then
-            // wait for its lease.
+            // A leader was elected during the status requests. A campaign now would depose it, and both
+            // nodes would then wait for its lease to expire.
             return;
         }
         let is_led_unheard = others.iter().any(|other| other.leads_on(&group));
@@ -121,8 +124,7 @@ pub(super) async fn campaign_in_turn(
                     .iter()
                     .any(|other| other.goes_before(&before, &group)));
         match dead {
-            // A candidate that cannot win must not raise the term again and again against one that
-            // can.
+            // A candidate that cannot win must not keep raising the term against one that can.
             Some(_) if others.iter().any(|other| other.is_further(&group)) => candidacy.step_back(),
             _ if yields => {}
             None => {
@@ -132,8 +134,8 @@ pub(super) async fn campaign_in_turn(
             Some(dead) => {
                 candidacy.step_forward();
                 if seen_dead(&replica, ctx, dead).await {
-                    // The candidate that this node has voted for may have won: a campaign would depose it before its
-                    // first request arrives.
+                    // The candidate that this node voted for may have won. A campaign would depose it before
+                    // its first request arrives.
                     let consensus = &replica.consensus;
                     if !consensus.succeed(dead).await && !has_voted_for_successor(&replica, dead) {
                         consensus.campaign(false).await;
@@ -143,13 +145,13 @@ pub(super) async fn campaign_in_turn(
             }
         }
         drop(permit);
-        // Different pauses, so that two candidates do not meet again and again.
+        // Each candidate waits for a different time, so that two of them do not keep colliding.
         pause(AGAIN_AFTER + stagger).await;
     }
 }
 
-/// Whether a living leader is known. After a restart a replica takes the leader of its last vote for
-/// one, dead or alive.
+/// Whether the replica has a confirmed, live leader. The leader in a stored vote does not count, because it
+/// may have died before a restart.
 pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> bool {
     let leader = replica.consensus.leadership().confirmed();
     leader.is_some_and(|leader| {
@@ -157,26 +159,26 @@ pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> 
     })
 }
 
-/// A leader whose request arrived after its death was seen, so that no election was started to replace it. Its lease
-/// would refuse every pre-vote.
+/// Returns the confirmed leader if it is down or has resigned. If its first request arrived after its failure
+/// was detected, no election has started to replace it, and its lease would reject every pre-vote.
 fn dead_on_first_contact(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leadership().confirmed();
     leader.filter(|leader| !ctx.is_up(*leader) || ctx.has_resigned(*leader))
 }
 
-/// The leader of the vote on the disk, if its process is dead or it has resigned.
+/// Returns the leader of the stored vote, if it is down or has resigned.
 fn remembered_dead(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leadership().likely();
     leader.filter(|leader| !may_lead(replica, ctx, *leader))
 }
 
-/// Whether the replica has given its vote to another node than `dead` on the fast path.
+/// Whether the replica has voted on the fast path for a node other than `dead`.
 fn has_voted_for_successor(replica: &Replica, dead: NodeId) -> bool {
     let leader = replica.consensus.leadership().likely();
     replica.consensus.is_on_fast_path() && leader.is_some_and(|leader| leader != dead)
 }
 
-/// Whether an election can be won at all.
+/// Whether enough voters are reachable to win an election.
 pub(super) fn has_quorum(replica: &Replica, ctx: &Context) -> bool {
     let voters = replica.consensus.voters();
     let up = voters
@@ -193,10 +195,11 @@ fn may_lead(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
     ctx.may_lead(replica.consensus.group().id(), node)
 }
 
-/// Whether a majority sees the leader dead. The others' reports of it may be a moment away.
+/// Whether a majority sees the leader as dead. Waits briefly for the peers' liveness reports.
 async fn seen_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
     if ctx.is_up(dead) && !may_lead(replica, ctx, dead) {
-        // The node says itself that it cannot lead: it has lost its disk, has no space, or has resigned.
+        // The node itself reports that it cannot lead: it has lost its disk, has no disk space, or has
+        // resigned.
         return true;
     }
     let Some(links) = ctx.transport() else {
@@ -211,12 +214,12 @@ async fn seen_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
             }
         }
     };
-    // Another try is due then.
+    // On timeout, the caller retries.
     let _ = tokio::time::timeout(AGAIN_AFTER, seen).await;
     majority_sees_dead(&links.alive(), &voters, dead)
 }
 
-/// Resolves when there is a leader, or when that has taken too long.
+/// Waits until the group has a leader, for at most `time`.
 pub(super) async fn led_within(
     time: Duration,
     replica: &Replica,
@@ -225,11 +228,11 @@ pub(super) async fn led_within(
 ) {
     let mut changes = replica.consensus.leader_changes();
     let led = async { while !is_led(replica, ctx, dead) && changes.changed().await {} };
-    // Another try is due then.
+    // On timeout, the caller retries.
     let _ = tokio::time::timeout(time, led).await;
 }
 
-/// What another voter says of a group.
+/// Another voter's status for a group.
 pub(super) struct Other {
     node: NodeId,
     is_candidate: bool,
@@ -239,22 +242,22 @@ pub(super) struct Other {
 }
 
 impl Other {
-    /// Whether it stands, has the earlier turn, and can win.
+    /// Whether the voter is a candidate with higher priority that can win.
     fn goes_before(&self, before: &[NodeId], group: &Group) -> bool {
         self.is_candidate && before.contains(&self.node) && !self.is_behind(group)
     }
 
-    /// Whether its log is longer than this node's, so that it would refuse its vote.
+    /// Whether the voter's log is more up to date than this node's, so that it would not vote for this node.
     fn is_further(&self, group: &Group) -> bool {
         self.last > end_of_log(group)
     }
 
-    /// Whether its log is shorter than this node's, which would refuse its vote.
+    /// Whether the voter's log is less up to date than this node's, so that this node would not vote for it.
     fn is_behind(&self, group: &Group) -> bool {
         self.last < end_of_log(group)
     }
 
-    /// Whether it leads in a term that this node has not outlived.
+    /// Whether the voter leads in this node's term or a later one.
     fn leads_on(&self, group: &Group) -> bool {
         self.leads && self.term >= group.status().term
     }
@@ -265,7 +268,7 @@ fn end_of_log(group: &Group) -> (u64, u64) {
     (own.last_term, own.last)
 }
 
-/// Notes that the leader of this replica's vote leads, if one of the others says so of itself.
+/// Confirms the leader of this replica's vote if its own status shows that it leads.
 pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[Other]) {
     let remembered = replica.consensus.leadership().likely();
     let is_it = |other: &Other| remembered == Some(other.node) && other.leads_on(group);
@@ -274,7 +277,7 @@ pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[Other])
     }
 }
 
-/// Asks the other voters that are up and have not resigned; those that do not answer in time are left out.
+/// Fetches the status of the other voters that are up and have not resigned. Omits voters that time out.
 pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
     let ctx = &group.ctx;
     let asked = voters
@@ -298,9 +301,9 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
     answers.into_iter().flatten().collect()
 }
 
-/// Whose turn comes before this node's; `None` if it has none. Two that each wait for the other would
-/// give their tries away, so all have one order: with the preferred leader first as long as every replica
-/// is up, and otherwise as if it had died.
+/// Returns the candidates with higher priority than this node, or `None` if this node is not a candidate. All
+/// nodes must compute the same order, or two would yield to each other. The preferred leader comes first
+/// while all replicas are up. Otherwise the failover order applies.
 fn before(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
     let replicas = group.replicas()?;
     let is_up = |node: &NodeId| Some(*node) != dead && group.ctx.may_lead(group.id, *node);
@@ -317,18 +320,18 @@ fn before(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
     Some(candidates[..place].iter().map(|it| it.node).collect())
 }
 
-/// Who goes first once a leader has died. Groups begin with different candidates, so that the dead
-/// node's groups are spread over the living.
+/// Returns the order of candidates for a failover. The order is rotated by group id, which spreads a dead
+/// node's groups over the remaining nodes.
 fn order(mut candidates: Vec<NodeId>, group: u64) -> Vec<NodeId> {
     candidates.sort_unstable();
     if let Some(first) = group.checked_rem(candidates.len() as u64) {
-        // Less than the length, which is a usize.
+        // The remainder is less than the length, so it fits in a `usize`.
         candidates.rotate_left(usize::try_from(first).unwrap_or(0));
     }
     candidates
 }
 
-/// Whether a majority of `voters`, this node included, has no sight of `dead`.
+/// Whether a majority of `voters`, including this node, cannot reach `dead`.
 fn majority_sees_dead(view: &View, voters: &[NodeId], dead: NodeId) -> bool {
     let misses = |voter: NodeId| {
         if voter == dead {

@@ -1,4 +1,4 @@
-//! What follows from a change of a group's leader, for as long as its replica is open.
+//! Reacts to the leader changes of a group while its replica is open.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::api::LeaderChange;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 
-/// Starts the search for a new leader when there is none any more, and reports to the agenda which groups this node
-/// leads. Ends the process if the replica fails.
+/// Spawns the task that starts an election when the leader is lost, and reports to the agenda whether this
+/// node leads. The task exits the process if the replica fails.
 pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &Arc<Replica>) {
     let mut changes = replica.consensus.leader_changes();
     let (id, node, group) = (group.id, elections.ctx.node(), group.downgrade());
@@ -23,9 +23,9 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
         let mut last_leader = changes.leadership().likely();
         loop {
             let leadership = changes.leadership();
-            // This node may also wait for a quorum to confirm that it goes on.
+            // This also counts a local leader that still waits for a quorum to confirm it.
             let has_leader = leadership.confirmed().is_some() || leadership.is_this_node();
-            // Candidates can depose each other's winner; one replica must begin again then.
+            // Competing candidates can depose the winner. Some replica must then start a new election.
             if had_leader
                 && !has_leader
                 && let Some(group) = group.upgrade()
@@ -65,8 +65,8 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 let stopping = elections.upgrade().is_none_or(|it| it.ctx.is_stopping());
                 let closes = group.upgrade().is_none_or(|group| group.is_retired());
                 if !stopping && !closes {
-                    // Its state or its log could not be read, or something in it is broken: what
-                    // it would answer from here on cannot be trusted.
+                    // The replica could not read its state or log, or found corruption. Its responses can no
+                    // longer be trusted.
                     tracing::error!(group = id.0, "a replica has failed; this node stops");
                     accord_runtime::end_process(accord_storage::EXIT_CODE_FATAL);
                 }

@@ -1,4 +1,4 @@
-//! The last changes of leader, for an operator to look at.
+//! A ring buffer of recent leader changes, for operators.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -7,7 +7,7 @@ use accord_runtime::lock::lock;
 
 use crate::api::LeaderChange;
 
-/// Enough to show what the last failover did; metrics count the rest.
+/// Large enough to show the last failover. Metrics count older changes.
 const CHANGES_MAX: usize = 100;
 
 #[derive(Default)]

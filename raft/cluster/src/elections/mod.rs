@@ -1,17 +1,16 @@
-//! Who stands for election, and when, without waiting for a group's election timeout.
+//! Starts elections from node-level failure detection, without waiting for a group's election timeout.
 //!
-//! Links carry a pulse, so a node's death is known within milliseconds (its sockets close) or about
-//! a second (it falls silent), and groups' own timers may be long. A leader that a majority of its
-//! group sees dead is replaced without waiting for its lease, and without openraft where all logs end
-//! alike (`consensus/src/core/election.rs`); one that only a single node has lost sight of is left alone.
-//! A slow node that has resigned is replaced like a dead one.
-//! A group that was just opened and knows no leader asks for a pre-vote, the preferred leader first.
+//! Links carry heartbeats, so a node's failure is detected within milliseconds if its sockets close, and in
+//! about a second if it stops responding. The groups' own timeouts can therefore be long. A leader that a
+//! majority of its group sees as dead is replaced without waiting for its lease, and without openraft if all
+//! logs end at the same entry (`consensus/src/core/election.rs`). A leader that only one node cannot reach
+//! stays. A slow node that has resigned is replaced like a dead one. A newly opened group without a leader
+//! starts a pre-vote, and the preferred leader goes first.
 //!
-//! When a node dies, every group that it led loses its leader at the same moment. Two things keep
-//! that from becoming a storm: a node runs only a few campaigns at a time, and a candidate stands
-//! back while one that goes before it is still waiting for its own turn. Without them, 1,000 groups
-//! on two cores outbid each other's terms for up to 24 s; fixed delays cannot be right for one group
-//! and for a thousand.
+//! When a node dies, all groups that it led lose their leader at once. Two rules prevent an election storm: a
+//! node runs only a few campaigns concurrently, and a candidate yields while one with higher priority still
+//! waits for a permit. Without these rules, 1,000 groups on two cores kept raising their terms for up to 24
+//! s. No fixed delay suits both one group and a thousand.
 
 mod campaign;
 mod follow;
@@ -37,27 +36,27 @@ use campaign::led_within;
 use campaign::others;
 use log::LeaderLog;
 
-/// Between two tries of one candidate: the others may not have seen the death yet.
+/// The delay between two attempts of one candidate, during which its peers can detect the failure too.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
-/// How long a leader that is awake may take to reach a replica that was just opened.
+/// The time that a newly opened replica waits for the first request from an awake leader.
 const CONTACT_WITHIN: Duration = Duration::from_millis(60);
-/// Campaigns of one node at a time in each line: enough to share fsyncs and frames, few enough for each
-/// to end within milliseconds.
+/// The maximum number of concurrent campaigns per queue. It is enough to share fsyncs and frames, and low
+/// enough that each campaign ends within milliseconds.
 const CAMPAIGNS_MAX: usize = 16;
 
-/// In which line a group stands for this node's campaigns.
+/// The queue in which a campaign waits for its permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// A request, most often a client's, has just asked for the group.
+    /// A request, usually from a client, is waiting for the group.
     Asked,
-    /// It has lost its leader, with hundreds of others maybe.
+    /// The group has lost its leader, possibly together with hundreds of others.
     Lost,
 }
 
 pub(crate) struct Elections {
     ctx: Arc<Context>,
     timers: Arc<Timers>,
-    /// Permits for the elections that this node stands for.
+    /// The campaign permits of each queue.
     asked: Semaphore,
     lost: Semaphore,
     pub(crate) log: LeaderLog,
@@ -80,10 +79,10 @@ impl Elections {
             Line::Lost => &self.lost,
         };
         let turn = turns.acquire().await;
-        turn.expect("nobody closes the semaphores")
+        turn.expect("the semaphores are never closed")
     }
 
-    /// A group's replica was opened: ensures that the group has a leader, from now on.
+    /// Starts monitoring a newly opened replica, and ensures that its group has a leader.
     pub(crate) fn opened(self: &Arc<Self>, group: &GroupHandle, replica: &Arc<Replica>) {
         follow::begin(self, group, replica);
         group.look();
@@ -92,12 +91,12 @@ impl Elections {
         }
     }
 
-    /// The node that a replica took for the leader has refused a request.
+    /// Starts leader discovery after the presumed leader has rejected a request.
     pub(crate) fn leader_refused(self: &Arc<Self>, group: &GroupHandle) {
         self.ensure_leader(group, Line::Asked);
     }
 
-    /// Has this node find out who leads, and stand for election if nobody does.
+    /// Spawns a task that discovers the leader, and campaigns if there is none.
     pub(crate) fn ensure_leader(self: &Arc<Self>, group: &GroupHandle, line: Line) {
         let (elections, search) = (Arc::clone(self), group.search());
         tokio::spawn(async move {
@@ -106,7 +105,7 @@ impl Elections {
         });
     }
 
-    /// Finds the leader of a group that was just opened, or has one elected.
+    /// Discovers the group's leader, or campaigns if there is none.
     async fn find_or_elect(self: Arc<Self>, group: GroupHandle, line: Line) {
         let Some(replica) = group.open_replica() else {
             return;
@@ -120,10 +119,10 @@ impl Elections {
             .likely()
             .filter(|leader| ctx.may_lead(group.id, *leader))
         {
-            // Most often it is the leader's message that opened the group.
+            // Usually the leader's own request opened the group, so its confirmation is imminent.
             led_within(CONTACT_WITHIN, &replica, ctx, None).await;
             if !is_led(&replica, ctx, None) {
-                // The leader sleeps; being asked wakes it.
+                // The leader may be hibernating. A status request wakes it.
                 confirm_leader(&group, &replica, &others(&group, &[leader]).await);
                 led_within(AGAIN_AFTER, &replica, ctx, None).await;
             }
@@ -133,8 +132,8 @@ impl Elections {
         }
     }
 
-    /// Another node asks how this replica stands. That may be a candidate that is behind and cannot win, even the
-    /// very leader that this replica remembers: another replica has to become candidate then.
+    /// Handles a peer's status request. The peer may be a candidate whose log is too short to win, or even
+    /// the leader of this replica's vote. This replica must then campaign itself.
     pub(crate) fn on_inquiry(self: &Arc<Self>, group: &GroupHandle, replica: &Replica, by: NodeId) {
         let leader = replica.consensus.leadership().likely();
         if leader.is_none_or(|leader| leader == by)
@@ -146,12 +145,12 @@ impl Elections {
         }
     }
 
-    /// Finds a leader for a group that has none.
+    /// Campaigns in a group that has no leader.
     pub(crate) async fn first_leader(self: Arc<Self>, group: GroupHandle, line: Line) {
         vital::task("election", campaign_in_turn(self, group, line, None)).await;
     }
 
-    /// Replaces the leader `dead` if it stays dead and nobody else takes over.
+    /// Campaigns to replace the leader `dead`, unless it returns or another node takes over.
     pub(crate) async fn replace_leader(self: Arc<Self>, group: GroupHandle, dead: NodeId) {
         let campaign = campaign_in_turn(self, group, Line::Lost, Some(dead));
         vital::task("succession", campaign).await;

@@ -1,9 +1,10 @@
-//! One lane's access to the [`Gate`] of its leader, and the decision to refuse writes under overload.
+//! One lane's access to the [`Gate`] of its leader, and the decision to reject writes under overload.
 //!
-//! A lane is *overloaded* while it waits at a gate that is moving: the cluster commits, but less than is offered.
-//! It then refuses new commands once its oldest has waited a quarter of the request timeout, and refuses a command
-//! that has waited half of it. So whatever is sent is acknowledged in time, and no bandwidth goes into writes whose
-//! clients have given up. A gate that does not move is a failover or a stall: commands wait as long as they may.
+//! A lane is *overloaded* while it waits at a gate that is making progress: the cluster commits, but less
+//! than clients offer. The lane then rejects new posts once its oldest command has waited a quarter of the
+//! request timeout, and rejects a queued post that has waited half of it. Every command that is sent is
+//! therefore acknowledged in time, and no bandwidth goes to writes whose clients have timed out. A gate
+//! without progress indicates a failover or a stall, and commands then wait until their deadline.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::gate::Demand;
 use super::gate::Gate;
 use super::gate::Permit;
 
-/// How often a lane that waits at its gate checks for commands to refuse.
+/// The interval at which a lane that waits at its gate checks for commands to reject.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// The gates of one node, by leader.
@@ -32,7 +33,7 @@ pub(crate) struct Gates {
 }
 
 impl Gates {
-    /// The number of writes refused under overload since the start.
+    /// Returns the number of writes rejected under overload since the node started.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
@@ -42,7 +43,7 @@ pub(super) struct Admission {
     gates: Arc<Gates>,
     gate: Option<(NodeId, Arc<Gate>)>,
     turn: Turn,
-    /// Since when the lane has had to wait, without getting empty.
+    /// The time at which the lane first had to wait. Reset when the lane becomes empty.
     held_since: Option<Instant>,
 }
 
@@ -65,7 +66,7 @@ impl Admission {
         }
     }
 
-    /// Directs the lane's commands to this leader from now on.
+    /// Switches to the gate of `leader`, and leaves the queue of the previous gate.
     pub(super) fn aim_at(&mut self, leader: NodeId) {
         if self.gate.as_ref().is_none_or(|(node, _)| *node != leader) {
             self.leave();
@@ -77,12 +78,13 @@ impl Admission {
         }
     }
 
-    /// Gives up the lane's turn: it has nothing to send, or nobody to send it to.
+    /// Leaves the gate's queue, because the lane has no commands or no leader to send them to.
     pub(super) fn leave(&mut self) {
         (self.turn, self.held_since) = (Turn::None, None);
     }
 
-    /// A permit for the next part. Without one the lane is in line, until [`Admission::granted`] resolves.
+    /// Returns a permit for the next part. On `None` the lane is queued until [`Admission::granted`]
+    /// resolves.
     pub(super) fn admit(
         &mut self,
         demand: impl FnOnce() -> Demand,
@@ -104,7 +106,7 @@ impl Admission {
         None
     }
 
-    /// Resolves when the lane's turn has come. May be dropped and called again.
+    /// Resolves when the gate grants the lane a permit. Cancel safe.
     pub(super) async fn granted(&mut self) {
         let Turn::InLine { place, .. } = &mut self.turn else {
             return std::future::pending().await;
@@ -112,7 +114,7 @@ impl Admission {
         self.turn = place.await.map_or(Turn::None, Turn::Granted);
     }
 
-    /// When [`Admission::check`] is due.
+    /// Returns the time of the next [`Admission::check`].
     pub(super) fn check_at(&self) -> Option<Instant> {
         match self.turn {
             Turn::InLine { check_at, .. } => Some(check_at),
@@ -120,7 +122,7 @@ impl Admission {
         }
     }
 
-    /// Moves the line on where no acknowledgement does.
+    /// Advances the gate's queue, which otherwise advances only when a permit is released.
     pub(super) fn check(&mut self, now: Instant) {
         if let (Turn::InLine { check_at, .. }, Some((_, gate))) = (&mut self.turn, &self.gate) {
             *check_at = now + CHECK_EVERY;
@@ -128,7 +130,7 @@ impl Admission {
         }
     }
 
-    /// For how long the lane has been overloaded.
+    /// Returns how long the lane has been overloaded.
     pub(super) fn overloaded_for(&self, now: Instant) -> Duration {
         let since = || {
             Some(

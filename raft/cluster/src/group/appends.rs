@@ -1,4 +1,4 @@
-//! What leaders append to this node's replica, in the order in which it comes.
+//! Passes the leader's append requests to this node's replica, in arrival order.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -17,19 +17,19 @@ use tokio::sync::mpsc;
 use super::handle::GroupHandle;
 use super::handle::WeakGroupHandle;
 
-/// Append requests that may wait for a group to open or to take them. The leader has at most 32
-/// under way, and a new leader as many again.
+/// The maximum number of append requests queued for one group. A leader has at most 32 in flight, and a new
+/// leader adds as many again.
 const WAITING_MAX: usize = 256;
 
-/// What a leader sends a follower.
+/// An append request from a leader.
 pub(crate) enum Append {
-    /// openraft's request.
+    /// An `AppendEntries` request from openraft.
     FullRaft(AppendRequest),
     Fast(FastAppend),
 }
 
 impl Append {
-    /// The index of its last entry that is not blank. A new leader starts its term with a blank entry.
+    /// Returns the index of the last non-blank entry. A new leader starts its term with a blank entry.
     pub(crate) fn last_payload_index(&self) -> Option<u64> {
         match self {
             Append::FullRaft(request) => accord_consensus::last_payload_index(request),
@@ -37,7 +37,7 @@ impl Append {
         }
     }
 
-    /// It says nothing but that there is a leader, or what is committed.
+    /// Whether the request has no entries: it is a heartbeat or a commit notification.
     pub(crate) fn is_empty(&self) -> bool {
         match self {
             Append::FullRaft(request) => request.entries.is_empty(),
@@ -46,10 +46,10 @@ impl Append {
     }
 }
 
-/// Those that are not answered yet.
+/// The append requests of one group that await a response.
 #[derive(Default)]
 pub(super) struct Appends {
-    /// Made when one has to wait for the first time.
+    /// Created when the first request has to be queued.
     queue: OnceLock<mpsc::Sender<Queued>>,
     waiting: Arc<AtomicUsize>,
 }
@@ -60,10 +60,10 @@ impl Appends {
     }
 }
 
-/// An append request that waits. A queue has places for 32 as soon as it has one, hence the box.
+/// A queued append request. Boxed because the channel allocates slots in blocks of 32.
 type Queued = Box<(Append, Reply, AppendGuard)>;
 
-/// An append request's place among those that are not answered yet; given back when dropped.
+/// Counts an append request as pending until dropped.
 struct AppendGuard(Arc<AtomicUsize>);
 
 impl AppendGuard {
@@ -80,7 +80,7 @@ impl Drop for AppendGuard {
 }
 
 impl GroupHandle {
-    /// Hands an append request to the replica, in order of calls.
+    /// Passes an append request to the replica. Requests are processed in call order.
     pub(crate) fn append(&self, request: Append, reply: Reply) {
         self.note_contact();
         if !request.is_empty() {
@@ -102,8 +102,8 @@ impl GroupHandle {
         }
     }
 
-    /// Takes what a fast-path leader sends without a task, as nearly all of it comes: unless the replica is
-    /// yet to be opened, or earlier requests wait.
+    /// Handles a fast-path request inline, without a task. Returns the reply handle if the replica is not
+    /// open, earlier requests are queued, or the request needs full Raft.
     fn append_at_once(&self, request: &Append, reply: Reply) -> Result<(), Reply> {
         let (Append::Fast(request), Some(replica)) = (request, self.replica.get()) else {
             return Err(reply);
@@ -116,9 +116,9 @@ impl GroupHandle {
     }
 }
 
-/// Gives a group's append requests to its replica in order, answering each when it is on the disk.
+/// Passes a group's queued append requests to its replica in order, and responds to each once it is durable.
 ///
-/// It holds the group only while it opens it: what waits keeps it awake.
+/// The task holds a group handle only while it opens the replica. Queued requests keep the group awake.
 async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
     let (replica, mut stopping) = loop {
         let Some(group) = group.upgrade() else {
@@ -148,7 +148,8 @@ async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
                     under_way.push_back(async move { (answer.await, reply, turn) }.boxed());
                 }
                 Some((Append::Fast(request), reply, turn)) => {
-                    // Its turn ends when it is taken: what comes next need not stand in line then.
+                    // An accepted request stops counting as queued, so that later requests can be handled
+                    // inline.
                     let hold = group.upgrade();
                     if let Err((reply, _)) = replica.consensus.accept(&request, reply, hold) {
                         let replica = Arc::clone(&replica);

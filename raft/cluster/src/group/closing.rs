@@ -1,12 +1,12 @@
-//! The end of a group that was retired: a task that asks for the same group again waits for it.
+//! Signals that a retired group has closed. A task that reopens the group waits for this signal.
 
 use tokio::sync::watch;
 
-/// Resolves when a retired group has let go of everything.
+/// Resolves when a retired group has released all its resources.
 #[derive(Clone)]
 pub(crate) struct Closing(watch::Receiver<()>);
 
-/// Says so when it is dropped.
+/// Completes the matching [`Closing`] when dropped.
 pub(crate) struct Closed(watch::Sender<()>);
 
 pub(crate) fn closing() -> (Closed, Closing) {
@@ -16,11 +16,11 @@ pub(crate) fn closing() -> (Closed, Closing) {
 
 impl Closing {
     pub(crate) async fn ended(mut self) {
-        // Nothing is sent: the end of the sender is the sign.
+        // No value is ever sent: dropping the sender is the signal.
         while self.0.changed().await.is_ok() {}
     }
 
-    /// Whether it is the end that `closed` will say.
+    /// Whether `closed` is the sender of this signal.
     pub(crate) fn is_of(&self, closed: &Closed) -> bool {
         self.0.same_channel(&closed.0.subscribe())
     }

@@ -1,8 +1,9 @@
-//! Bounds the bytes that this node's clients have in flight to one leader, over all channels.
+//! Limits the bytes that this node's clients have in flight to one leader, across all channels.
 //!
-//! The bound is a [`Window`] over the whole path of a write, from this node to its acknowledgement, so it follows
-//! whatever is slowest: a link, a disk or a CPU. Busy channels take turns in a line. Quiet ones have two reserves
-//! beside the window and pass the line. What cannot pass waits in its own lane, where it can still be refused.
+//! The limit is a [`Window`] over the whole path of a write, from this node to the acknowledgement, so it
+//! adapts to the bottleneck: a link, a disk or a CPU. Busy channels wait in a FIFO queue. Quiet channels
+//! bypass the queue, using two reserves beside the window. A command that is not admitted stays in its lane,
+//! where it can still be rejected.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,66 +18,68 @@ use tokio::time::Instant;
 
 const LIMITS: WindowLimits = WindowLimits {
     bytes_min: 64 * 1024,
-    // Far above what a busy cluster needs to gather entries, far below the time that clients wait.
+    // Far above the time that a busy cluster needs to batch entries, and far below the request timeout.
     slack: Duration::from_millis(300),
-    // So the longest span is 1.3 s, and a post that has waited half of the request timeout is still in time.
+    // Caps the longest span at 1.3 s, so a post that has waited half of the request timeout still completes
+    // in time.
     base_max: Duration::from_millis(500),
 };
-/// A window holds at least so many parts, so that forwarding and replication overlap.
+/// The minimum number of parts in a window, so that forwarding and replication overlap.
 const PARTS_MIN: usize = 4;
-/// A channel with no more than this waiting and in flight is a chat, whatever else goes on.
+/// A channel with at most this many bytes queued and in flight counts as interactive, and may bypass the
+/// queue.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
-/// Bytes in flight stop counting after one to two such periods. A channel without a majority is never answered, and
-/// must not close the gate for others.
+/// Bytes in flight expire after one to two of these periods. A channel without a quorum never gets a
+/// response, and must not block the gate for other channels.
 const GENERATION: Duration = Duration::from_secs(2);
 
-/// A gate is moving while acknowledgements come less than this apart: the time in which a silent leader is replaced.
+/// A gate is making progress while acknowledgements arrive less than this far apart. It is the time needed to
+/// replace an unresponsive leader.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What a lane would like to send.
+/// The amount of data that a lane wants to send.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
-    /// The bytes of its next command, which cannot be split.
+    /// The size of the lane's next command, which cannot be split.
     pub(crate) first: usize,
-    /// The bytes of all that could go into its next part.
+    /// The size of all commands that could go into the next part.
     pub(crate) waiting: usize,
-    /// The bytes that it has in flight.
+    /// The bytes that the lane has in flight.
     pub(crate) in_flight: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Pool {
     Window,
-    /// For a channel with one command only.
+    /// The reserve for channels with a single command.
     Single,
-    /// For a channel with few bytes.
+    /// The reserve for channels with few bytes.
     Small,
 }
 
-/// See the module.
 pub(super) struct Gate(Mutex<State>);
 
 struct State {
     window: Window,
-    /// By pool: the bytes in flight of this generation, and of the one before.
+    /// The bytes in flight per pool, for the current generation and the previous one.
     in_flight: [[usize; 3]; 2],
     generation: u64,
     generation_began: Instant,
-    /// One place for each lane at most, beside abandoned ones that are dropped at their turn.
+    /// Holds at most one entry per lane, plus cancelled entries, which are dropped when they reach the front.
     line: VecDeque<(Demand, oneshot::Sender<Permit>)>,
-    /// The first and the last of the acknowledgements since the last pause.
+    /// The times of the first and the last acknowledgement since the last stall.
     moved: Option<(Instant, Instant)>,
 }
 
-/// The right to have so many bytes in flight; returned when dropped.
+/// A permit to have `bytes` in flight. Released when dropped.
 pub(super) struct Permit {
     gate: Arc<Gate>,
     pool: Pool,
     generation: u64,
     pub(super) bytes: usize,
-    /// The bytes that were in flight before it.
+    /// The bytes that were already in flight when the permit was granted.
     ahead: usize,
-    /// The bytes that were sent with it, and when.
+    /// The size of the part sent under this permit, and the time of sending.
     sent: Option<(usize, Instant)>,
     is_acknowledged: bool,
 }
@@ -93,8 +96,10 @@ impl Gate {
         })))
     }
 
+    /// Acquires a permit without waiting.
+    ///
     /// # Errors
-    /// A place in the line, if the lane has to wait.
+    /// Returns a receiver for the permit if the lane has to queue.
     pub(super) fn enter(
         self: &Arc<Self>,
         demand: Demand,
@@ -120,13 +125,13 @@ impl Gate {
         Ok(self.permit(&mut state, pool, demand, window / PARTS_MIN))
     }
 
-    /// Gives permits to the lanes in line, as far as the window allows.
+    /// Grants permits to queued lanes until the window is full.
     pub(super) fn serve(self: &Arc<Self>, now: Instant) {
         loop {
             let mut state = lock(&self.0);
             let window = state.size(now);
             let share = window / state.line.len().max(PARTS_MIN);
-            // The reserves refill past the line, and must not starve it.
+            // The reserves bypass the queue, and must not starve it.
             if state.total() >= window && state.used(Pool::Window) >= window / PARTS_MIN {
                 return;
             }
@@ -135,14 +140,14 @@ impl Gate {
             };
             if !lane.is_closed() {
                 let permit = self.permit(&mut state, Pool::Window, demand, share);
-                // A permit that is not received is dropped, which takes the lock.
+                // If the receiver is gone, the permit is dropped, and its destructor takes the lock.
                 drop(state);
                 drop(lane.send(permit));
             }
         }
     }
 
-    /// Since when the leader has acknowledged writes without a pause; `None` if it acknowledges nothing now.
+    /// Returns the start of the current run of acknowledgements, or `None` if the gate is stalled.
     pub(super) fn moving_since(&self, now: Instant) -> Option<Instant> {
         lock(&self.0).moving_since(now)
     }
@@ -170,7 +175,7 @@ impl Gate {
 }
 
 impl State {
-    /// The size of the window, after forgetting what has been in flight for too long.
+    /// Expires bytes that have been in flight for too long, and returns the window size.
     fn size(&mut self, now: Instant) -> usize {
         let age = now.saturating_duration_since(self.generation_began);
         for _ in (1..=2).filter(|periods| age >= GENERATION * *periods) {
@@ -196,12 +201,12 @@ impl State {
 }
 
 impl Permit {
-    /// Records that a part of this size leaves now.
+    /// Records the size and the send time of the part.
     pub(super) fn sent(&mut self, bytes: usize, now: Instant) {
         self.sent = Some((bytes, now));
     }
 
-    /// Returns the permit of a part that was committed.
+    /// Releases the permit of a committed part, and records its round-trip time.
     pub(super) fn acknowledged(mut self) {
         self.is_acknowledged = true;
     }

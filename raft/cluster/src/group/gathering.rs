@@ -1,65 +1,65 @@
-//! When the next entry of a group leaves.
+//! Decides when the leader proposes the next entry of a group (group commit).
 //!
-//! One entry at a time is on its way where that is quick, and the next one gathers meanwhile. Senders
-//! that say more as soon as they are answered would fall into two crowds so, one on its way and one
-//! waiting, and each would wait for both. Therefore an entry of a busy group also waits for those who
-//! have just been answered, as long as they come back at once: fewer and larger entries, each of which
-//! costs every node an fsync. PostgreSQL's `commit_delay` is the same idea with
-//! a fixed time.
+//! While commits are fast, one entry is in flight and the next batch accumulates. Closed-loop clients, which
+//! send again as soon as they get a response, would then split into two cohorts, one in flight and one
+//! queued, and each request would wait for both. An entry of a busy group therefore also waits for the
+//! clients that just got their responses, provided that they return promptly. The result is fewer and larger
+//! entries, each of which costs every node an fsync. PostgreSQL's `commit_delay` is the same idea with a
+//! fixed delay.
 //!
-//! This is a value: time is passed in.
+//! The module is pure: callers pass in the time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long the next entry waits for the one that is on its way. Where disks or nodes are far away some
-/// are on their way at the same time.
+/// The maximum time that the next entry waits for the entry in flight. With slow disks or distant nodes,
+/// several entries are therefore in flight at once.
 const FLIGHT_MAX: Duration = Duration::from_millis(2);
-/// How soon those who were answered must be back.
+/// The time within which a client must send its next command to count as prompt.
 const RETURN_MAX: Duration = Duration::from_millis(1);
-/// After how many entries in a row they must have been, before the next one waits for them. Messages
-/// that come by themselves look like theirs now and then, and always where there are so many of them that
-/// larger entries are worth the wait.
+/// The number of consecutive entries whose clients must return promptly before the next entry waits for them.
+/// Open-loop traffic sometimes looks the same, and always does at rates where larger entries are worth the
+/// delay.
 const PROMPT_ENTRIES: u32 = 3;
-/// They are waited for after entries of so many commands. After smaller ones a writer that comes by chance would wait
-/// for others who have no more to say.
+/// The minimum number of commands in an entry for the next entry to wait for its clients. After a smaller
+/// entry, an unrelated writer would be delayed for clients that may have finished.
 const BUSY_COMMANDS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
-    /// Commands that ever came.
+    /// The total number of commands received.
     arrived: u64,
     wait: Option<Wait>,
-    /// Of the latest entry, if its senders are worth waiting for.
+    /// The number of commands in the latest entry, if its clients are worth waiting for.
     commands: Option<u64>,
     answered: Option<Answered>,
-    /// After so many entries in a row they were back in time.
+    /// The number of consecutive entries whose clients returned promptly.
     prompt_entries: u32,
 }
 
 #[derive(Debug)]
 struct Wait {
     until: Instant,
-    /// It also ends when they are back.
+    /// Whether the wait also ends when the clients of the last entry have returned.
     for_answered: bool,
 }
 
-/// Senders who were answered and are not back.
+/// The clients that got their responses and have not sent again yet.
 #[derive(Debug)]
 struct Answered {
     at: Instant,
-    /// Nearly all of them are when so many commands have arrived.
+    /// The value of `arrived` at which nearly all of these clients have returned.
     back_at: u64,
 }
 
 impl Gathering {
-    /// Something came that the next entry can hold.
+    /// Records commands queued for the next entry.
     pub(super) fn add(&mut self, commands: usize) {
         self.arrived += commands as u64;
     }
 
-    /// An entry leaves. A full one keeps nobody waiting.
+    /// Records that an entry was proposed. A full entry does not delay the next one.
     pub(super) fn leave(&mut self, commands: usize, is_full: bool, now: Instant) {
         let is_busy = commands >= BUSY_COMMANDS && !is_full;
         self.commands = is_busy.then_some(commands as u64);
@@ -69,9 +69,10 @@ impl Gathering {
         });
     }
 
-    /// All that left has arrived, and its senders are answered.
+    /// Records that all proposed entries are applied and their clients have their responses.
     pub(super) fn land(&mut self, now: Instant) {
-        // They had the time of a whole entry; and after a smaller one it is not known who they are.
+        // Either the previous clients took longer than a whole entry to return, or the entry was too small
+        // to judge.
         if self.answered.is_some() || self.commands.is_none() {
             self.prompt_entries = 0;
         }
@@ -86,7 +87,7 @@ impl Gathering {
         });
     }
 
-    /// Whether the next entry may leave.
+    /// Whether the next entry may be proposed now.
     pub(super) fn is_over(&mut self, now: Instant) -> bool {
         let arrived = self.arrived;
         let back = self
@@ -104,7 +105,7 @@ impl Gathering {
         self.wait.is_none()
     }
 
-    /// When that changes, if nothing comes.
+    /// Returns the deadline of the current wait.
     pub(super) fn ends_at(&self) -> Option<Instant> {
         self.wait.as_ref().map(|wait| wait.until)
     }

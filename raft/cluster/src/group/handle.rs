@@ -1,4 +1,4 @@
-//! A handle keeps its group awake on this node: only a group without handles is retired.
+//! Counted handles that keep a group awake on this node. Only a group without handles can be retired.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use super::Group;
 pub(crate) struct GroupHandle(Arc<Group>);
 
 impl GroupHandle {
-    /// Only from another handle, under the lock under which groups are retired, or by [`WeakGroupHandle::upgrade`].
+    /// Creates a handle. The caller must hold another handle or the registry lock, or be
+    /// [`WeakGroupHandle::upgrade`].
     pub(crate) fn of(group: &Arc<Group>) -> GroupHandle {
         group.handles.fetch_add(1, Ordering::Relaxed);
         GroupHandle(Arc::clone(group))
     }
 
-    /// For what works for the group as long as there is one, and must not keep it awake.
+    /// Returns a weak handle, for background tasks that must not keep the group awake.
     pub(crate) fn downgrade(&self) -> WeakGroupHandle {
         WeakGroupHandle(Arc::downgrade(&self.0))
     }
@@ -30,7 +31,7 @@ impl Clone for GroupHandle {
 
 impl Drop for GroupHandle {
     fn drop(&mut self) {
-        // The task that retires the group sees what was done with it.
+        // `Release` makes the holder's writes visible to the task that retires the group.
         self.0.handles.fetch_sub(1, Ordering::Release);
     }
 }
@@ -47,7 +48,7 @@ impl Deref for GroupHandle {
 pub(crate) struct WeakGroupHandle(Weak<Group>);
 
 impl WeakGroupHandle {
-    /// `None` once the group has let go of everything.
+    /// Returns `None` once the group has been dropped.
     pub(crate) fn upgrade(&self) -> Option<GroupHandle> {
         self.0.upgrade().as_ref().map(GroupHandle::of)
     }

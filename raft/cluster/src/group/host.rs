@@ -1,4 +1,4 @@
-//! What a group needs of the owner of all groups of the node.
+//! The interface from a group to the owner of all groups on the node.
 
 use std::sync::Arc;
 
@@ -12,23 +12,23 @@ use crate::api::Channel;
 use crate::api::ReadError;
 
 pub(crate) trait Host: Send + Sync + 'static {
-    /// Opens the group's replica when its turn has come.
+    /// Opens the group's replica, after waiting for an opening permit.
     fn open<'a>(&'a self, group: &'a GroupHandle)
     -> BoxFuture<'a, Result<Arc<Replica>, ReadError>>;
 
-    /// From now on everybody finds the replica.
+    /// Called once the replica is open and visible to other tasks.
     fn opened(&self, group: &GroupHandle, replica: &Arc<Replica>);
 
-    /// The node that the replica took for the leader has refused a request.
+    /// Called when the presumed leader has rejected a request.
     fn leader_refused(&self, group: &GroupHandle);
 
-    /// Whether this node may have forgotten what its replica has promised, unless the group's own mark says
-    /// otherwise.
+    /// Whether this node may have lost the replica's votes and acknowledgements. The group's own recovery
+    /// marker overrides this.
     fn may_have_forgotten(&self, group: GroupId) -> bool;
 
-    /// What the directory says of the group, as far as this node's copy goes.
+    /// Returns the group's record from the local copy of the directory.
     fn record(&self, group: GroupId) -> Option<Arc<Channel>>;
 
-    /// What all lanes of the node share.
+    /// Returns the resources that all lanes of the node share.
     fn supplies(&self) -> &Supplies;
 }

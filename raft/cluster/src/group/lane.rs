@@ -1,10 +1,10 @@
-//! The one task through which everything passes that this node has to say to a group: its own
-//! clients' commands, and, while it leads, the parts that other nodes send.
+//! The task that carries all of this node's writes to one group: the commands of its own clients and, on the
+//! leader, the parts that other nodes forward.
 //!
-//! A lane drains what waits, never waiting for more: its own commands become numbered parts, and
-//! with the others' parts they become one log entry while an earlier one is being written, or they
-//! go to the leader over the peer link. Commands leave in the order in which they came, as fast as the
-//! leader's gate admits them (`admission.rs`).
+//! The lane drains its queue and numbers its own commands into parts. A follower forwards the parts to the
+//! leader over the peer link. The leader batches them with forwarded parts into one log entry, and may delay
+//! that entry by a few milliseconds to make the batch larger (`gathering.rs`). Commands are sent in arrival
+//! order, as fast as the leader's gate admits them (`admission.rs`).
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -72,43 +72,44 @@ use crate::kind;
 use crate::memory::Memory;
 use crate::sequence::Sequences;
 
-/// Commands that may wait in one lane: what a client sends beyond that is refused at once.
+/// The maximum number of pending commands in one lane. Further commands are rejected immediately.
 const COMMANDS_WAITING_MAX: usize = 65_536;
-/// Bytes of commands that may wait in one lane.
+/// The maximum total size of the pending commands in one lane.
 const BYTES_WAITING_MAX: usize = 64 * 1024 * 1024;
-/// Entries of one group proposed and not yet applied.
+/// The maximum number of entries per group that are proposed but not yet applied.
 const PROPOSALS_MAX: usize = 4;
-/// Messages taken from the queue at a time.
+/// The maximum number of messages received from the queue at once.
 const DRAIN_MAX: usize = 1_024;
-/// How long another node's part may wait here; that node is answered in time that the part was not taken.
+/// The maximum time that a forwarded part stays queued. The sender then gets a rejection before its own
+/// timeout.
 const VISIT_MAX: Duration = Duration::from_secs(3);
-/// How long the leader may take to answer a part before it is sent again.
+/// The timeout for the leader's response to a part, after which the part is resent.
 const SUBMIT_DEADLINE: Duration = Duration::from_secs(5);
-/// Bounds of the pause before a refused part is sent again; it doubles in between.
+/// The bounds of the exponential backoff before a rejected part is resent.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(160);
 
-/// The caller that waits for a command's outcome, and the capacity that is reserved for the command until then.
+/// The response channel of a command, and the capacity reserved for the command until it completes.
 pub(crate) struct Submitter {
     verdict: oneshot::Sender<Verdict>,
-    /// It may be refused under overload.
+    /// Whether the command may be rejected under overload.
     is_post: bool,
     _reservation: Reservation,
 }
 
 enum Message {
     Command(Draft<Submitter>),
-    /// Another node's part; it takes this node for the leader.
+    /// A part forwarded by a node that considers this node the leader.
     Part(Visitor),
-    /// A local proposal has been applied, or refused.
+    /// A local proposal was applied or rejected.
     Proposed {
         own: Vec<(Ticket, Settlement)>,
     },
-    /// This node has become a replica, or knows something new of the leader.
+    /// The replica has opened or the leader may have changed: retry without waiting for the backoff.
     Look,
 }
 
-/// The way into a lane.
+/// The sending side of a lane.
 #[derive(Clone)]
 pub(crate) struct LaneHandle {
     messages: mpsc::UnboundedSender<Message>,
@@ -116,12 +117,12 @@ pub(crate) struct LaneHandle {
     request_timeout: Duration,
 }
 
-/// What all lanes of a node share.
+/// The resources that all lanes of a node share.
 pub(crate) struct Supplies {
-    /// Of the sessions that this node opens.
+    /// The source of sequence numbers for this node's sessions.
     sequences: Arc<Sequences>,
-    /// Memory for the commands of this node's clients that are not answered, and for those that other nodes
-    /// send.
+    /// The memory budget for pending commands of this node's clients. `parts` is the budget for forwarded
+    /// parts.
     pub(crate) commands: Arc<Budget>,
     parts: Arc<Budget>,
     pub(crate) gates: Arc<Gates>,
@@ -138,32 +139,32 @@ impl Supplies {
     }
 }
 
-/// How much is in a lane, from the moment it is accepted until it is answered.
+/// Counts a lane's commands and bytes, from admission until the response.
 struct Waiting {
     commands: AtomicUsize,
     bytes: AtomicUsize,
-    /// In all lanes of the node.
+    /// The node-wide budgets for local commands and forwarded parts.
     own: Arc<Budget>,
     others: Arc<Budget>,
 }
 
-/// Whose commands they are.
+/// The origin of a reservation, which selects its budget.
 #[derive(Clone, Copy)]
 enum Whose {
-    /// This node's clients', who were let in with them.
+    /// This node's clients, whose requests were already admitted against the budget.
     Own,
-    /// Another node's, which keeps them until they are taken.
+    /// Another node, which keeps the commands and retries if they are rejected.
     Others,
 }
 
-/// One command's or part's share of the lane's capacity; given back when dropped.
+/// The lane capacity reserved for one command or part. Released when dropped.
 struct Reservation {
     waiting: Arc<Waiting>,
     whose: Whose,
     bytes: usize,
 }
 
-/// Another node's part, waiting for the next entry.
+/// A forwarded part that is queued for the next entry.
 struct Visitor {
     part: Bytes,
     reply: Reply,
@@ -172,13 +173,13 @@ struct Visitor {
 }
 
 impl LaneHandle {
-    /// Enqueues a command; commands leave in the order of calls, and an answer is waited for as long as
-    /// a request may take. `None` if too many wait.
+    /// Enqueues a command, with the request timeout as its deadline. Commands are sent in call order. Returns
+    /// `None` if the lane is full.
     pub(crate) fn submit(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
         self.enqueue(command, false)
     }
 
-    /// As [`LaneHandle::submit`], for a client's post: under overload it is refused early.
+    /// Like [`LaneHandle::submit`], but for a client's post, which is rejected early under overload.
     pub(crate) fn post(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
         self.enqueue(command, true)
     }
@@ -195,7 +196,8 @@ impl LaneHandle {
             is_post,
             _reservation: place,
         };
-        // The caller holds the group, so its lane ends only with the node; the dropped sender answers then.
+        // The caller holds a group handle, so the lane ends only at shutdown. The dropped sender then wakes
+        // the caller.
         let _ = self.messages.send(Message::Command(Draft {
             command,
             deadline: Instant::now() + self.request_timeout,
@@ -204,7 +206,7 @@ impl LaneHandle {
         Some(answer)
     }
 
-    /// Enqueues another node's part.
+    /// Enqueues a forwarded part.
     pub(crate) fn part(&self, part: Bytes, reply: Reply) {
         let Some(place) = Reservation::take(&self.waiting, Whose::Others, part.len()) else {
             reply.ok(Submitted::Busy.encode());
@@ -219,19 +221,19 @@ impl LaneHandle {
         }));
     }
 
-    /// Nothing waits for an answer.
+    /// Whether the lane has no pending commands or parts.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.commands.load(Ordering::Acquire) == 0
     }
 
-    /// Has the lane look for the leader again.
+    /// Makes the lane resolve the leader again and retry immediately.
     pub(crate) fn look(&self) {
         let _ = self.messages.send(Message::Look);
     }
 }
 
 impl Reservation {
-    /// `None` if the lane is full, or the node is with what others send.
+    /// Returns `None` if the lane is full, or if the node's budget for forwarded parts is exhausted.
     fn take(waiting: &Arc<Waiting>, whose: Whose, bytes: usize) -> Option<Reservation> {
         match whose {
             Whose::Own => waiting.own.take(memory_of(bytes)),
@@ -240,7 +242,7 @@ impl Reservation {
         }
         let commands = waiting.commands.fetch_add(1, Ordering::AcqRel);
         let before = waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // Giving it back is the same for one that was never granted.
+        // Construct the reservation even when over the limit: dropping it undoes the counts.
         let place = Reservation {
             waiting: Arc::clone(waiting),
             whose,
@@ -262,10 +264,10 @@ impl Drop for Reservation {
     }
 }
 
-/// Starts the lane of `group`. It ends when the last handle is dropped or the node stops.
+/// Spawns the lane of `group`. The task ends when the last handle is dropped or the node stops.
 #[expect(
     clippy::disallowed_methods,
-    reason = "what waits is counted and bounded by `Waiting`"
+    reason = "`Waiting` counts and bounds the queued messages"
 )]
 pub(crate) fn start(group: WeakGroupHandle, ctx: &Context, supplies: &Supplies) -> LaneHandle {
     let session = SessionId {
@@ -318,26 +320,26 @@ struct Lane {
     outbox: Outbox<Submitter>,
     admission: Admission,
     request_timeout: Duration,
-    /// Other nodes' parts that wait for the next entry.
+    /// Forwarded parts queued for the next entry.
     parts: VecDeque<Visitor>,
-    /// Parts on their way to the leader.
+    /// Requests in flight to the leader.
     calls: FuturesUnordered<Sent>,
-    /// Entries proposed here and not yet applied.
+    /// The number of entries proposed here and not yet applied.
     proposals: usize,
-    /// Of the next one.
+    /// Decides when the next entry is proposed.
     gathering: Gathering,
     replica: Option<Arc<Replica>>,
     leader_changes: Option<LeaderChanges>,
-    /// Who leads, by the last answer of another node; forgotten once it proves wrong.
+    /// The leader named in the last redirect. Cleared when a request fails.
     hint: Option<NodeId>,
-    /// Which of the replicas to try, where nobody is known to lead.
+    /// The round-robin position among the replicas, used while the leader is unknown.
     turn: usize,
     store: Store,
     sequences: Arc<Sequences>,
     clocks: Arc<Clocks>,
-    /// So much waits for this node's disk that nothing more is proposed for now.
+    /// Whether proposals are paused by back pressure from the local store.
     held: bool,
-    /// Whom the parts under way were sent to.
+    /// The node to which the parts in flight were sent.
     sent_to: Option<NodeId>,
     pause: Duration,
     resume_at: Option<Instant>,
@@ -346,11 +348,11 @@ struct Lane {
 impl Lane {
     async fn run(mut self, mut stopping: tokio::sync::watch::Receiver<bool>) {
         let mut drained = Vec::new();
-        // Registered once, not at each turn.
+        // Pinned outside the loop, so that the waker is registered only once.
         let mut stopping = pin!(stopping.wait_for(|stopping| *stopping).map(drop));
         loop {
             let wake_at = self.wake_at();
-            // New messages last, or a constant stream of them would keep all else waiting.
+            // Poll new messages last. Otherwise a steady stream of them would starve the other branches.
             tokio::select! {
                 biased;
                 () = &mut stopping => break,
@@ -385,8 +387,8 @@ impl Lane {
         self.turn_away(None);
     }
 
-    /// While the lane is overloaded, and has kept a command waiting for `1 / divisor` of the request timeout: the
-    /// latest deadline of the commands that have waited so long.
+    /// Returns the latest deadline among commands that have been queued for `1 / divisor` of the request
+    /// timeout. Returns `None` unless there is such a command and the lane has been overloaded for that long.
     fn overload_until(&self, divisor: u32) -> Option<Instant> {
         let oldest = self.outbox.waiting().next()?;
         let (now, wait) = (Instant::now(), self.request_timeout / divisor);
@@ -409,7 +411,7 @@ impl Lane {
                 self.outbox.push(draft);
             }
             Message::Part(visitor) => {
-                // One that cannot be read is refused when the entry is made.
+                // A malformed part is rejected later, when the entry is built.
                 let commands = Part::peek(&visitor.part).map_or(0, |part| part.count);
                 self.gathering.add(commands.into());
                 self.parts.push_back(visitor);
@@ -427,7 +429,7 @@ impl Lane {
         }
     }
 
-    /// Sends whatever can be sent now.
+    /// Proposes or forwards all commands that can be sent now.
     async fn pump(&mut self, group: &GroupHandle) {
         if self.replica.is_none() {
             self.replica = group.open_replica();
@@ -446,9 +448,9 @@ impl Lane {
         if let Towards::Leader(leader) | Towards::Guess(leader) = towards
             && self.sent_to != Some(leader)
         {
-            // What is under way to the former leader may never be answered; sending it again is safe.
-            // A mere guess that was just refused waits for its pause: replicas that all say "not me"
-            // would otherwise be asked in turn as fast as they answer.
+            // The previous leader may never respond to the parts in flight, and resending them is safe. A
+            // guessed leader is tried only after the backoff. Otherwise the lane would spin through replicas
+            // that all respond "not leader".
             let is_known = matches!(towards, Towards::Leader(_));
             if self.sent_to.is_some() && (is_known || !self.outbox.is_stalled()) {
                 self.outbox.resume();
@@ -469,7 +471,8 @@ impl Lane {
             }
             Towards::Leader(other) => self.send(group, other),
             Towards::Guess(other) if other != this_node => self.send(group, other),
-            // This node will become candidate, or learn of a leader: either is a change that wakes the lane.
+            // This node will campaign or learn of a leader. Either changes the leadership, which wakes the
+            // lane.
             Towards::Guess(_) | Towards::Nobody => {}
         }
         if self.outbox.is_stalled() || !self.outbox.has_more() {
@@ -483,7 +486,7 @@ impl Lane {
 
     fn towards(&self, group: &Group) -> Towards {
         if self.replica.is_none() && group.serves_here() {
-            // It is being opened, and knows more than a guess then.
+            // The local replica is opening, and will soon know more than a guess.
             return Towards::Nobody;
         }
         let up = |node: &NodeId| group.ctx.may_lead(group.id, *node);
@@ -495,7 +498,7 @@ impl Lane {
         if let Some(leader) = leadership.confirmed().filter(leads) {
             return Towards::Leader(leader);
         }
-        // A replica learns of a new leader by itself; another node's hint is for nodes that do not.
+        // A replica learns of a new leader by itself. Only nodes without a replica follow redirects.
         let hint = self.hint.filter(up).filter(|_| self.replica.is_none());
         let remembered = leadership.likely().filter(up).filter(|_| self.turn == 0);
         match hint.or(remembered).or_else(|| group.up(self.turn)) {
@@ -515,7 +518,7 @@ impl Lane {
             }
             let mut batch = BatchBuilder::new();
             let mut sources = Vec::new();
-            // One part of our own first, so that a stream of others' parts does not keep ours waiting.
+            // Add one local part first, so that a stream of forwarded parts cannot starve local clients.
             self.add_own(&mut batch, &mut sources, 1);
             while fits_another_part(&batch)
                 && let Some(visitor) = self.parts.pop_front()
@@ -530,7 +533,7 @@ impl Lane {
             }
             self.add_own(&mut batch, &mut sources, FLIGHTS_MAX);
             let (commands, is_full) = (batch.commands(), !fits_another_part(&batch));
-            // An empty batch is refused: nothing waits.
+            // `finish` fails on an empty batch, which means that the queues are empty.
             let Ok(payload) = batch.finish(self.clocks.now_ms()) else {
                 return;
             };
@@ -540,8 +543,8 @@ impl Lane {
             let done = move |proposal| {
                 let own = distribute(proposal, sources);
                 if let Some(to_self) = to_self.upgrade() {
-                    // A lane ends with its node or with its group, which closes only when nothing in it
-                    // waits for an answer.
+                    // The lane ends only when the node stops or the group closes, and a group with pending
+                    // commands does not close.
                     let _ = to_self.send(Message::Proposed { own });
                 }
             };
@@ -549,7 +552,8 @@ impl Lane {
         }
     }
 
-    /// This node leads, and its disk has no space for entries: others are about to lead the group.
+    /// Rejects forwarded parts and backs off: this leader's disk is full, so another node is about to take
+    /// over.
     fn wait_for_successor(&mut self) {
         self.turn_away(None);
         if self.outbox.has_more() && self.resume_at.is_none() {
@@ -572,7 +576,7 @@ impl Lane {
         }
     }
 
-    /// The next part to send. A new one needs a permit; one that is sent again had its own before.
+    /// Returns the next part to send. A new part needs a permit from the gate, and a resent part does not.
     fn next_part(&mut self) -> Option<(Sending, Option<Permit>)> {
         let now = Instant::now();
         if !self.outbox.has_new_part() {
@@ -584,7 +588,7 @@ impl Lane {
         Some((sending, Some(permit)))
     }
 
-    /// Answers the nodes that took this node for the leader that it is not.
+    /// Responds "not leader" to all queued forwarded parts.
     fn turn_away(&mut self, leader: Option<NodeId>) {
         for visitor in self.parts.drain(..) {
             visitor.reply.ok(Submitted::NotLeader(leader).encode());
@@ -611,7 +615,7 @@ impl Lane {
         }
     }
 
-    /// The leader has answered a part of ours.
+    /// Handles the leader's response to a forwarded part.
     fn answered(
         &mut self,
         ticket: Ticket,
@@ -622,7 +626,7 @@ impl Lane {
         let settlement = match answer {
             Ok(body) => {
                 let answer = Submitted::decode(&body).unwrap_or(Submitted::Unknown);
-                // Too much to do is no sign that another node leads.
+                // A busy response does not suggest that another node leads.
                 may_lead = answer == Submitted::Busy;
                 if let Submitted::NotLeader(leader) = answer {
                     self.hint = leader;
@@ -642,15 +646,15 @@ impl Lane {
         let is_refusal = !may_lead && !matches!(settlement, Settlement::Outcomes(_));
         let was_stalled = self.outbox.is_stalled();
         self.settle(ticket, settlement);
-        // Once for all that was sent to one node, and not for late answers to older tries.
+        // Move to the next replica once per stall, and not for late responses to earlier attempts.
         if is_refusal && !was_stalled && self.outbox.is_stalled() {
             self.turn += 1;
             self.doubt();
         }
     }
 
-    /// A replica that follows on the fast path has no timer that would reveal that its leader does not lead any more;
-    /// a refusal does.
+    /// Reports that the presumed leader rejected a part. A fast-path follower has no election timer, so only
+    /// a rejection reveals a deposed leader.
     fn doubt(&self) {
         if let Some(group) = self.group.upgrade() {
             group.doubt_leader();
@@ -668,7 +672,7 @@ impl Lane {
 
     fn wake_at(&self) -> Option<Instant> {
         let visit_ends = self.parts.front().map(|visitor| visitor.since + VISIT_MAX);
-        // A timer costs something, and mostly nothing waits for this one.
+        // Timers have a cost, so set none for the batching delay while the queues are empty.
         let is_empty = self.parts.is_empty() && !self.outbox.has_more();
         let gathered_at = self.gathering.ends_at().filter(|_| !is_empty);
         let due = [
@@ -689,7 +693,8 @@ impl Lane {
             }
         }
         self.admission.check(now);
-        // Also where this node does not lead any more, or its time would be due for ever.
+        // Clear an expired batching deadline even if this node no longer leads. Otherwise the timer would
+        // fire forever.
         self.gathering.is_over(now);
         while self
             .parts
@@ -706,30 +711,30 @@ impl Lane {
 
     fn answer(&self, answers: Answers<Submitter>) {
         for (reply, verdict) in answers {
-            // The caller may have gone away.
+            // The caller may have been cancelled.
             let _ = reply.verdict.send(verdict);
         }
     }
 }
 
-/// Where commands go now.
+/// The current destination of commands.
 #[derive(Clone, Copy)]
 enum Towards {
-    /// This node's replica knows the leader.
+    /// The leader that the local replica has confirmed.
     Leader(NodeId),
-    /// Who is most likely to lead, or to know who does.
+    /// The node most likely to be the leader or to know the leader.
     Guess(NodeId),
     Nobody,
 }
 
-/// Whether any part fits.
+/// Whether the batch has room for a part of the maximum size.
 fn fits_another_part(batch: &BatchBuilder) -> bool {
     batch.bytes_len() + PART_LENGTH_BYTES + PART_BYTES_MAX <= BATCH_BYTES_MAX
         && batch.commands() + COMMANDS_PER_PART_MAX <= COMMANDS_PER_BATCH_MAX
         && batch.len() < PARTS_MAX
 }
 
-/// Where a part of an entry came from.
+/// The origin of one part of an entry.
 enum Source {
     Own(Ticket, Option<Permit>),
     Other {
@@ -738,7 +743,7 @@ enum Source {
     },
 }
 
-/// Sends other nodes the outcomes of their parts of an entry, and returns those of our own.
+/// Responds to the forwarded parts of an entry, and returns the results of the local parts.
 fn distribute(proposal: Proposal, sources: Vec<Source>) -> Vec<(Ticket, Settlement)> {
     let (mut outcomes, otherwise) = match proposal {
         Ok(parts) => (parts.into_iter(), Submitted::Unknown),
@@ -779,7 +784,7 @@ fn settlement(answer: Submitted) -> Settlement {
     }
 }
 
-/// A part on its way to the leader.
+/// A request that forwards a part to the leader.
 struct Sent {
     call: Call,
     ticket: Ticket,

@@ -1,8 +1,7 @@
-//! One group as one node sees it: its replica if it has one, and its lane in any case.
+//! One group on one node: its lane, and its replica if the node holds one.
 //!
-//! A group is awake here from the first time anybody asks for it until nobody holds a [`GroupHandle`] of it and it is
-//! retired ([`crate::hibernation`]). It knows nothing of other groups, elections or hibernation: what it needs of
-//! them is its [`Host`]'s business.
+//! A group is awake from its first use until it has no [`GroupHandle`] left and is retired
+//! ([`crate::hibernation`]). It reaches other groups, elections and hibernation only through its [`Host`].
 
 pub(crate) mod admission;
 mod appends;
@@ -53,35 +52,36 @@ pub(crate) struct Group {
     pub(crate) id: GroupId,
     pub(crate) ctx: Arc<Context>,
     host: Arc<dyn Host>,
-    /// How many hold it.
+    /// The number of live handles.
     handles: AtomicUsize,
-    /// What the directory says of it; set once a task on this node has read it there.
+    /// The group's directory record. Set once a task on this node has read it.
     record: OnceLock<Arc<Channel>>,
     replica: OnceCell<Arc<Replica>>,
-    /// Whether it has its memory, as far as its own mark says; see [`Group::is_recovering`].
+    /// Whether the group's own marker shows that it has recovered. See [`Group::is_recovering`].
     recovered: AtomicBool,
-    /// Made once this node has something to say to the group, or leads it: most followers never do.
+    /// Created when this node first writes to the group or leads it. Most followers never need a lane.
     lane: OnceLock<LaneHandle>,
     appends: Appends,
-    /// Whether this node stands for election.
+    /// Whether this node is a candidate.
     candidate: AtomicBool,
-    /// The same group's last waking on this node, while it is still closing.
+    /// The previous instance of this group on this node, if it was still closing.
     before: Option<Closing>,
-    /// Another node waits for its replica: it does not stand in line with clients' then.
+    /// Signalled when a peer waits for the replica, which then bypasses the clients' opening queue.
     wanted: Notify,
-    /// Tasks here that find out who leads it, or stand for election.
+    /// The number of local tasks that are discovering the leader or campaigning.
     searches: AtomicUsize,
-    /// Nobody can get hold of it any more.
+    /// Whether the registry has stopped giving out handles.
     retired: AtomicBool,
-    /// When it was last of use to anybody, in milliseconds of [`Context::now_ms`]; 0 if it never was
-    /// since it is awake: what a leader says without entries, or a look at it, is no use.
+    /// The time of the last use, by [`Context::now_ms`], or 0 if the group is unused since it woke.
+    /// Heartbeats, commit notifications and status requests do not count as use.
     used_ms: AtomicU64,
-    /// The time of the last contact with its leader, or of its waking.
+    /// The time of the last contact with the leader, or of waking.
     contact_ms: AtomicU64,
 }
 
 impl Group {
-    /// `before` is closing still; `recovered`: it has its memory, as its own mark says.
+    /// Creates a group. `before` is its previous instance, if that is still closing. `recovered` is the value
+    /// of its recovery marker.
     pub(crate) fn new(
         id: GroupId,
         ctx: Arc<Context>,
@@ -121,12 +121,12 @@ impl Group {
         }
     }
 
-    /// Notes what the directory says of the group.
+    /// Caches the group's directory record.
     pub(crate) fn set_record(&self, record: &Arc<Channel>) {
         self.record.get_or_init(|| Arc::clone(record));
     }
 
-    /// Notes what this node's copy of the directory says of the group, if that is not known yet.
+    /// Loads the group's record from the local copy of the directory, unless it is cached.
     pub(crate) fn learn(&self) {
         if self.id != DIRECTORY
             && !self.has_record()
@@ -136,8 +136,8 @@ impl Group {
         }
     }
 
-    /// Whether this node's replica may have forgotten votes and acknowledgements: it must neither
-    /// vote nor campaign, nor found itself.
+    /// Whether the replica may have lost votes and acknowledgements. If so, it must not vote, campaign or
+    /// bootstrap.
     pub(crate) fn is_recovering(&self) -> bool {
         !self.recovered.load(Ordering::Acquire) && self.host.may_have_forgotten(self.id)
     }
@@ -146,7 +146,7 @@ impl Group {
         self.recovered.store(true, Ordering::Release);
     }
 
-    /// What the directory says of it, if that is known here.
+    /// Returns the cached directory record.
     pub(crate) fn record(&self) -> Option<&Arc<Channel>> {
         self.record.get()
     }
@@ -155,8 +155,8 @@ impl Group {
         self.record.get().is_some()
     }
 
-    /// The nodes that hold replicas, the preferred leader first; `None` while this node does not
-    /// know.
+    /// Returns the nodes that hold replicas, with the preferred leader first, or `None` if they are not known
+    /// yet.
     pub(crate) fn replicas(&self) -> Option<Vec<NodeId>> {
         if self.id == DIRECTORY {
             return Some(self.ctx.nodes());
@@ -167,31 +167,31 @@ impl Group {
         self.replica.get().map(|replica| replica.consensus.voters())
     }
 
-    /// Whether this node holds a replica, as far as it knows.
+    /// Whether this node is known to hold a replica.
     pub(crate) fn is_here(&self) -> bool {
         let this_node = self.ctx.node();
         self.replicas()
             .is_some_and(|replicas| replicas.contains(&this_node))
     }
 
-    /// Whether this node's replica can answer for the group. The other replicas answer while this one recovers, or
-    /// lacks the disk space for their entries.
+    /// Whether the local replica can serve requests. The other replicas serve them while this one is
+    /// recovering or lacks disk space for new entries.
     pub(crate) fn serves_here(&self) -> bool {
         self.is_here()
             && !self.is_recovering()
             && !disk_space::falls_behind(&self.ctx, self.id, || self.replicas())
     }
 
-    /// Lets a write pass unless disks are in its way.
+    /// Checks that the replicas have disk space for a write.
     ///
     /// # Errors
-    /// `NoRoom`, with the nodes whose disks they are.
+    /// Returns `NoRoom` with the nodes whose disks are full.
     pub(crate) fn admit(&self) -> Result<(), WriteError> {
         disk_space::admit(&self.ctx, || self.replicas())
     }
 
-    /// The replicas whose nodes are up, in turn: the first campaigns first, and knows most likely
-    /// who leads.
+    /// Picks a reachable replica in round-robin order. The first one campaigns first, and is the most likely
+    /// to know the leader.
     pub(crate) fn up(&self, turn: usize) -> Option<NodeId> {
         let replicas = self.replicas()?.into_iter();
         let serves = |node: &NodeId| *node != self.ctx.node() || self.serves_here();
@@ -200,47 +200,47 @@ impl Group {
         up.get(turn % up.len().max(1)).copied()
     }
 
-    /// The replica, if it is open already.
+    /// Returns the replica if it is already open.
     pub(crate) fn open_replica(&self) -> Option<Arc<Replica>> {
         self.replica.get().cloned()
     }
 
-    /// Whether this node is looking for the leader, or is a candidate.
+    /// Whether this node is discovering the leader or campaigning.
     pub(crate) fn is_ensuring_leader(&self) -> bool {
         self.searches.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the replica leads, or follows a leader that can be reached, without openraft. If that leader does not
-    /// lead any more, the next request to it reveals that.
+    /// Whether the replica is on the fast path and either leads or follows a reachable leader. If that leader
+    /// was deposed, the next request to it reveals that.
     pub(crate) fn is_led_on_fast_path(&self, replica: &Replica) -> bool {
         let leader = replica.consensus.leadership().likely();
         replica.consensus.is_on_fast_path()
             && leader.is_some_and(|leader| self.ctx.may_lead(self.id, leader))
     }
 
-    /// Another node waits for this one's replica.
+    /// Signals that a peer waits for the replica to open.
     pub(crate) fn want(&self) {
         if self.replica.get().is_none() {
             self.wanted.notify_one();
         }
     }
 
-    /// Resolves when another node waits for this one's replica.
+    /// Resolves when a peer waits for the replica to open.
     pub(crate) async fn is_wanted(&self) {
         self.wanted.notified().await;
     }
 
-    /// It has stood in line, and need not do so again.
+    /// Lets the next attempt to open the replica bypass the queue, in which it has already waited.
     pub(crate) fn keep_turn(&self) {
         self.wanted.notify_one();
     }
 
-    /// Records that the group is used now.
+    /// Sets the time of last use to now.
     pub(crate) fn touch(&self) {
         self.used_ms.store(self.ctx.now_ms(), Ordering::Relaxed);
     }
 
-    /// Records that the group was used at another node, so long ago.
+    /// Records that another node used the group `unused_ms` ago.
     pub(crate) fn used_elsewhere(&self, unused_ms: u64) {
         let used_ms = self.ctx.now_ms().saturating_sub(unused_ms);
         self.used_ms.fetch_max(used_ms, Ordering::Relaxed);
@@ -258,7 +258,8 @@ impl Group {
         self.contact_ms.load(Ordering::Relaxed)
     }
 
-    /// Nothing waits in it. The holder of a handle may still be about to use it.
+    /// Whether the group has no pending commands or append requests. A handle's owner may still be about to
+    /// use it.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_silent = self.lane.get().is_none_or(LaneHandle::is_empty);
         is_silent && self.appends.is_empty()
@@ -276,8 +277,8 @@ impl Group {
         self.before.clone()
     }
 
-    /// Has every follower catch up: by what is on its way already, or by openraft, to which the leader then falls
-    /// back. False if the leader did not say so.
+    /// Requests that the leader bring all followers up to date. The leader falls back to openraft unless the
+    /// entries are already in flight. Returns false if the request fails.
     pub(crate) async fn have_leader_fall_back(&self, replica: &Replica) -> bool {
         match replica.consensus.leadership().likely() {
             Some(leader) if leader == self.ctx.node() => {
@@ -291,8 +292,7 @@ impl Group {
         }
     }
 
-    /// Asks another node about this group, of kinds whose request says no more than which group it is
-    /// about. `None` if there is no such node.
+    /// Sends `node` a request whose body is only this group's id. Returns `None` for an unknown node.
     pub(crate) fn ask(&self, node: NodeId, kind: u8, deadline: Duration) -> Option<Call> {
         let body = Bytes::copy_from_slice(&self.id.0.to_le_bytes());
         let peer = self.ctx.peer(node)?;
@@ -308,7 +308,8 @@ impl Group {
             .map_or_else(GroupStatus::default, |replica| {
                 let leadership = replica.consensus.leadership();
                 let log = replica.consensus.group().log_state();
-                // The fast path has no heartbeats, so a follower may have had no request from its leader yet.
+                // The fast path has no heartbeats, so a follower may not have received a request from its
+                // leader yet.
                 let presumed = leadership
                     .likely()
                     .filter(|_| self.is_led_on_fast_path(&replica));
@@ -323,7 +324,7 @@ impl Group {
     }
 }
 
-/// How long a leader may take to fall back.
+/// The timeout for a request that the leader fall back.
 const FALL_BACK_DEADLINE: Duration = Duration::from_secs(1);
 
 impl GroupHandle {
@@ -332,8 +333,8 @@ impl GroupHandle {
             .get_or_init(|| lane::start(self.downgrade(), &self.ctx, self.host.supplies()))
     }
 
-    /// The node that this replica takes for the leader has refused a request. A replica that follows on the fast path
-    /// has no timer that would reveal that its leader does not lead any more.
+    /// Starts leader discovery after the presumed leader has rejected a request. A fast-path follower has no
+    /// election timer that would detect a deposed leader.
     pub(crate) fn doubt_leader(&self) {
         if let Some(replica) = self.open_replica()
             && replica.consensus.is_on_fast_path()
@@ -345,7 +346,7 @@ impl GroupHandle {
         }
     }
 
-    /// Counts among those that find out who leads the group, until the answer is dropped.
+    /// Marks leader discovery as in progress until the returned guard is dropped.
     pub(crate) fn search(&self) -> Search {
         self.searches.fetch_add(1, Ordering::Relaxed);
         Search {
@@ -353,7 +354,7 @@ impl GroupHandle {
         }
     }
 
-    /// Says that this node stands for election, until the answer is dropped.
+    /// Marks this node as a candidate until the returned guard is dropped.
     pub(crate) fn become_candidate(&self) -> Candidacy {
         let candidacy = Candidacy(self.search());
         candidacy.step_forward();
@@ -361,7 +362,7 @@ impl GroupHandle {
     }
 }
 
-/// See [`GroupHandle::search`].
+/// The guard returned by [`GroupHandle::search`].
 pub(crate) struct Search {
     pub(crate) group: GroupHandle,
 }
@@ -372,7 +373,7 @@ impl Drop for Search {
     }
 }
 
-/// A candidacy that other candidates can see.
+/// A guard that shows this node as a candidate in its status responses.
 pub(crate) struct Candidacy(Search);
 
 impl Candidacy {
@@ -380,7 +381,7 @@ impl Candidacy {
         self.0.group.candidate.store(true, Ordering::Relaxed);
     }
 
-    /// This node cannot win for now; the others need not wait for it.
+    /// Withdraws the candidacy while this node cannot win, so that other candidates do not wait for it.
     pub(crate) fn step_back(&self) {
         self.0.group.candidate.store(false, Ordering::Relaxed);
     }

@@ -1,19 +1,21 @@
-//! What one node has to say to one group, in order and exactly once.
+//! Delivers one node's commands to one group, in order and exactly once.
 //!
-//! Commands are numbered within a session and sent in parts, several under way at a time. The group's state machine
-//! takes each number once and in turn, so a part whose fate is unknown is simply sent again, to the current leader.
-//! (Sessions: Raft dissertation, section 6.3; the window of numbered parts: Kafka's idempotent producer.)
+//! Commands are numbered within a session and sent in parts, several in flight at a time. The group's state
+//! machine applies each number once and in order, so a part with an unknown result is simply resent to the
+//! current leader. (For sessions, see the Raft dissertation, section 6.3. For the window of numbered parts,
+//! see Kafka's idempotent producer.)
 //!
-//! The group knows one session of each node, the newest. It refuses one that is older, as happens to
-//! a node that has forgotten how far its sessions were ([`crate::sequence`]); the outbox then begins
-//! anew above the one that the group knows. What may have been taken under the old session is
-//! answered as unknown and not sent again; what cannot have been taken goes into the new one.
+//! The group stores only the newest session of each node and rejects older ones. That happens to a node that
+//! has lost its session counter ([`crate::sequence`]). The outbox then starts a new session above the stored
+//! one. Commands that may have been applied in the old session complete as unknown and are not resent. All
+//! other commands move to the new session.
 //!
 //! Invariants:
-//! - A command is answered once. "No leader" is answered only for what no leader can have taken.
-//! - Numbers given away in a session have no holes: only a suffix that certainly never reached a
-//!   log is taken back.
-//! - This is a value: time is passed in, and so is what gives a sequence above another (0 for any).
+//! - Each command gets exactly one result. It is "no leader" only if no leader can have appended the command.
+//! - The numbers of a session have no gaps. Numbers are reused only for a suffix that certainly never reached
+//!   a log.
+//! - The outbox is pure. Callers pass in the time, and a function `above` that returns a session sequence
+//!   greater than its argument.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,55 +33,55 @@ use tokio::time::Instant;
 
 use super::gate::Demand;
 
-/// Parts under way: enough to cover the way to the leader and a commit there, few enough that what
-/// waits behind them gathers into large parts.
+/// The maximum number of parts in flight. It is enough to cover the round trip to the leader and a commit,
+/// and low enough that queued commands form large parts.
 pub(crate) const FLIGHTS_MAX: usize = 8;
-/// How long a part of unknown fate is sent again before its session is given up.
+/// The time for which a part with an unknown result is retried before its session is abandoned.
 pub(crate) const ABANDON_AFTER: Duration = Duration::from_secs(30);
 
-/// A command on its way, with the caller that waits for it.
+/// A pending command and its response channel.
 #[derive(Debug)]
 pub(crate) struct Draft<R> {
     pub(crate) command: EncodedCommand,
-    /// Until when an answer is waited for.
+    /// The time at which the command times out.
     pub(crate) deadline: Instant,
     pub(crate) reply: R,
 }
 
-/// What a command came to.
+/// The final result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Outcome(Outcome),
-    /// It was taken at an earlier try, whose answer was lost.
+    /// An earlier attempt applied the command, and its response was lost.
     Repeated,
-    /// Certainly not taken.
+    /// Not applied: no leader accepted the command in time.
     NoLeader,
-    /// Certainly not taken: the leader's disk is nearly full.
+    /// Not applied: the leader's disk is nearly full.
     NoDiskSpace,
-    /// Certainly not taken: more is offered than the cluster commits.
+    /// Not applied: clients offer more than the cluster can commit.
     Overloaded,
     Unknown,
 }
 
-/// What one try at sending a part came to.
+/// The result of one attempt to send a part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Settlement {
     Outcomes(Vec<Outcome>),
-    /// This try certainly did not put it into a log.
+    /// This attempt certainly did not append the part to a log.
     Rejected,
-    /// As `Rejected`, for want of disk space.
+    /// Like `Rejected`, because a disk is full.
     NoDiskSpace,
     Unknown,
 }
 
-/// A part to be sent now.
+/// A part that is ready to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Sending {
     pub(crate) ticket: Ticket,
     pub(crate) part: Bytes,
 }
 
-/// Names one try at one part.
+/// Identifies one attempt to send one part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ticket {
     session: SessionId,
@@ -91,11 +93,11 @@ pub(crate) struct Ticket {
 struct Flight<R> {
     first: u64,
     part: Bytes,
-    /// Answered ones are `None`.
+    /// The part's commands. A command that has timed out is `None`.
     drafts: Vec<Option<Draft<R>>>,
-    /// Some try may have put it into a log.
+    /// Whether an earlier attempt may have appended the part to a log.
     maybe: bool,
-    /// The epoch in which it is under way.
+    /// The epoch of the attempt in flight, if there is one.
     under_way: Option<u64>,
     since: Instant,
 }
@@ -104,14 +106,15 @@ struct Flight<R> {
 pub(crate) struct Outbox<R> {
     session: SessionId,
     next_number: u64,
-    /// Rises whenever everything is sent anew; answers to older tries change nothing but the truth.
+    /// Incremented whenever all parts are resent. A late response from an older epoch still counts as a
+    /// result, but triggers no retry.
     epoch: u64,
     stalled: bool,
     waiting: VecDeque<Draft<R>>,
     flights: VecDeque<Flight<R>>,
 }
 
-/// Who is answered what.
+/// Completed commands: each response channel with its result.
 pub(crate) type Answers<R> = Vec<(R, Verdict)>;
 
 impl<R> Outbox<R> {
@@ -130,13 +133,13 @@ impl<R> Outbox<R> {
         self.waiting.push_back(draft);
     }
 
-    /// Something went wrong with what was sent: [`Outbox::resume`] sends it again.
+    /// Whether an attempt failed. The outbox sends nothing until [`Outbox::resume`].
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled
     }
 
-    /// Begins anew with everything of unknown fate; what certainly reached no log goes back to
-    /// waiting, so that it is sent in larger parts or refused in time.
+    /// Resends all parts with an unknown result. Trailing parts that certainly reached no log return to the
+    /// queue, where their commands can be batched again or rejected in time.
     pub(crate) fn resume(&mut self) {
         self.epoch += 1;
         self.stalled = false;
@@ -155,7 +158,7 @@ impl<R> Outbox<R> {
         }
     }
 
-    /// Whether [`Outbox::next`] would make a new part.
+    /// Whether [`Outbox::next`] would build a new part.
     pub(crate) fn has_new_part(&self) -> bool {
         !self.stalled
             && !self.waiting.is_empty()
@@ -163,7 +166,7 @@ impl<R> Outbox<R> {
             && self.flights.iter().all(|flight| flight.under_way.is_some())
     }
 
-    /// The sizes that decide how large a new part may be.
+    /// Returns the sizes from which the gate computes the limit for a new part.
     pub(crate) fn demand(&self) -> Demand {
         let next = self.waiting.iter().take(COMMANDS_PER_PART_MAX);
         let mut sizes = next.map(|draft| draft.command.bytes_len());
@@ -175,12 +178,13 @@ impl<R> Outbox<R> {
         }
     }
 
-    /// The commands that are in no part yet, oldest first.
+    /// Returns the queued commands that are not in a part yet, oldest first.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &Draft<R>> {
         self.waiting.iter()
     }
 
-    /// Refuses those commands in no part whose deadline is `until` or earlier, and for which `may_refuse` holds.
+    /// Rejects the queued commands whose deadline is at or before `until` and for which `may_refuse` returns
+    /// true.
     pub(crate) fn shed(&mut self, until: Instant, may_refuse: impl Fn(&R) -> bool) -> Answers<R> {
         let old = self
             .waiting
@@ -196,8 +200,8 @@ impl<R> Outbox<R> {
             .collect()
     }
 
-    /// The next part to send to the leader, in order; `None` while there is nothing, or enough is under way, or the
-    /// outbox is stalled. A new part has at most `bytes_max` bytes, or one command.
+    /// Returns the next part to send, in order. Returns `None` if the outbox is empty, stalled or at its
+    /// in-flight limit. A new part holds at most `bytes_max` bytes, but at least one command.
     pub(crate) fn next(&mut self, now: Instant, bytes_max: usize) -> Option<Sending> {
         if self.stalled {
             return None;
@@ -222,13 +226,13 @@ impl<R> Outbox<R> {
         })
     }
 
-    /// Whether anything is not on its way.
+    /// Whether any command still has to be sent or resent.
     pub(crate) fn has_more(&self) -> bool {
         let waits = |flight: &Flight<R>| flight.under_way.is_none();
         !self.waiting.is_empty() || self.flights.iter().any(waits)
     }
 
-    /// Takes note of what a try came to.
+    /// Records the result of an attempt, and returns the commands that it completes.
     pub(crate) fn settle(
         &mut self,
         ticket: Ticket,
@@ -264,16 +268,16 @@ impl<R> Outbox<R> {
         }
     }
 
-    /// Answers what has waited for too long.
+    /// Completes the commands that have timed out, and abandons the session if a part is too old.
     pub(crate) fn expire(&mut self, now: Instant, above: impl FnOnce(u128) -> u128) -> Answers<R> {
         let mut answers = Answers::new();
-        // Drafts wait in order of arrival and all wait equally long.
+        // Commands are queued in arrival order and share one timeout, so their deadlines are sorted.
         while self
             .waiting
             .front()
             .is_some_and(|draft| draft.deadline <= now)
         {
-            let draft = self.waiting.pop_front().expect("there is a front");
+            let draft = self.waiting.pop_front().expect("the queue is not empty");
             answers.push((draft.reply, Verdict::NoLeader));
         }
         for flight in &mut self.flights {
@@ -290,11 +294,11 @@ impl<R> Outbox<R> {
         answers
     }
 
-    /// When [`Outbox::expire`] has something to do next.
+    /// Returns the next time at which [`Outbox::expire`] must be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let waiting = self.waiting.front().map(|draft| draft.deadline);
         let flying = self.flights.iter().flat_map(|flight| {
-            // Drafts of one part came in order, and all wait equally long.
+            // The deadlines within a part are sorted too.
             let first = flight
                 .drafts
                 .iter()
@@ -306,7 +310,7 @@ impl<R> Outbox<R> {
         waiting.into_iter().chain(flying).min()
     }
 
-    /// The node is stopping: everything is answered.
+    /// Completes all pending commands at shutdown.
     pub(crate) fn close(&mut self) -> Answers<R> {
         let waiting = self
             .waiting
@@ -347,8 +351,8 @@ impl<R> Outbox<R> {
         while let Some(draft) = self.waiting.front().filter(|_| drafts.len() < count) {
             match builder.push(&draft.command) {
                 Ok(()) => {}
-                // What is left goes with the next part. (A single command always fits: names and
-                // bodies are bounded far below a part.)
+                // The remaining commands go into the next part. A single command always fits, because the
+                // limits on names and bodies are far below the size of a part.
                 Err(
                     BatchError::Full
                     | BatchError::TooLarge
@@ -356,7 +360,7 @@ impl<R> Outbox<R> {
                     | BatchError::Malformed,
                 ) => break,
             }
-            let draft = self.waiting.pop_front().expect("there is a front");
+            let draft = self.waiting.pop_front().expect("the queue is not empty");
             drafts.push(Some(draft));
         }
         let count = builder.len() as u64;
@@ -386,8 +390,8 @@ impl<R> Outbox<R> {
             .iter()
             .any(|outcome| matches!(outcome, Outcome::OutOfTurn { .. }))
         {
-            // An earlier part is missing there. If it is not here to be sent again, the session
-            // cannot go on.
+            // The group is missing an earlier part. If the outbox no longer has that part to resend, the
+            // session cannot continue.
             if position == 0 && !self.flights.iter().any(|flight| flight.maybe) {
                 return self.new_session(above(0));
             }
@@ -402,11 +406,17 @@ impl<R> Outbox<R> {
             return self.refused(position, ticket, newest, above);
         }
         if outcomes.len() != flight.drafts.len() {
-            // The part could not be read there: the same part will not do better.
-            let flight = self.flights.remove(position).expect("it was found");
+            // The group could not decode the part, so a retry would fail too.
+            let flight = self
+                .flights
+                .remove(position)
+                .expect("the position is in range");
             return answer_all(flight, &Verdict::Unknown);
         }
-        let flight = self.flights.remove(position).expect("it was found");
+        let flight = self
+            .flights
+            .remove(position)
+            .expect("the position is in range");
         let mut answers = Answers::with_capacity(outcomes.len());
         let drafts = flight.drafts.into_iter().zip(outcomes);
         answers.extend(drafts.filter_map(|(draft, outcome)| {
@@ -419,7 +429,8 @@ impl<R> Outbox<R> {
         answers
     }
 
-    /// The group does not know this session; the newest of this node that it knows is `newest`.
+    /// Handles a part rejected for an unknown session. `newest` is the newest session that the group has
+    /// stored for this node.
     fn refused(
         &mut self,
         position: usize,
@@ -430,12 +441,12 @@ impl<R> Outbox<R> {
         let is_over = newest > self.session.sequence;
         let opening = self.flights.front().filter(|flight| flight.first == 1);
         if !is_over && opening.is_some() && position > 0 {
-            // The part that opens the session may still be on its way, or lost and sent again.
+            // The first part of the session may still be in flight, or may have to be resent.
             self.stall(ticket);
             return Vec::new();
         }
-        // From the refusal on, nothing of a session that is over is taken. Before it, nothing was
-        // taken without the part that opens the session, and that one had no other try than this.
+        // The group accepts no part of a superseded session. It accepted none earlier either if it rejected
+        // the only attempt at the session's first part.
         let never_opened = position == 0 && opening.is_some_and(|flight| !flight.maybe);
         if is_over && never_opened {
             for flight in &mut self.flights {
@@ -444,17 +455,18 @@ impl<R> Outbox<R> {
             }
         }
         let answers = self.new_session(above(newest));
-        // The next one may be refused again, and each refusal costs the group an entry, so it waits.
+        // Back off: the new session may be rejected too, and each rejection costs the group a log entry.
         self.stalled = true;
         answers
     }
 
-    /// A late answer to an older try is no reason to send everything again.
+    /// Stalls the outbox, unless the failure belongs to an earlier epoch.
     fn stall(&mut self, ticket: Ticket) {
         self.stalled |= ticket.epoch == self.epoch;
     }
 
-    /// Gives the session up: what may be in a log is unknown for good, the rest waits again.
+    /// Starts a new session. Commands that may be in a log complete as unknown, and the rest are queued
+    /// again.
     fn new_session(&mut self, sequence: u128) -> Answers<R> {
         let mut answers = Answers::new();
         let mut again = VecDeque::new();
@@ -493,7 +505,7 @@ impl<R> Outbox<R> {
     }
 }
 
-/// The part holds the commands, too: nobody needs them twice in memory.
+/// Points each command at its bytes within the part, so that they are in memory only once.
 fn share<R>(part: &Bytes, drafts: &mut [Option<Draft<R>>]) {
     let mut begin = PART_HEADER_BYTES;
     for draft in drafts.iter_mut().flatten() {

@@ -1,9 +1,9 @@
-//! Linearizable reads without handles: the leader confirms that it still leads (ReadIndex, Raft
-//! dissertation, section 6.4), and reads that wait at the same time share one confirmation.
+//! Linearizable reads without leases. The leader confirms its leadership with a quorum (ReadIndex, Raft
+//! dissertation, section 6.4), and concurrent reads share one confirmation.
 //!
-//! The confirmation is our own and not openraft's, which takes the answer to one append request for
-//! the answer to later ones that end at the same entry, too. A leader that had been paused found old
-//! answers in its sockets, and took itself for confirmed (docs/adr/0005).
+//! openraft's own confirmation is not used. It treats the response to one append request as the response to
+//! later requests that end at the same entry. A leader that had been paused could therefore confirm itself
+//! with stale responses from its socket buffers (docs/adr/0005).
 
 use std::future::Future;
 use std::sync::Mutex;
@@ -20,14 +20,14 @@ use super::Group;
 use crate::api::ReadError;
 use crate::kind;
 
-/// How long a voter may take to answer.
+/// The timeout for a voter's response.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The index that a read beginning now must see, if this node leads and a majority of the voters,
-/// asked after that, knows of no later term: then nobody has led one yet.
+/// Returns the read index: the log index that a read starting now must see. After taking the index, the
+/// leader checks that a majority of voters know no later term, which proves that no newer leader exists.
 ///
 /// # Errors
-/// `NoLeader` if this node does not lead, or no majority says so.
+/// Returns `NoLeader` if this node is not the leader or no majority confirms it.
 pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     let replica = group.open_replica().ok_or(ReadError::NoLeader)?;
     let (term, index) = replica.consensus.read_point().ok_or(ReadError::NoLeader)?;
@@ -42,7 +42,7 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     let mut missing = quorum(voters.len()) - 1;
     while missing > 0 {
         match answers.next().await {
-            // The highest term that the voter knows, on its disk or on the way there.
+            // The response is the voter's highest term, whether or not it is durable yet.
             Some(Ok(answer)) if kind::number(&answer).is_some_and(|known| known <= term) => {
                 missing -= 1
             }
@@ -53,11 +53,11 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     Ok(index)
 }
 
-/// Reads that may wait for one confirmation; more are refused.
+/// The maximum number of reads queued for one confirmation. Further reads are rejected.
 const WAITING_MAX: usize = 65_536;
 
-/// Gathers reads. A read joins a round that has not begun; one that has begun may have been
-/// confirmed before the read did.
+/// Batches reads into confirmation rounds. A read joins only a round that has not started, because a running
+/// round may have been confirmed before the read arrived.
 #[derive(Default)]
 pub(crate) struct SharedRounds {
     state: Mutex<Rounds>,
@@ -70,11 +70,10 @@ struct Rounds {
 }
 
 impl SharedRounds {
-    /// The log index that a read beginning now must see. `round` is run by one task at a time for
-    /// all who wait.
+    /// Returns the read index from the next round. Spawns `run` unless a task is already running rounds.
     ///
     /// # Errors
-    /// What `round` answers, or `Busy`.
+    /// Returns the round's error, or `Busy` if too many reads are queued.
     pub(crate) async fn index<F, R>(&self, run: F) -> Result<u64, ReadError>
     where
         F: FnOnce() -> R,
@@ -95,7 +94,8 @@ impl SharedRounds {
         receiver.await.unwrap_or(Err(ReadError::Stopping))
     }
 
-    /// Runs rounds until nobody waits: the body of the task that [`SharedRounds::index`] starts.
+    /// Runs rounds until the queue is empty. This is the body of the task that [`SharedRounds::index`]
+    /// spawns.
     pub(crate) async fn run<R>(&self, mut round: impl FnMut() -> R)
     where
         R: Future<Output = Result<u64, ReadError>>,
@@ -111,7 +111,7 @@ impl SharedRounds {
             };
             let result = round().await;
             for sender in waiting {
-                // The caller may have gone away.
+                // The caller may have been cancelled.
                 let _ = sender.send(result.clone());
             }
         }

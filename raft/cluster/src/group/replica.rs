@@ -1,5 +1,5 @@
-//! A group's replica on this node: opened on demand, by a client's request or a peer's message, and never twice;
-//! and reads that see what they must.
+//! Opens a group's replica on demand and only once, and makes reads wait for the consistency that they
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -23,18 +23,19 @@ use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::kind;
 
-/// Pause before another try to find the leader for a read.
+/// The delay before a read retries its request to the leader.
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Replica {
     pub(crate) consensus: Consensus,
     pub(crate) tap: Arc<Tap>,
     pub(crate) rows: GroupRows,
-    /// Confirmations for reads on this node, wherever the leader is.
+    /// Batches this node's read-index requests to the leader.
     reads: SharedRounds,
-    /// Confirmations by this replica as leader, for all nodes.
+    /// Batches the quorum confirmations that this replica performs as leader, for all nodes.
     confirmations: SharedRounds,
-    /// The length of the log at the opening; 0 once the leader is asked how much of that is committed.
+    /// The length of the log when the replica opened. Set to 0 once the commit index has been requested from
+    /// the leader.
     opened_length: AtomicU64,
 }
 
@@ -53,7 +54,7 @@ impl Replica {
 }
 
 impl GroupHandle {
-    /// Opens the replica in the background if this node holds one and it is not open yet.
+    /// Opens the replica in the background, if this node holds one and it is not open yet.
     pub(crate) fn wake(&self) {
         if self.replica.get().is_none() && self.serves_here() {
             let group = self.clone();
@@ -61,12 +62,13 @@ impl GroupHandle {
         }
     }
 
-    /// The replica, opened if need be.
+    /// Returns the replica, opening it if necessary.
     ///
     /// # Errors
-    /// `Stopping`, `Recovering` before a replica without a memory knows what it has promised, `NoLeader` if it holds
-    /// nothing and the directory's record of the channel does not come, or `Storage` if the group's state cannot be
-    /// read.
+    /// - `Stopping` during shutdown.
+    /// - `Recovering` if the replica lost its disk and has not recovered its vote yet.
+    /// - `NoLeader` if the replica is empty and the channel's directory record does not arrive in time.
+    /// - `Storage` if the group's state cannot be read.
     pub(crate) async fn replica(&self) -> Result<Arc<Replica>, ReadError> {
         if let Some(replica) = self.replica.get() {
             return Ok(Arc::clone(replica));
@@ -77,16 +79,17 @@ impl GroupHandle {
         self.open_replica_once().await
     }
 
-    /// As [`GroupHandle::replica`], for the recovery task: the replica finds out what it has promised first.
+    /// Like [`GroupHandle::replica`], but also opens a recovering replica, which first recovers its vote from
+    /// its peers.
     ///
     /// # Errors
-    /// `Stopping`, `Recovering` if not all others say so, or `Storage` if the group's state cannot be
-    /// read.
+    /// Returns `Recovering` unless all peers respond, `Storage` if the group's state cannot be read, or
+    /// `Stopping`.
     pub(crate) async fn open_replica_once(&self) -> Result<Arc<Replica>, ReadError> {
         if let Some(replica) = self.replica.get() {
             return Ok(Arc::clone(replica));
         }
-        // On a task of its own: the caller may go away, and a half-opened replica would block the next try.
+        // Spawn a task: the caller may be cancelled, and a half-opened replica would block the next attempt.
         let group = self.clone();
         let opening = tokio::spawn(async move {
             let mut fresh = false;
@@ -114,10 +117,10 @@ impl GroupHandle {
         opening.await.unwrap_or(Err(ReadError::Stopping))
     }
 
-    /// Makes the replica on this node show what `consistency` asks for.
+    /// Waits until the local replica has applied enough entries to satisfy `consistency`.
     ///
     /// # Errors
-    /// `NoLeader` in time, `Busy`, `Stopping` or `Storage`.
+    /// Returns `NoLeader` on timeout, or `Busy`, `Stopping` or `Storage`.
     pub(crate) async fn caught_up(
         &self,
         consistency: Consistency,
@@ -127,7 +130,8 @@ impl GroupHandle {
         caught_up.await.unwrap_or(Err(ReadError::NoLeader))
     }
 
-    /// As [`GroupHandle::caught_up`], linearizable. Boxed, since a replica that is opened may wait for it.
+    /// Like [`GroupHandle::caught_up`] with linearizable consistency. Boxed because opening a replica may
+    /// await it recursively.
     pub(crate) fn is_caught_up(&self) -> BoxFuture<'static, Result<(), ReadError>> {
         let group = self.clone();
         let caught_up = async move { group.caught_up(Consistency::Linearizable).await };
@@ -137,7 +141,8 @@ impl GroupHandle {
     async fn catch_up(&self, consistency: Consistency) -> Result<Arc<Replica>, ReadError> {
         self.touch();
         let replica = self.replica().await?;
-        // From here on it applies whatever comes at once, and what came before now.
+        // While this subscription exists, the replica applies committed entries immediately. The next line
+        // applies the backlog.
         let mut progress = replica.consensus.progress();
         replica.consensus.settle();
         let mut wanted = replica.consensus.computed_next().load(Ordering::Acquire);
@@ -164,8 +169,8 @@ impl GroupHandle {
                 _ = stopping.wait_for(|stopping| *stopping) => return Err(ReadError::Stopping),
                 () = pause(overdue_after) => {}
             }
-            // On the fast path, this is the only way in which the replica learns of requests that were lost. What was
-            // computed here has arrived: only its rows are late.
+            // On the fast path, this timeout is the replica's only way to detect lost requests. Entries
+            // below `computed_next` have arrived, and only their rows are still being written.
             if replica.consensus.computed_next().load(Ordering::Acquire) < wanted {
                 self.have_leader_fall_back(&replica).await;
             }
@@ -173,8 +178,9 @@ impl GroupHandle {
         }
     }
 
-    /// A crash may take applied rows, and with them the commit index, which a fast-path leader sends only once. In an
-    /// idle channel stale reads would stay behind for good, so the first of them has the replica catch up.
+    /// Makes the replica catch up in the background, on the first stale read after it opens. A crash can lose
+    /// applied rows and with them the commit index, which a fast-path leader sends only once. Stale reads of
+    /// an idle channel would otherwise lag forever.
     fn recover_commit_index(&self, replica: &Arc<Replica>) {
         let length = replica.opened_length.swap(0, Ordering::Relaxed);
         if length == 0 || !replica.consensus.is_on_fast_path() {
@@ -185,13 +191,13 @@ impl GroupHandle {
             if caught_up.await.is_err()
                 && let Some(replica) = replica.upgrade()
             {
-                // The next stale read tries again.
+                // The next stale read retries.
                 replica.opened_length.store(length, Ordering::Relaxed);
             }
         });
     }
 
-    /// Asks the leader, wherever it is, until it answers or the time is up.
+    /// Requests the read index from the leader, retrying until the request timeout.
     async fn read_index(&self) -> Result<u64, ReadError> {
         let deadline = Instant::now() + self.ctx.options.timing.request_timeout;
         loop {
@@ -205,7 +211,7 @@ impl GroupHandle {
             if Instant::now() >= deadline {
                 return Err(ReadError::NoLeader);
             }
-            // Who leads may change without a sign here.
+            // Poll, because the leader can change without a local notification.
             pause(READ_RETRY_PAUSE).await;
         }
     }
@@ -220,16 +226,16 @@ impl GroupHandle {
         kind::number(&call.await.ok()?)
     }
 
-    /// As leader: confirms it by a quorum, and says up to where a read must see the log.
+    /// Confirms this node's leadership with a quorum, and returns the read index.
     ///
     /// # Errors
-    /// `NoLeader` if this node does not lead.
+    /// Returns `NoLeader` if this node is not the leader.
     pub(crate) async fn confirm(&self) -> Result<u64, ReadError> {
         self.touch();
         let replica = self.replica().await?;
         #[cfg(feature = "planted-bugs")]
         if crate::planted::lease_read() && replica.consensus.read_point().is_some() {
-            // What is in the log and not committed would keep the read waiting, and hide the bug.
+            // Uncommitted entries in the log would block the read and hide the planted bug.
             let next = replica.consensus.computed_next().load(Ordering::Acquire);
             return Ok(next.saturating_sub(1));
         }

@@ -1,4 +1,4 @@
-//! The leader's answer to a part that another node sent.
+//! The leader's response to a forwarded part.
 
 use accord_machine::Outcome;
 use accord_machine::decode_outcomes;
@@ -17,13 +17,13 @@ const NO_DISK_SPACE: u8 = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Submitted {
     Outcomes(Vec<Outcome>),
-    /// Certainly not taken; who leads, if known.
+    /// Not appended, because this node is not the leader. Names the leader if it is known.
     NotLeader(Option<NodeId>),
-    /// It may be in a log.
+    /// The part may or may not be in a log.
     Unknown,
-    /// Certainly not taken: too much waits there.
+    /// Not appended: the leader's queue is full.
     Busy,
-    /// Certainly not taken: the leader's disk is nearly full.
+    /// Not appended: the leader's disk is nearly full.
     NoDiskSpace,
 }
 
@@ -48,7 +48,7 @@ impl Submitted {
         bytes.freeze()
     }
 
-    /// `None` for bytes that are no answer.
+    /// Returns `None` if the bytes are malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Submitted> {
         let (kind, rest) = bytes.split_first()?;
         match (*kind, rest.len()) {

@@ -1,4 +1,4 @@
-//! Where a replica's committed messages leave for this node's sockets and for other nodes' feeds.
+//! Publishes a replica's committed messages to this node's sockets and to other nodes' feeds.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::agenda::waits;
 use crate::api::Delivery;
 use crate::clocks::Clocks;
 
-/// Batches kept for feeds that are a little behind, and the bytes of their bodies, if all channels together do
-/// not keep too much; what is older comes from the store.
+/// The maximum number of batches, and of body bytes, cached for feeds that lag slightly. A node-wide budget
+/// may evict batches sooner. Older messages are read from the store.
 const RECENT_MAX: usize = 64;
 const RECENT_BYTES_MAX: usize = 512 * 1024;
 
@@ -65,7 +65,7 @@ fn bytes_of(batch: &Committed) -> usize {
 }
 
 impl Tap {
-    /// `heads` outlives the replica where a feed waits for it.
+    /// Creates a tap. `heads` outlives the replica while a feed is subscribed to it.
     pub(crate) fn new(
         delivery: Arc<dyn Delivery>,
         group: GroupId,
@@ -87,7 +87,7 @@ impl Tap {
         }
     }
 
-    /// Newest seq committed here, whether its row is written yet or not.
+    /// Returns the newest `seq` committed on this node. Its row may not be written yet.
     pub(crate) fn head(&self) -> u64 {
         *self.heads.borrow()
     }
@@ -96,14 +96,14 @@ impl Tap {
         &self.heads
     }
 
-    /// Sets the head when the replica is opened.
+    /// Initializes the head when the replica opens.
     pub(crate) fn begin(&self, head: u64) {
-        // The replica is running already and may be further.
+        // The replica is already running and may have advanced the head.
         self.heads
             .send_modify(|current| *current = head.max(*current));
     }
 
-    /// All batches after `seq`, if they are still at hand.
+    /// Returns all batches after `seq`, or `None` if some are no longer cached.
     pub(crate) fn recent_after(&self, seq: u64) -> Option<Vec<Arc<Committed>>> {
         let recent = lock(&self.recent);
         let oldest = recent.batches.front()?.first_seq;
@@ -122,7 +122,7 @@ impl Commits for Tap {
             recent.push(Arc::clone(batch));
         }
         self.delivery.committed(self.group, batch);
-        // Last: a reader that sees the head finds the batch.
+        // Publish the head last, so that a reader that sees it also finds the batch.
         self.heads.send_replace(last_seq(batch));
     }
 
@@ -146,7 +146,7 @@ impl Commits for Tap {
     }
 
     fn has_listeners(&self) -> bool {
-        // A feed that follows the channel asks again in a moment, if it does not wait just now.
+        // A feed counts as a listener between two of its polls as well.
         let has_feeds = Arc::strong_count(&self.heads) > 1;
         has_feeds || self.delivery.follows(self.group)
     }

@@ -1,5 +1,5 @@
-//! The directory as this node reads and writes it. Every node holds a replica, so what exists is found without asking
-//! anybody; only "it does not exist" needs the leader's confirmation.
+//! Lookups in the directory. Every node holds a replica, so existing records are found locally. Only a miss
+//! needs a linearizable read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::api::Server;
 use crate::group::GroupHandle;
 use crate::group::storage_error;
 
-/// Most entries of one page of a list.
+/// The maximum number of items in one page of a list.
 const PAGE_MAX: usize = 1_000;
 
 impl Groups {
@@ -29,7 +29,7 @@ impl Groups {
         self.get(DIRECTORY)
     }
 
-    /// The channel that a group is, as far as this node's copy of the directory goes.
+    /// Looks up a group's channel in the local copy of the directory.
     pub(super) fn channel_of_group(&self, group: GroupId) -> Option<Channel> {
         let directory = self.directory().open_replica()?;
         let found = directory::channel_of_group(&directory.rows, group.0);
@@ -39,8 +39,10 @@ impl Groups {
         })
     }
 
+    /// Looks up a channel by id.
+    ///
     /// # Errors
-    /// `NotFound`, or why the directory could not be read.
+    /// Returns `NotFound`, or the error from reading the directory.
     pub(crate) async fn find_channel(&self, id: Uuid) -> Result<Arc<Channel>, ReadError> {
         let found = self
             .find(|rows| directory::channel(rows, id.as_bytes()).map_err(storage_error))
@@ -48,15 +50,17 @@ impl Groups {
         found.map(Arc::new).ok_or(ReadError::NotFound)
     }
 
+    /// Looks up a server by id.
+    ///
     /// # Errors
-    /// Why the directory could not be read.
+    /// Fails if the directory cannot be read.
     pub(crate) async fn find_server(&self, id: Uuid) -> Result<Option<Server>, ReadError> {
         self.find(|rows| directory::server(rows, id.as_bytes()).map_err(storage_error))
             .await
     }
 
-    /// Nothing is ever deleted from the directory, so what this node finds is there; what it does not
-    /// find may have been created elsewhere just now.
+    /// Runs `get` locally, and after a miss again with linearizable consistency. Records are never deleted,
+    /// so a local hit is always valid, but a miss may be a record that another node has just created.
     async fn find<T>(
         &self,
         get: impl Fn(&accord_consensus::GroupRows) -> Result<Option<T>, ReadError>,
@@ -71,8 +75,10 @@ impl Groups {
         get(&replica.rows)
     }
 
+    /// Returns a page of servers.
+    ///
     /// # Errors
-    /// Why the directory could not be read.
+    /// Fails if the directory cannot be read.
     pub(crate) async fn servers(
         &self,
         consistency: Consistency,
@@ -85,8 +91,10 @@ impl Groups {
         Ok(page(found, limit))
     }
 
+    /// Returns a page of a server's channels.
+    ///
     /// # Errors
-    /// `NotFound` for an unknown server, or why the directory could not be read.
+    /// Returns `NotFound` for an unknown server, or the error from reading the directory.
     pub(crate) async fn channels(
         &self,
         server: Uuid,
@@ -105,10 +113,10 @@ impl Groups {
         Ok(page(found, limit))
     }
 
-    /// A page of what `get` finds for these ids, in order of creation.
+    /// Returns a page of the records that `get` finds for `ids`, in creation order.
     ///
     /// # Errors
-    /// Why the directory could not be read.
+    /// Fails if the directory cannot be read.
     pub(crate) async fn among<T>(
         &self,
         ids: &BTreeSet<[u8; 16]>,
@@ -128,16 +136,17 @@ impl Groups {
         Ok(page(found, limit.min(PAGE_MAX)))
     }
 
-    /// The number of channels, and of their replicas on all nodes. `None` while the directory cannot be read.
+    /// Returns the number of channels and the total number of their replicas, or `None` if the directory
+    /// cannot be read.
     pub(crate) fn channels_and_replicas(&self) -> Option<(u64, u64)> {
         let replica = self.directory().open_replica()?;
-        // Every number was given to a channel, from 1 on.
+        // Channels are numbered consecutively from 1.
         let channels = directory::next_group(&replica.rows).ok()? - 1;
         let nodes = directory::nodes(&replica.rows).ok()?;
         Some((channels, nodes.iter().map(|node| node.channels).sum()))
     }
 
-    /// Whether the directory knows the configured nodes already.
+    /// Whether the directory's nodes, zones and replication factor match the configuration.
     pub(crate) fn knows_nodes(&self) -> bool {
         let Some(replica) = self.directory().open_replica() else {
             return false;
@@ -155,7 +164,7 @@ impl Groups {
         replication == wanted && known == configured
     }
 
-    /// The command that records the configured nodes in the directory.
+    /// Builds the command that records the configured nodes in the directory.
     pub(crate) fn set_nodes(&self) -> EncodedCommand {
         let members = self.ctx.options.members.iter();
         EncodedCommand::new(&directory::Command::SetNodes {

@@ -1,4 +1,4 @@
-//! All groups of a node: which are awake, how one is opened, and what the directory says of them.
+//! All groups of a node: the registry of awake groups, the opening of replicas, and directory lookups.
 
 pub(crate) mod directory;
 mod open;
@@ -47,10 +47,10 @@ pub(crate) struct Groups {
     recovery: Arc<Recovery>,
     witness: Arc<Witness>,
     consensus: ConsensusOptions,
-    /// Groups below this number may have been bootstrapped before this process began; all, until the directory was
-    /// read once.
+    /// Groups with a lower id may have been bootstrapped before this process started. `u64::MAX` until the
+    /// directory has been read once.
     bootstrapped_before: AtomicU64,
-    /// Replicas opened and closed since the start.
+    /// The number of replicas opened since the node started. `closed` counts those closed again.
     opened: AtomicU64,
     closed: AtomicU64,
 }
@@ -89,52 +89,57 @@ impl Groups {
         })
     }
 
-    /// Memory for the commands of this node's clients that are not answered.
+    /// Returns the memory budget for pending commands of this node's clients.
     pub(crate) fn commands(&self) -> &Arc<Budget> {
         &self.supplies.commands
     }
 
-    /// The number of writes refused under overload since the start.
+    /// Returns the number of writes rejected under overload since the node started.
     pub(crate) fn refused_writes(&self) -> u64 {
         self.supplies.gates.refused()
     }
 
-    /// The group, made if nobody has asked for it before. Its replica is opened on first use.
+    /// Returns a handle to the group, creating the group if it is not awake. The replica opens on first use.
     pub(crate) fn get(&self, id: GroupId) -> GroupHandle {
-        // Read before the lock is taken: it may come from the disk. A group that is awake knows.
+        // Read the marker before taking the lock, because it may need disk I/O. An awake group has it
+        // cached.
         let recovered = self.recovery.concerns(id)
             && self.registry.look(id, |_| ()).is_none()
             && self.recovery.is_marked(id);
         let make = |before| {
-            let host = self.this.upgrade().expect("it is alive while it is used");
+            let host = self
+                .this
+                .upgrade()
+                .expect("`Groups` outlives its own method calls");
             Group::new(id, Arc::clone(&self.ctx), host, before, recovered)
         };
         self.registry.get(id, make)
     }
 
-    /// All that are awake.
+    /// Returns all awake groups.
     pub(crate) fn all(&self) -> Vec<GroupHandle> {
         self.registry.all_awake()
     }
 
-    /// All whose replicas are open.
+    /// Returns all groups whose replicas are open.
     pub(crate) fn open(&self) -> Vec<GroupHandle> {
         let mut groups = self.all();
         groups.retain(|group| group.open_replica().is_some());
         groups
     }
 
-    /// Forgets all groups: the node is stopping.
+    /// Removes all groups at shutdown.
     pub(crate) fn take_all(&self) -> (Vec<GroupHandle>, Vec<Closing>) {
         self.registry.take_all()
     }
 
-    /// Whether the group would have to be opened here while too many others are in line for that.
+    /// Whether the group's replica still has to be opened while the opening queue is overloaded.
     pub(crate) fn has_to_wait(&self, group: &Group) -> bool {
         group.open_replica().is_none() && group.serves_here() && self.openings.are_overloaded()
     }
 
-    /// The directory has come so far: groups from `next` on were never bootstrapped by an earlier life of this disk.
+    /// Records the directory's next group id. No earlier process on this disk has bootstrapped a group from
+    /// `next` on.
     pub(crate) fn note_next_group(&self, next: u64) {
         self.bootstrapped_before.fetch_min(next, Ordering::AcqRel);
     }
@@ -143,7 +148,7 @@ impl Groups {
         self.closed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many replicas were opened since the start, and how many closed again.
+    /// Returns the numbers of replicas opened and closed since the node started.
     pub(crate) fn opened_and_closed(&self) -> (u64, u64) {
         let closed = self.closed.load(Ordering::Relaxed);
         (self.opened.load(Ordering::Relaxed), closed)
@@ -171,7 +176,7 @@ impl Host for Groups {
     }
 
     fn record(&self, group: GroupId) -> Option<Arc<Channel>> {
-        debug_assert_ne!(group, DIRECTORY, "it is not in itself");
+        debug_assert_ne!(group, DIRECTORY, "the directory has no record of itself");
         self.channel_of_group(group).map(Arc::new)
     }
 

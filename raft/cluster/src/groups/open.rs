@@ -1,4 +1,5 @@
-//! How a replica is opened: what it waits for, what it may do, and who is notified of what it commits.
+//! Opens a replica: waits for its preconditions, decides whether it may campaign or lead, and connects its
+//! tap.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,7 @@ use crate::group::storage_error;
 use crate::group::tap::Tap;
 use crate::recovery::promise::promise;
 
-/// How long an opening waits for the directory's record of a channel that nothing is known of here.
+/// The time that opening an empty replica waits for the channel's directory record.
 const DIRECTORY_WAIT: Duration = Duration::from_secs(1);
 
 impl Groups {
@@ -31,7 +32,8 @@ impl Groups {
         if let Some(before) = group.before() {
             before.ended().await;
         }
-        // What this node has promised may be more than its disk says, if that is an older copy.
+        // If this disk was restored from an old copy, it may lack votes that the node has cast. The peers'
+        // introductions reveal that.
         self.witness.wait_for_introductions().await;
         let (turn, stored) = loop {
             let turn = self.openings.turn(group.is_wanted()).await;
@@ -42,7 +44,7 @@ impl Groups {
             if !stored.is_pristine() || id == DIRECTORY || group.has_record() {
                 break (turn, stored);
             }
-            // Others need not wait for the directory.
+            // Release the permit, so that other groups do not wait for the directory too.
             drop((stored, turn));
             self.wait_for_channel(group).await?;
             group.keep_turn();
@@ -52,7 +54,8 @@ impl Groups {
         if recovering && stored.vote().is_none() {
             promise(&self.recovery, &self.witness, group, &stored).await?;
         }
-        // It applies before anybody can find it here, and so delivers from the beginning.
+        // Create the tap first: the replica applies entries before other tasks can see it, and those must be
+        // delivered too.
         let tap = Arc::new(Tap::new(
             Arc::clone(&ctx.delivery),
             id,
@@ -93,8 +96,8 @@ impl Groups {
         Ok(Arc::new(Replica::new(consensus, tap, rows)))
     }
 
-    /// Waits until this node's directory lists the channel, of which there is nothing else here yet that a replica
-    /// could begin with: a peer may have learned of it sooner.
+    /// Waits until the local directory lists the channel. An empty replica needs that record to bootstrap,
+    /// and a peer may have learned of the channel sooner.
     async fn wait_for_channel(&self, group: &GroupHandle) -> Result<(), ReadError> {
         group.learn();
         if group.has_record() {

@@ -1,9 +1,9 @@
-//! Turns to open replicas: few at a time, and a line that is no longer than a client's patience.
+//! Limits how many replicas open concurrently, and bounds the queue so that waiting clients do not time out.
 //!
-//! Without a bound on the line a node that is asked for more sleeping channels than it can open works
-//! only for clients that have given up, and its followers' answers come so late that their leaders turn
-//! to openraft, which costs several times as much (measured: at 2,000 wakings a second on two cores,
-//! 1,800 are possible, and after half a minute none).
+//! With an unbounded queue, a node that gets requests for more hibernating channels than it can open works
+//! only for clients that have already timed out. Its followers also respond so late that their leaders fall
+//! back to openraft, which costs several times as much. Measured on two cores that can open 1,800 replicas a
+//! second: at 2,000 a second, throughput drops to zero after half a minute.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::AtomicUsize;
@@ -14,25 +14,25 @@ use tokio::sync::Semaphore;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
-/// Replicas that are opened at the same time for clients, and as many again for other nodes: each reads
-/// its state from the store.
+/// The maximum number of replicas opening concurrently for clients. The same limit applies separately to
+/// peers. Each replica reads its state from the store.
 const AT_ONCE_MAX: usize = 64;
-/// With so many in line, clients that ask for another sleeping channel are refused. Two cores open them
-/// in about two seconds, half of the time that a request may take. Peers are not refused: what they ask
-/// for has been begun elsewhere, and an election fails if a voter takes too long to open; so they do
-/// not stand in this line either.
+/// The queue length at which client requests for hibernating channels are rejected. Two cores open that many
+/// in about two seconds, half of the request timeout. Peers bypass this queue and are never rejected: their
+/// work has already started elsewhere, and an election fails if a voter opens too slowly.
 const IN_LINE_MAX: usize = 4_096;
 
-/// The same if the request that had the last turn has waited for longer than this: its client has a second left.
+/// Client requests are also rejected if the last permit took longer than this, which leaves a client one
+/// second.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Openings {
     turns: Semaphore,
-    /// Of replicas that other nodes wait for.
+    /// Permits for replicas that peers are waiting for.
     turns_at_once: Semaphore,
     in_line: AtomicUsize,
     in_line_max: usize,
-    /// How long the last one waited in line, in milliseconds.
+    /// The queueing time of the last permit, in milliseconds.
     waited_ms: AtomicU64,
 }
 
@@ -51,7 +51,7 @@ impl Openings {
         }
     }
 
-    /// Waits for a turn. `wanted` resolves when another node waits for the replica.
+    /// Waits for a permit. `wanted` resolves when a peer waits for the replica.
     pub(crate) async fn turn(&self, wanted: impl Future<Output = ()>) -> SemaphorePermit<'_> {
         self.in_line.fetch_add(1, Ordering::Relaxed);
         let place = WaitingGuard(&self.in_line);
@@ -68,10 +68,10 @@ impl Openings {
                 turn
             }
         };
-        turn.expect("nobody closes the semaphores")
+        turn.expect("the semaphores are never closed")
     }
 
-    /// Whether so many wait that a client had better ask again later, or elsewhere.
+    /// Whether the queue is so long that a client should retry later or on another node.
     pub(crate) fn are_overloaded(&self) -> bool {
         let in_line = self.in_line.load(Ordering::Relaxed);
         let waited = Duration::from_millis(self.waited_ms.load(Ordering::Relaxed));
@@ -79,7 +79,7 @@ impl Openings {
     }
 }
 
-/// Ends with the wait, also if that is given up.
+/// Decrements the queue length when the wait completes or is cancelled.
 struct WaitingGuard<'a>(&'a AtomicUsize);
 
 impl Drop for WaitingGuard<'_> {

@@ -1,8 +1,10 @@
-//! The groups that are awake on this node. One that sleeps has no entry here and costs nothing.
+//! The groups that are awake on this node. A hibernating group has no entry and uses no memory.
 //!
-//! Invariants: a group is retired only under the lock under which everybody gets hold of groups, and
-//! only when nobody holds it, so nobody can be using it; a group that is asked for again while it
-//! closes is a new one, whose replica is opened when the old one is gone.
+//! Invariants:
+//! - A group is retired only while it has no handles, and under the lock that creating a handle also takes. A
+//!   retired group is therefore not in use.
+//! - A group that is requested while it closes gets a new instance, whose replica opens after the old one has
+//!   closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,14 +32,14 @@ enum Slot {
     Closing(Closing),
 }
 
-/// A group that nobody can get hold of any more, and that is to be closed.
+/// A group that gives out no more handles and must now be closed.
 pub(crate) struct Retired {
     pub(crate) group: Arc<Group>,
     closed: Closed,
 }
 
 impl Registry {
-    /// The group, made by `make` if it sleeps.
+    /// Returns a handle to the group, calling `make` if it is not awake.
     pub(crate) fn get(
         &self,
         id: GroupId,
@@ -64,7 +66,7 @@ impl Registry {
         awake.collect()
     }
 
-    /// Looks at every group that is awake, without getting hold of any.
+    /// Maps every awake group under the registry lock, without creating handles.
     pub(crate) fn survey<T>(&self, mut look: impl FnMut(&Group) -> T) -> Vec<T> {
         let slots = lock(&self.slots);
         let awake = slots.values().filter_map(|slot| match slot {
@@ -74,7 +76,7 @@ impl Registry {
         awake.collect()
     }
 
-    /// Looks at one group, without getting hold of it.
+    /// Inspects one group under the registry lock, without creating a handle.
     pub(crate) fn look<T>(&self, id: GroupId, look: impl FnOnce(&Group) -> T) -> Option<T> {
         match lock(&self.slots).get(&id) {
             Some(Slot::Awake(group)) => Some(look(group)),
@@ -82,8 +84,8 @@ impl Registry {
         }
     }
 
-    /// Takes a group out if nobody holds it, nothing waits in it, and `may` agrees: one critical section, since
-    /// getting a handle of the group needs this lock.
+    /// Retires a group if it has no handles, has no pending requests, and `may` returns true. The checks and
+    /// the removal form one critical section, because creating a handle takes the same lock.
     pub(crate) fn retire(&self, id: GroupId, may: impl FnOnce(&Group) -> bool) -> Option<Retired> {
         let mut slots = lock(&self.slots);
         let slot = slots.get_mut(&id)?;
@@ -100,7 +102,7 @@ impl Registry {
         Some(Retired { group, closed })
     }
 
-    /// Says that a retired group has let go of everything.
+    /// Records that a retired group has released all its resources.
     pub(crate) fn closed(&self, id: GroupId, closed: Closed) {
         let mut slots = lock(&self.slots);
         if let Some(Slot::Closing(closing)) = slots.get(&id)
@@ -112,7 +114,7 @@ impl Registry {
         drop(closed);
     }
 
-    /// Forgets all groups: the node is stopping. Those that are closing are to be waited for.
+    /// Removes all groups at shutdown. The caller must wait for those that are still closing.
     pub(crate) fn take_all(&self) -> (Vec<GroupHandle>, Vec<Closing>) {
         let mut awake = Vec::new();
         let mut closing = Vec::new();
@@ -125,13 +127,13 @@ impl Registry {
         (awake, closing)
     }
 
-    /// The group's replica was closed as its leader, with its whole log.
+    /// Records that the replica was closed as leader, with its whole log durable.
     pub(crate) fn note_led(&self, id: GroupId) {
         let mut led = lock(&self.led);
         led.insert(id);
     }
 
-    /// Whether this process closed the group's replica as its leader. True once: it is being opened.
+    /// Returns whether this process closed the replica as leader, and clears the flag.
     pub(crate) fn take_led(&self, id: GroupId) -> bool {
         let mut led = lock(&self.led);
         led.remove(id)
@@ -139,7 +141,7 @@ impl Registry {
 }
 
 impl Retired {
-    /// The voters that its leader, if this node led it on the fast path, sent nothing to.
+    /// Returns the detached followers, if this node led the group on the fast path.
     pub(crate) fn detached(&self) -> Vec<NodeId> {
         let replica = self.group.open_replica();
         replica.map_or_else(Vec::new, |replica| replica.consensus.detached())

@@ -1,4 +1,4 @@
-//! Jobs or scheduled messages, for a node that holds no replica of the channel.
+//! Reads a channel's jobs or scheduled messages for a node without a replica.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a leader that openraft runs appends.
+//! Handles `AppendEntries` from an openraft leader.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl Request for Append {
     }
 }
 
-/// Hands entries to the replica, if there is disk space for them.
+/// Passes entries to the replica, unless the disk is full or the store is overloaded.
 pub(super) fn append(
     services: &Arc<Services>,
     decoded: Result<(u64, group::Append), Malformed>,
@@ -49,14 +49,14 @@ pub(super) fn append(
         }
     };
     let ctx = &services.ctx;
-    // Blank entries need no disk space, nor do entries that the log already has. A new leader sends both, and serves
-    // no read until a majority has accepted them.
+    // Accept blank entries and duplicates even on a full disk. A new leader sends both, and serves no reads
+    // until a majority has accepted them.
     let is_new = |index: u64| index > services.groups.get(group).status().last;
     if !disk_space::takes_entries(ctx, group) && request.last_payload_index().is_some_and(is_new) {
         reply.refuse(TOO_FULL);
         return Ok(());
     }
-    // A leader sees how far its own group is behind here, not what all of them come to.
+    // A leader sees only its own group's backlog on this node, so the follower must enforce the total.
     if !request.is_empty() && ctx.store.has_back_pressure() {
         reply.refuse("too many entries wait for this node's disk");
         return Ok(());

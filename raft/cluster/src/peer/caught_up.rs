@@ -1,4 +1,4 @@
-//! In which of a leader's idle groups this follower has caught up, and when they were used here.
+//! Reports in which of a leader's idle groups this follower has caught up, and when it last used them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What this node's wall clock shows, in microseconds.
+//! Returns this node's wall-clock time, in microseconds.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Whether this node holds other entries at some positions of groups.
+//! Checks whether this node's logs have diverged from the given log positions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How short of disk space another node is.
+//! Receives a peer's report of its free disk space.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How far all disks are that another node knows of.
+//! Receives the latest disk positions that a peer has witnessed.
 
 use std::sync::Arc;
 

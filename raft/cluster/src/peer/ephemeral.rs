@@ -1,4 +1,4 @@
-//! An event for a channel's clients that nobody keeps.
+//! Delivers an ephemeral event, which is never stored, to a channel's local clients.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Another node lacks entries that should be on their way: this leader is to see that all have them.
+//! Handles a follower's report that entries are overdue. The leader falls back to openraft unless they are in
+//! flight.
 
 use std::sync::Arc;
 
@@ -22,14 +23,15 @@ impl ReplicaRequest for FallBack {
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
         let consensus = &asked.replica.consensus;
-        // Nothing is on its way to a node that counts as gone: only openraft sends it what it lacks.
+        // The fast path sends nothing to a node that it considers down. Only openraft can bring that node up
+        // to date.
         let fell_back = match asked.services.ctx.is_whole(asked.from) {
             true => consensus.fall_back_if_overdue().await,
             false => consensus.fall_back().await,
         };
         fell_back.map_err(Rejection::of)?;
         if !consensus.leadership().is_this_node() {
-            // It may be the leader who asks, and has forgotten that it was.
+            // The sender may be the leader itself, which lost its leadership in a restart.
             let elections = Arc::clone(&asked.services.groups.elections);
             tokio::spawn(elections.first_leader(asked.group.clone(), Line::Asked));
         }

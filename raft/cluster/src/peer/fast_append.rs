@@ -1,4 +1,4 @@
-//! What a leader appends that does without openraft.
+//! Handles an append request from a fast-path leader.
 
 use std::sync::Arc;
 

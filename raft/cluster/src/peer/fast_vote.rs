@@ -1,4 +1,4 @@
-//! Asks for a vote without openraft.
+//! Handles a vote request from a fast-path candidate.
 
 use std::sync::Arc;
 
@@ -45,7 +45,8 @@ async fn vote_for(
     }
     let ctx = &group.ctx;
     if group.open_replica().is_none() {
-        // Two that led last by their own votes would each open, ask the other, and wait for it.
+        // Avoid a deadlock: two former leaders would each campaign while opening, and wait for the other to
+        // open.
         let vote = ctx.store.vote(group.id);
         if vote.is_ok_and(|vote| vote.is_some_and(|vote| vote.node == ctx.node())) {
             return Err("this replica votes for itself".into());

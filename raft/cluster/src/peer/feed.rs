@@ -1,4 +1,4 @@
-//! What is committed after a message, as soon as there is any, for a node that holds no replica of the channel.
+//! Long-polls a channel's committed messages for a node without a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::kind;
 use crate::messages;
 use crate::services::Services;
 
-/// Messages in one answer.
+/// The maximum number of messages in one response.
 const MESSAGES_MAX: usize = 512;
 
 pub(super) struct Feed;
@@ -46,7 +46,8 @@ impl Request for Feed {
     }
 }
 
-/// It holds the group only before and after it waits: a channel may hibernate while it is followed.
+/// Waits for messages after `request.after`. Holds no group handle while waiting, so a followed channel can
+/// hibernate.
 async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages, ReadError> {
     let id = GroupId(request.group);
     let groups = &services.groups;
@@ -62,7 +63,7 @@ async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages
     let mut heads = heads.subscribe();
     let newer = heads.wait_for(|head| *head > request.after);
     if tokio::time::timeout(wait, newer).await.is_err() {
-        // Running out of time is an answer too: nothing new.
+        // A timeout is not an error: there are no new messages.
         return Ok(Messages {
             messages: Vec::new(),
             head: request.after,
@@ -70,7 +71,7 @@ async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages
     }
     let (group, replica) = open_for_read(services, id).await?;
     if let Some(recent) = replica.tap.recent_after(request.after) {
-        // All that is at hand is bounded in bytes far below a frame.
+        // The cache's size limit is far below the maximum frame size.
         let messages = recent.iter().flat_map(|batch| batch.messages.iter());
         let after = messages.filter(|message| message.seq > request.after);
         return Ok(Messages {

@@ -1,4 +1,4 @@
-//! Which groups their leader has closed: this node's replicas may hibernate, too.
+//! Receives the groups that a leader has closed, so that the local replicas can hibernate too.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What another node and its disk are, which it says before anything else.
+//! Exchanges introductions, which describe a node and its disk. This is the first request on a link.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ impl Request for Introduce {
         let witness = Arc::clone(&services.witness);
         answer_blocking(reply, move || {
             if let Err(error) = witness.meet(from, &body) {
-                // The other node finds the same in the answer, and says it there.
-                tracing::debug!(node = from, %error, "a node's introduction does not fit");
+                // The peer detects the same mismatch in the response, and logs it.
+                tracing::debug!(node = from, %error, "rejected a peer's introduction");
             }
             let own = witness.introduce().map_err(Rejection::of)?;
             Ok(own.into())

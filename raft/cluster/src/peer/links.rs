@@ -1,4 +1,4 @@
-//! What follows when the link to another node comes up or is lost.
+//! Reacts when the link to a peer comes up or goes down.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::readmission;
 use crate::recovery::news;
 use crate::services::Services;
 
-/// Another node can be reached from now on, or does its part again.
+/// Handles a peer that has become reachable or can replicate again.
 pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
     let (ctx, groups) = (&services.ctx, &services.groups);
     news::report(&services.recovery, &services.witness, node);
@@ -25,7 +25,7 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
             continue;
         };
         if readmission::is_detached(&group, node) {
-            // Not for all groups at once, any more than elections are.
+            // Re-admissions share the campaign permits, so that not all groups run at once.
             let elections = Arc::clone(&groups.elections);
             tokio::spawn(async move {
                 let _turn = elections.turn(Line::Lost).await;
@@ -34,14 +34,14 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
             continue;
         }
         let leader = replica.consensus.leadership().confirmed();
-        // There may be a majority again.
+        // The group may have a quorum again.
         if !leader.is_some_and(|leader| ctx.may_lead(group.id, leader)) {
             groups.elections.ensure_leader(&group, Line::Lost);
         }
     }
 }
 
-/// Another node cannot be reached any more.
+/// Handles a peer that has become unreachable.
 pub(crate) fn went_down(services: &Arc<Services>, node: NodeId) {
     tracing::warn!(node, "lost a peer");
     replace_leader(services, node);

@@ -1,11 +1,16 @@
-//! What this node does for its peers: a file for each kind of request, and one row for it in [`HANDLERS`].
+//! The handlers for requests from peers. Each request kind has one file and one row in [`HANDLERS`].
 //!
-//! To add a kind, give it the next number that neither [`crate::kind`] nor `accord_consensus::kind` has, write its file
-//! (a [`ReplicaRequest`](replica::ReplicaRequest) if the group's replica answers it), add its row, and raise the last
-//! number in the test below. Programs of earlier releases answer [`NO_SUCH_REQUEST`]: who sends it looks at the feature
-//! level first (`witness/levels.rs`), or does without. Bodies are fuzzed in `fuzzing.rs`.
+//! To add a kind:
+//! 1. Give it the next number that is free in both [`crate::kind`] and `accord_consensus::kind`.
+//! 2. Write its handler. Implement [`ReplicaRequest`](replica::ReplicaRequest) if the group's replica
+//!    responds.
+//! 3. Add its row, and raise the last number in the test below.
+//! 4. Add its body to `fuzzing.rs`.
 //!
-//! Requests come in frame order and are only enqueued here; what may take a while gets a task of its own.
+//! Earlier releases respond with [`NO_SUCH_REQUEST`], so the sender must check the feature level first
+//! (`witness/levels.rs`) or tolerate that error.
+//!
+//! Handlers run in frame order and must not block. They enqueue slow work or spawn a task for it.
 
 mod agenda;
 mod append;
@@ -55,21 +60,21 @@ use crate::services::Services;
 use crate::witness::NO_SUCH_REQUEST;
 use crate::witness::disk_fact;
 
-/// Why entries and snapshots are refused that others want written here.
+/// The error for entries and snapshots that are rejected because the disk is full.
 const TOO_FULL: &str = "this node's disk is too full for what others write";
 
-/// A kind of request that nodes make of each other.
+/// The handler for one kind of peer request.
 trait Request {
-    /// Its number, from [`crate::kind`].
+    /// The kind's number, from [`crate::kind`].
     const KIND: u8;
-    /// Whether a node must have introduced itself first. What a leader appends needs no look: nobody becomes one
-    /// without other requests.
+    /// Whether the sender must have introduced itself. Append requests skip the check, because a node cannot
+    /// become leader without sending other requests first.
     const NEEDS_INTRODUCTION: bool = true;
 
-    /// Answers it, or sees to it that it is answered. Must not block.
+    /// Responds to the request, now or from another task. Must not block.
     ///
     /// # Errors
-    /// If it cannot be what a node of this cluster sends.
+    /// Fails if the request is malformed.
     fn handle(
         services: &Arc<Services>,
         from: NodeId,
@@ -113,7 +118,7 @@ static HANDLERS: Handlers = Handlers::none()
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
-/// What is called for each byte that a frame may have as its kind.
+/// The dispatch table, indexed by a frame's kind byte.
 struct Handlers([Option<Handler>; 256]);
 
 impl Handlers {
@@ -125,7 +130,7 @@ impl Handlers {
         let (kind, other) = (R::KIND as usize, (R::KIND ^ URGENT) as usize);
         assert!(
             self.0[kind].is_none() && self.0[other].is_none(),
-            "each kind has a number of its own"
+            "two request kinds have the same number"
         );
         self.0[kind] = Some(serve::<R>);
         self
@@ -142,7 +147,7 @@ fn serve<R: Request>(services: &Arc<Services>, from: NodeId, body: Bytes, reply:
     }
 }
 
-/// Answers on a task of its own.
+/// Spawns a task that computes and sends the response.
 fn answer_later(
     reply: Reply,
     answer: impl Future<Output = Result<Bytes, Rejection>> + Send + 'static,
@@ -150,7 +155,7 @@ fn answer_later(
     tokio::spawn(async move { give(reply, answer.await) });
 }
 
-/// Answers from where it may wait for the disk.
+/// Computes and sends the response on a blocking thread, for handlers that do disk I/O.
 fn answer_blocking(
     reply: Reply,
     answer: impl FnOnce() -> Result<Bytes, Rejection> + Send + 'static,
@@ -165,7 +170,7 @@ fn give(reply: Reply, answer: Result<Bytes, Rejection>) {
     }
 }
 
-/// This node as the links see it.
+/// The service that the transport calls for requests and link events.
 pub(crate) struct PeerService {
     services: Arc<Services>,
 }
@@ -191,7 +196,7 @@ impl Service for PeerService {
         let known = known.as_deref().map(Disk::decode).transpose()?;
         match disk.judged(node, known)? {
             Admitted::Known => Ok(()),
-            // A copy that was told to rejoin elsewhere must not lock the running node out.
+            // A copy of a node that rejoins from another machine must not lock out the running node.
             Admitted::New if known.is_some() && ctx.is_up(node) => Err(format!(
                 "node {node} still runs at its configured address, with another disk"
             )

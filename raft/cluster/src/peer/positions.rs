@@ -1,4 +1,4 @@
-//! How far this node's replicas of some groups are, open or not.
+//! Returns this node's log positions for the given groups, without opening their replicas.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Asks whether there would be a vote.
+//! Handles a pre-vote request from an openraft candidate.
 
 use accord_transport::Rejection;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Which users have come to another node's sockets, and which have gone. The body is the edge's.
+//! Receives the users that joined or left on a peer's sockets. The body is opaque to this crate.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Messages, for a node that holds no replica of the channel.
+//! Reads a channel's messages for a node without a replica.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Up to where a linearizable read must see the log.
+//! Returns the read index for a linearizable read on another node.
 
 use accord_transport::Rejection;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ impl ReplicaRequest for ReadIndex {
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
         let index = asked.group.confirm().await.map_err(Rejection::of)?;
-        // Who asks has yet to see all of it applied.
+        // The requester must apply up to this index, so send it the commit index now.
         asked.replica.consensus.flush_commit_index();
         Ok(Bytes::copy_from_slice(&index.to_le_bytes()))
     }

@@ -1,4 +1,4 @@
-//! Whether another node recovers from the loss of its disk.
+//! Receives a peer's report of whether it is recovering from the loss of its disk.
 
 use std::sync::Arc;
 
@@ -27,7 +27,10 @@ impl Request for Recovers {
         let peer = services.ctx.peer(from);
         let did = peer.is_some_and(|peer| peer.set_recovers(recovers));
         if did && !recovers {
-            tracing::info!(node = from, "a node that had lost its disk is whole again");
+            tracing::info!(
+                node = from,
+                "a peer has recovered from the loss of its disk"
+            );
             links::came_up(services, from);
         }
         reply.ok(Bytes::new());

@@ -1,4 +1,4 @@
-//! Requests about one group that this node's replica of it answers: it is opened for them.
+//! Common handling of requests that one group's replica serves. The replica is opened on demand.
 
 use std::sync::Arc;
 
@@ -19,23 +19,26 @@ use crate::services::Services;
 
 pub(super) trait ReplicaRequest: 'static {
     const KIND: u8;
-    /// Whether it depends on what the replica has promised: one that has lost its memory must not answer.
+    /// Whether the response depends on the replica's past votes and acknowledgements. A recovering replica
+    /// rejects such requests.
     const NEEDS_MEMORY: bool = false;
-    /// Whether it keeps the group from hibernating.
+    /// Whether the request counts as use, which delays hibernation.
     const IS_USE: bool = true;
 
-    /// Which group it is about.
+    /// Parses the group id from the request body.
     ///
     /// # Errors
-    /// If the body is malformed.
+    /// Fails if the body is malformed.
     fn group(body: &Bytes) -> Result<u64, Rejection>;
 
+    /// Computes the response.
+    ///
     /// # Errors
-    /// Why the replica does not do it.
+    /// Fails if the replica rejects the request.
     fn answer(asked: Asked<'_>) -> impl Future<Output = Result<Bytes, Rejection>> + Send;
 }
 
-/// A request, and who is to answer it.
+/// A request, with the group and replica that serve it.
 pub(super) struct Asked<'a> {
     pub(super) services: &'a Arc<Services>,
     pub(super) from: NodeId,
@@ -72,10 +75,10 @@ pub(super) async fn answer<R: ReplicaRequest>(
         group.touch();
     }
     group.want();
-    // One that never promised anything that counts may vote for the only node that has what does.
+    // In recovery from quorum loss, a recovering replica may vote for the only node that still has the data.
     let is_source = R::NEEDS_MEMORY && services.witness.sole_source() == Some(from);
-    // So may one whose channel an operator repairs. It also confirms the reads of any leader, since the source need
-    // not lead. It is open once it has inquired.
+    // The same holds for a channel under repair. The replica then also confirms reads for any leader,
+    // because the repair's source need not be the leader. It is open once it has queried its peers.
     let is_repaired = || {
         let source = services.witness.repair_source(group.id);
         group.open_replica().is_some()
@@ -99,7 +102,7 @@ pub(super) async fn answer<R: ReplicaRequest>(
     .await
 }
 
-/// The group of a request that says nothing else.
+/// Parses a body that contains only a group id.
 pub(super) fn only_group(body: &Bytes) -> Result<u64, Rejection> {
     match body.as_ref().try_into() {
         Ok(bytes) => Ok(u64::from_le_bytes(bytes)),
@@ -107,7 +110,7 @@ pub(super) fn only_group(body: &Bytes) -> Result<u64, Rejection> {
     }
 }
 
-/// The group and its [`serving`] replica, for a read: that counts as a use of the group.
+/// Returns the group and its [`serving`] replica for a read, which counts as use of the group.
 pub(super) async fn open_for_read(
     services: &Services,
     id: GroupId,
@@ -118,7 +121,8 @@ pub(super) async fn open_for_read(
     Ok((group, replica))
 }
 
-/// The replica, opened if need be, for another node's client: one that recovers serves nobody.
+/// Returns the replica for a forwarded client request, opening it if necessary. Fails while the replica is
+/// recovering.
 pub(super) async fn serving(group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
     match group.is_recovering() {
         true => Err(ReadError::Recovering),

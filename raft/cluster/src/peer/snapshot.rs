@@ -1,4 +1,4 @@
-//! The three steps in which a leader sends a snapshot.
+//! Handles the three requests of a snapshot transfer: begin, chunk and end.
 
 use accord_consensus::wire;
 use accord_transport::Rejection;

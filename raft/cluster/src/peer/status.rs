@@ -1,4 +1,4 @@
-//! How a replica stands.
+//! Returns a replica's status: its leader, term and log position.
 
 use accord_transport::Rejection;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! A part of a session's commands, for the group's leader.
+//! Receives a part that a peer forwards to the group's leader.
 
 use std::sync::Arc;
 
@@ -49,8 +49,8 @@ impl Request for Submit {
     }
 }
 
-/// A node sends its own parts only. So the sessions that a group remembers are those of members, and
-/// none of them ends another's.
+/// Checks that the part belongs to a session of its sender. A group therefore stores sessions only for
+/// cluster members, and no node can end another node's session.
 fn is_part_of(node: NodeId, bytes: &Bytes) -> Result<(), Rejection> {
     match Part::peek(bytes) {
         Ok(header) if header.session.node == node => Ok(()),
@@ -59,7 +59,7 @@ fn is_part_of(node: NodeId, bytes: &Bytes) -> Result<(), Rejection> {
     }
 }
 
-/// Opens the replica of a group that a client's request at another node is about.
+/// Opens the replica in the background for a forwarded part.
 fn wake(group: &GroupHandle) {
     if group.open_replica().is_none() && !group.is_recovering() {
         let group = group.clone();

@@ -1,4 +1,4 @@
-//! The highest term that a voter knows.
+//! Returns this voter's highest term, with which a leader confirms a read.
 
 use accord_transport::Rejection;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! A leader wants this node to lead in its place.
+//! Handles a leadership transfer to this node.
 
 use accord_consensus::wire;
 use accord_transport::Rejection;
@@ -21,7 +21,7 @@ impl ReplicaRequest for TransferLeader {
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
         if asked.services.ctx.is_draining() {
-            return Err("this node is stopping itself".into());
+            return Err("this node is shutting down".into());
         }
         asked
             .replica

@@ -1,4 +1,4 @@
-//! Another node's measurements of itself, and its probes of the link.
+//! Receives a peer's vitals, and responds to its link probes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Asks for a vote.
+//! Handles a vote request from an openraft candidate.
 
 use accord_consensus::decode_vote_request;
 use accord_transport::Rejection;
@@ -20,7 +20,7 @@ impl ReplicaRequest for Vote {
 
     async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
         let consensus = &asked.replica.consensus;
-        // Also one that it only remembers: a replica that slept has had no request from a leader yet.
+        // Include an unconfirmed leader: a replica that just woke has had no request from it yet.
         let leader = consensus.leadership().likely();
         let ctx = &asked.services.ctx;
         let leader_dead = leader.is_some_and(|leader| !ctx.may_lead(asked.group.id, leader));
@@ -28,7 +28,7 @@ impl ReplicaRequest for Vote {
     }
 }
 
-/// The group in which a candidate wants to be elected.
+/// Parses the group id from a vote request.
 pub(super) fn candidate_in(body: &Bytes) -> Result<u64, Rejection> {
     let (group, _) = decode_vote_request(body).map_err(Rejection::of)?;
     Ok(group)
