@@ -1,12 +1,13 @@
-//! Memory for what is under way, and its bound.
+//! A memory budget for in-flight requests.
 //!
-//! A task that accepts bytes from outside counts them here until they are no longer needed. When all is taken, the
-//! next ones wait before they read on, and their bytes wait with those who send them.
+//! A task reserves memory for the bytes that it accepts, and releases it when they are no longer needed. When
+//! the budget is exhausted, tasks stop reading, which applies backpressure to the senders.
 //!
 //! Invariants:
-//! - What a holder needs is taken at once: nobody waits for more while it holds some.
-//! - Only what is let in last exceeds the bound. So what is larger than all of it gets its turn, too.
-//! - Those who wait are let in in the order in which they came.
+//! - A task reserves all that it needs at once. It never waits for more while it holds a reservation.
+//! - Only the last admitted reservation may exceed the limit. So a request larger than the whole budget is
+//!   still admitted eventually.
+//! - Waiters are admitted in FIFO order.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -14,29 +15,29 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::Notify;
 
-/// How often the bytes of a message on its way are in memory of one node, about: for its acknowledgement, as a
-/// command, in the part that is sent, and in the log.
+/// The approximate number of copies of an in-flight message on one node: for its acknowledgement, as a
+/// command, in the outgoing part, and in the log.
 const COPIES: usize = 4;
-/// What a message on its way takes besides, about.
+/// The approximate fixed overhead of an in-flight message.
 const COMMAND_BYTES: usize = 512;
 
-/// What so many bytes from a client take up in memory until they are answered.
+/// Estimates the memory that a client request of `bytes` bytes uses until it is answered.
 #[must_use]
 pub fn memory_of(bytes: usize) -> usize {
     COMMAND_BYTES + COPIES * bytes
 }
 
-/// See the module.
+/// A limit on the bytes in flight, shared by many tasks.
 #[derive(Debug)]
 pub struct Budget {
     bytes_max: usize,
     taken: AtomicUsize,
-    /// How many wait: giving back takes no lock while nobody does.
+    /// The number of waiters. While it is zero, a release takes no lock.
     waiting: AtomicUsize,
     relieved: Notify,
 }
 
-/// A part of a budget, given back when dropped.
+/// A reservation from a budget, released on drop.
 #[derive(Debug)]
 pub struct Hold {
     budget: Arc<Budget>,
@@ -59,20 +60,22 @@ impl Budget {
         self.bytes_max
     }
 
-    /// Bytes that are taken now.
+    /// Returns the number of bytes currently reserved.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Whether the last quarter has been begun. It is for those who have nothing under way: the others may
-    /// all wait for one channel that does not get on, and each of them goes on when it is answered.
+    /// Whether at least three quarters of the budget are reserved.
+    ///
+    /// The last quarter is kept for clients with no request in flight. The other clients may all be waiting
+    /// for one stalled channel, and each resumes when it receives its response.
     #[must_use]
     pub fn is_tight(&self) -> bool {
         self.taken() >= self.bytes_max / 4 * 3
     }
 
-    /// Takes so much, unless all is taken.
+    /// Reserves `bytes`, or returns `None` if the budget is exhausted.
     #[must_use]
     pub fn try_hold(self: &Arc<Self>, bytes: usize) -> Option<Hold> {
         self.try_take(bytes).then(|| Hold {
@@ -81,7 +84,7 @@ impl Budget {
         })
     }
 
-    /// Takes so much as soon as not all is taken. May be dropped at will.
+    /// Reserves `bytes`, waiting while the budget is exhausted. Cancel safe.
     pub async fn hold(self: Arc<Self>, bytes: usize) -> Hold {
         if let Some(hold) = self.try_hold(bytes) {
             return hold;
@@ -89,7 +92,7 @@ impl Budget {
         let _waiting = Waiting::begin(&self);
         loop {
             let mut relieved = std::pin::pin!(self.relieved.notified());
-            // Before looking again: what is given back from now on wakes this task.
+            // Register before checking again, so that any later release wakes this task.
             relieved.as_mut().enable();
             if let Some(hold) = self.try_hold(bytes) {
                 // One release may have freed enough for several waiters.
@@ -100,14 +103,14 @@ impl Budget {
         }
     }
 
-    /// As [`Budget::try_hold`], to be given back by hand.
+    /// Like [`Budget::try_hold`], but the caller must release the bytes explicitly.
     pub(crate) fn try_take(&self, bytes: usize) -> bool {
         let more = |taken: usize| (taken < self.bytes_max).then_some(taken + bytes);
         let order = Ordering::SeqCst;
         self.taken.fetch_update(order, order, more).is_ok()
     }
 
-    /// Takes the bytes even beyond the budget, for a caller that was admitted before.
+    /// Reserves `bytes` even if that exceeds the limit. Only for callers that were already admitted.
     pub(crate) fn take(&self, bytes: usize) {
         self.taken.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -1,10 +1,10 @@
-//! Nodes, numbers and times in sentences.
+//! Formats node lists, counts and times for human-readable messages.
 
 use accord_transport::NodeId;
 
 const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
-/// "node 1", "nodes 1 and 2", "nodes 1, 2 and 3".
+/// Formats a list as "node 1", "nodes 1 and 2" or "nodes 1, 2 and 3".
 pub fn nodes(nodes: &[NodeId]) -> String {
     let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
     match names.split_last() {
@@ -14,13 +14,13 @@ pub fn nodes(nodes: &[NodeId]) -> String {
     }
 }
 
-/// "node 1 and node 2".
+/// Formats a list as "node 1 and node 2".
 pub(crate) fn each_node(nodes: &[NodeId]) -> String {
     let names: Vec<_> = nodes.iter().map(|node| format!("node {node}")).collect();
     names.join(" and ")
 }
 
-/// "1,204 channels have", "1 channel has".
+/// Formats a count as "1 channel has" or "1,204 channels have".
 pub(crate) fn channels_have(count: u64) -> String {
     match count {
         1 => "1 channel has".to_owned(),
@@ -40,7 +40,7 @@ fn grouped(number: u64) -> String {
     text
 }
 
-/// Unix milliseconds as the log writes times, without fractions of a second.
+/// Formats Unix milliseconds as an RFC 3339 time in UTC, like the log but in whole seconds.
 pub(crate) fn utc(unix_ms: u64) -> String {
     let seconds = unix_ms / 1_000;
     let (year, month, day) = date(seconds / SECONDS_PER_DAY);
@@ -49,8 +49,8 @@ pub(crate) fn utc(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}Z")
 }
 
-/// The Gregorian date of a day since 1970. Years are counted from March, so that a leap day is the last one, in
-/// eras of 400 years, which all have the same days.
+/// Converts days since 1970 to a Gregorian date. The calculation uses 400-year cycles, which all have the
+/// same length, and starts each year in March, so that the leap day comes last.
 fn date(day: u64) -> (u64, u64, u64) {
     const DAYS_PER_ERA: u64 = 146_097;
     const DAYS_FROM_MARCH_0000_TO_1970: u64 = 719_468;
@@ -58,7 +58,7 @@ fn date(day: u64) -> (u64, u64, u64) {
     let (era, day) = (day / DAYS_PER_ERA, day % DAYS_PER_ERA);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
-    // From March on, five months have 153 days.
+    // Starting in March, each run of five months has 153 days.
     let month = (5 * day + 2) / 153;
     let day_of_month = day - (153 * month + 2) / 5 + 1;
     let (month, next_year) = match month < 10 {

@@ -1,4 +1,4 @@
-//! Reading a channel's messages back from the store: index rows say where, log entries say what.
+//! Reads a channel's messages from the store. Index rows locate the log entries that contain the messages.
 
 use accord_consensus::GroupRows;
 use accord_machine::Committed;
@@ -13,14 +13,14 @@ use crate::api::ReadError;
 use crate::group::Replica;
 use crate::group::storage_error;
 
-/// Most messages of one read.
+/// The maximum number of messages per read.
 pub(crate) const MESSAGES_MAX: usize = 1_000;
-/// Index rows fetched at a time.
+/// The number of index rows fetched at a time.
 const ROWS_PER_PAGE: usize = 64;
-/// Bytes of bodies after which a read is cut short; a reader asks again from where it ended.
+/// A read ends once its message bodies exceed this many bytes. The caller continues from the last message.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The stretch of messages that `range` names, as far as this replica has them.
+/// Reads the messages in `range` that this replica has applied.
 ///
 /// # Errors
 /// `Storage` if rows or entries cannot be read.
@@ -108,7 +108,7 @@ fn batch(group: &storage::Group, first_seq: u64, row: &IndexRow) -> Result<Commi
     let entry = group.history(row.log_index).map_err(storage_error)?;
     let index = row.log_index;
     let Some(entry) = entry else {
-        // An index row is written only for an applied entry, and both are kept for good.
+        // An index row is written only for an applied entry, and neither is ever deleted.
         return Err(storage_error(group.damaged(index, "the entry is missing")));
     };
     let committed = channel::committed(first_seq, row, &entry.payload);

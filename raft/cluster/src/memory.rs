@@ -1,21 +1,23 @@
-//! Memory of a node's part in the cluster, by what it is for.
+//! The memory limits of a node's replication and storage layers.
 
-/// Bytes, each of them a bound. The defaults are for a node that may have a gigabyte.
+/// Memory limits in bytes. The defaults suit a node with one gigabyte of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// Commands of this node's clients that are not answered yet. Who takes in more looks at
-    /// [`Node::commands`](crate::Node::commands) first.
+    /// The limit on unanswered commands from this node's clients. Callers check
+    /// [`Node::commands`](crate::Node::commands) before they accept more.
     pub commands: usize,
-    /// Commands that other nodes sent to leaders here. Beyond that they keep them, and ask again soon.
+    /// The limit on commands that peers have forwarded to leaders on this node. Above it, the peers keep
+    /// their commands and retry shortly.
     pub parts: usize,
-    /// The newest entries and messages of all channels that are open.
+    /// The size of the cache for the newest entries and messages of all open channels.
     pub recent: usize,
-    /// Writes that wait for this node's disk, above which leaders here hold back. Of what other leaders decide
-    /// four times as much may wait.
+    /// The size of the disk write queue above which leaders on this node throttle proposals. Entries from
+    /// remote leaders may fill the queue to four times this size.
     pub writes: usize,
-    /// What waits to be sent to one other node; most of it is in memory for another reason, too.
+    /// The limit on the send queue to each peer. Most of the queued data is shared with other buffers.
     pub peer_queue: usize,
-    /// Rows and entries that are not in tables yet. While tables are being written there is more of it.
+    /// The size of the memtables, which hold rows and entries not yet flushed to SST files. Usage exceeds
+    /// this during a flush.
     pub write_buffers: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Reads of messages for nodes that hold no replica of a channel: what is asked and what comes back.
+//! The wire format in which a node without a replica reads messages from a peer.
 
 use accord_machine::Message;
 use accord_machine::Text;
@@ -13,11 +13,11 @@ use crate::api::Messages;
 use crate::api::Range;
 use crate::api::ReadError;
 
-/// Most bytes that an answer may claim to hold: a page of messages with a generous allowance for names.
+/// The decoding limit for a response: one page of messages, plus a generous allowance for names.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 
-/// A read of messages, answered by [`ReadAnswer`].
+/// A request to read messages. The response is a [`ReadAnswer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ReadRequest {
     pub(crate) group: u64,
@@ -32,7 +32,7 @@ enum Stretch {
     Latest,
     Before,
     After,
-    /// No messages: only the head.
+    /// Only the head, without messages.
     Head,
 }
 
@@ -70,7 +70,7 @@ impl ReadRequest {
         }
     }
 
-    /// `None` if only the head is asked for.
+    /// Returns the requested range, or `None` if only the head is requested.
     pub(crate) fn range(&self) -> Option<Range> {
         let limit = self.limit as usize;
         match self.stretch {
@@ -164,7 +164,7 @@ pub(crate) fn encode_answer(result: Result<Messages, ReadError>) -> Bytes {
 }
 
 /// # Errors
-/// What the other node answered; `NoLeader` for bytes that are no answer.
+/// The error that the peer returned, or `NoLeader` if the response is malformed.
 pub(crate) fn decode_answer(body: &[u8]) -> Result<Messages, ReadError> {
     match codec::decode::<ReadAnswer, ANSWER_BYTES_MAX>(body) {
         Ok(ReadAnswer::Messages { head, messages }) => Ok(Messages {

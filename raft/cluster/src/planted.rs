@@ -1,5 +1,5 @@
-//! Bugs planted on purpose, to show that the fault tests catch them. Compiled
-//! only with the feature `planted-bugs`, which no build for use has.
+//! Deliberate bugs that prove that the fault tests can catch them. Compiled only with the `planted-bugs`
+//! feature, which production builds never enable.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
@@ -13,14 +13,14 @@ const LEASE_READ: &str = "lease_read";
 
 static LEASE_READS: AtomicBool = AtomicBool::new(false);
 
-/// The names of all bugs of this crate and those below it.
+/// Lists the names of the planted bugs in this crate and its dependencies.
 pub fn names() -> impl Iterator<Item = &'static str> {
     [DEDUP_FORGOTTEN_ON_SNAPSHOT, LEASE_READ]
         .into_iter()
         .chain(storage::planted::NAMES)
 }
 
-/// Plants the bug `name`, for the whole process. False when there is none of that name.
+/// Enables the bug `name` for the whole process. Returns false if the name is unknown.
 pub fn plant(name: &str) -> bool {
     match name {
         DEDUP_FORGOTTEN_ON_SNAPSHOT => storage::planted::forget_when_installing(|group, key| {
@@ -32,7 +32,8 @@ pub fn plant(name: &str) -> bool {
     true
 }
 
-/// A leader answers reads from its own state, as if its lease never ended.
+/// Whether the `lease_read` bug is enabled: a leader serves reads from local state, as if its lease never
+/// expired.
 pub(crate) fn lease_read() -> bool {
     LEASE_READS.load(Ordering::Relaxed)
 }

@@ -5,20 +5,20 @@ use accord_transport::NodeId;
 use crate::group::GroupHandle;
 use crate::hibernation::positions;
 
-/// Whether this node leads the group without `node`.
+/// Whether this node leads the group and has detached `node`.
 pub(crate) fn is_detached(group: &GroupHandle, node: NodeId) -> bool {
     let replica = group.open_replica();
     replica.is_some_and(|replica| replica.consensus.detached().contains(&node))
 }
 
-/// Asks the node where its log ends, and re-admits it. Falls back to full Raft if that is not possible.
+/// Requests the follower's last log id and re-admits the follower. Falls back to full Raft if that fails.
 pub(crate) async fn readmit(group: GroupHandle, node: NodeId) {
     let Some(replica) = group.open_replica() else {
         return;
     };
     let last = positions::end_of_log(&group.ctx, node, group.id).await;
     if !last.is_some_and(|last| replica.consensus.readmit(node, last)) {
-        // A replica that has stopped meanwhile has no follower to catch up.
+        // Ignore the error: a stopped replica has no follower to catch up.
         let _ = replica.consensus.fall_back().await;
     }
 }

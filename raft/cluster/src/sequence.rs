@@ -1,23 +1,25 @@
-//! The sequences of this node's sessions: a later session has a higher one.
+//! Generates increasing sequence numbers for this node's sessions.
 //!
-//! A group remembers this node's newest session only ([`accord_machine`]), so a session that a start
-//! of the process or a waking of the group opens must be above all that were opened before. A sequence
-//! is, from its highest bits on,
+//! A group remembers only this node's newest session ([`accord_machine`]). So a session opened after a
+//! restart, or after the group wakes, needs a higher sequence than all earlier sessions. A sequence consists
+//! of, from the most significant bits:
 //!
-//! - the *start* (64 bits): the wall clock's milliseconds when the process began, but more than at
-//!   its last start, whatever the clock says now. That number is kept on the disk.
-//! - the *waking* (32 bits): counted in memory, for all groups alike.
-//! - a *salt* (32 bits): random.
+//! - the *start* (64 bits): the wall-clock time of the process start in milliseconds. It is persisted, and
+//!   always exceeds the previous start even if the clock went back.
+//! - the *waking* (32 bits): an in-memory counter shared by all groups.
+//! - a *salt* (32 bits): a random number.
 //!
-//! A node whose disk was emptied (`accord rejoin`) and whose clock stands before its last start begins
-//! too low. The groups refuse its sessions then and say which one they know, and the node begins anew
-//! above that one, for all groups. It cannot know how many wakings its former life had counted in the
-//! other groups, so it takes the next start, not the next waking. And should it still arrive at a
-//! number that it had in its former life, the salt makes it another session, and not one in which
-//! commands that were never taken pass for repeated.
+//! After `accord rejoin`, a node whose clock is behind its previous start generates sequences that are too
+//! low. A group then rejects the session and returns the newest sequence that it knows, and the node
+//! continues above that sequence for all groups. The node increments the start rather than the waking,
+//! because it cannot know which wakings it used in other groups before the disk loss. If it still repeats an
+//! earlier start and waking, the salt makes the session distinct, so that new commands are not mistaken for
+//! duplicates.
 //!
-//! Invariants: [`Sequences::above`] never gives the same or a lower sequence than before; and in a
-//! process that found its last start on the disk and has not begun anew, none that an earlier one gave.
+//! Invariants:
+//! - [`Sequences::above`] returns strictly increasing sequences.
+//! - A process never repeats a sequence of an earlier process, provided that it found the previous start on
+//!   disk and no rejection has made it skip ahead.
 
 use std::sync::Mutex;
 
@@ -26,7 +28,7 @@ use accord_runtime::lock::lock;
 use accord_storage as storage;
 use accord_storage::Store;
 
-/// The start of the sequences that this process gives: 8 bytes little-endian.
+/// The persisted start of this process's sequences: 8 bytes little-endian.
 const START_FACT: &str = "sessions start";
 
 const START_SHIFT: u32 = 64;
@@ -34,7 +36,7 @@ const WAKING_SHIFT: u32 = 32;
 
 pub(crate) struct Sequences(Mutex<Position>);
 
-/// Where the next sequence is taken.
+/// The start and waking of the next sequence.
 #[derive(Debug, Clone, Copy)]
 struct Position {
     start: u64,
@@ -42,11 +44,11 @@ struct Position {
 }
 
 impl Sequences {
-    /// Begins above what this store has seen. It waits for one fsync: what was given must stay
-    /// given, and nothing is given before.
+    /// Chooses a start above the stored one, and persists it. Blocks until the fsync completes, so that no
+    /// sequence is issued that could be reissued after a crash.
     ///
     /// # Errors
-    /// If the store cannot be read or written, or does not hold a start where there must be one.
+    /// If the store cannot be read or written, or the stored start is malformed.
     pub(crate) fn begin(store: &Store) -> Result<Sequences, storage::Error> {
         let last = match store.fact(START_FACT)? {
             Some(bytes) => {
@@ -67,14 +69,14 @@ impl Sequences {
         Sequences(Mutex::new(Position { start, waking: 0 }))
     }
 
-    /// The next sequence, above all that were given and above `newest`, the newest session that a
-    /// group knows of this node; 0 for none.
+    /// Returns a sequence above all those issued so far and above `newest`. `newest` is this node's newest
+    /// session known to a group, or 0 if there is none.
     pub(crate) fn above(&self, newest: u128) -> u128 {
         let mut at = lock(&self.0);
         let given = *at;
         if given.lowest() <= newest {
-            // At the end of all numbers there is nothing above. No honest node gets there; a session
-            // that a group refuses then stays refused.
+            // The start can overflow only if a node misbehaves. In that case, the group keeps rejecting the
+            // session.
             let newest_start = u64::try_from(newest >> START_SHIFT).unwrap_or(u64::MAX);
             *at = given.begin_after(newest_start).unwrap_or(given);
         }
@@ -85,7 +87,7 @@ impl Sequences {
 }
 
 impl Position {
-    /// The sequence here that has no salt.
+    /// Returns the sequence at this position with a salt of zero.
     fn lowest(self) -> u128 {
         u128::from(self.start) << START_SHIFT | u128::from(self.waking) << WAKING_SHIFT
     }
@@ -97,16 +99,16 @@ impl Position {
         }
     }
 
-    /// `None` if there is no start after this one.
+    /// Returns the first position after `start`, or `None` on overflow.
     fn begin_after(self, start: u64) -> Option<Position> {
         let start = start.checked_add(1)?;
         Some(Position { start, waking: 0 })
     }
 }
 
-/// Where a process starts that began at `now_ms`, after one that started at `last`.
+/// Returns the start for a process launched at `now_ms`, given the previous start `last`.
 fn start(last: Option<u64>, now_ms: u64) -> u64 {
-    // The first of all sessions has the sequence 1 at least.
+    // Sequence 0 means "no session", so the first start is at least 1.
     let lowest = last.map_or(1, |last| last.saturating_add(1));
     now_ms.max(lowest)
 }

@@ -1,7 +1,7 @@
-//! Everything that a node is made of.
+//! The components of a node.
 //!
-//! Only `node` and `peer`, which bring requests to the parts, name it. Each part is given what it needs, so that its
-//! signature says what that is.
+//! Only `node` and `peer`, which route requests to the components, use this type. Each component receives
+//! only its own dependencies, so its signature lists them.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! What a simulation of nodes needs of this crate: a look inside.
-//! Clocks and the like are `accord_runtime`'s.
+//! Gives the simulation access to this crate's internal state. Simulated clocks and I/O are in
+//! `accord_runtime`.
 //!
-//! Everything here belongs to the thread that simulates, as in `accord_storage::sim`.
+//! All simulation state is thread-local, as in `accord_storage::sim`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,14 +26,14 @@ use crate::Node;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 
-/// Begins a simulation on this thread, those of the crates below included.
+/// Starts a simulation on this thread, in this crate and its dependencies.
 pub fn begin(seed: u64) {
     accord_runtime::sim::begin(seed);
     accord_runtime::shaped::reset();
     accord_consensus::sim::begin();
 }
 
-/// One open replica of a node, as a checker sees it between two steps of the simulation.
+/// A view of one open replica, which checkers inspect between simulation steps.
 pub struct Probe {
     group: u64,
     node: NodeId,
@@ -41,7 +41,7 @@ pub struct Probe {
 }
 
 impl Node {
-    /// All replicas that are open on this node.
+    /// Returns a probe for each open replica on this node.
     pub fn probe(&self) -> Vec<Probe> {
         let groups = self.groups().all().into_iter();
         let probe = |group: GroupHandle| {
@@ -54,8 +54,8 @@ impl Node {
         groups.filter_map(probe).collect()
     }
 
-    /// Forgets everything, as a process that ended has: the parts of a node refer to each other, and a
-    /// simulation ends many.
+    /// Drops all groups, as a process exit would. A node's components form reference cycles, which would leak
+    /// with every simulated crash.
     pub fn abandon(&self) {
         drop(self.groups().take_all());
     }
@@ -66,13 +66,14 @@ impl Probe {
         self.group
     }
 
-    /// The term that this replica leads, if it does.
+    /// Returns the current term if this replica is the confirmed leader.
     pub fn leads(&self) -> Option<u64> {
         let leadership = self.replica.consensus.leadership();
         (leadership.confirmed() == Some(self.node)).then_some(leadership.term())
     }
 
-    /// Entries below this index are committed as far as this replica knows, and their outcomes delivered.
+    /// Returns the index below which this replica knows all entries to be committed and has delivered their
+    /// outcomes.
     pub fn computed_next(&self) -> u64 {
         self.replica
             .consensus
@@ -80,29 +81,29 @@ impl Probe {
             .load(Ordering::Acquire)
     }
 
-    /// How far its rows can be read.
+    /// Returns the id of the last entry whose rows are readable.
     pub fn applied(&self) -> Option<LogId> {
         self.replica.consensus.group().applied()
     }
 
-    /// The entry at `index`, purged or not.
+    /// Returns the entry at `index`, even if it was purged from the Raft log.
     ///
     /// # Errors
-    /// Why it could not be read.
+    /// If the entry cannot be read.
     pub fn entry(&self, index: u64) -> Result<Option<Entry>, accord_storage::Error> {
         let group = self.replica.consensus.group();
         group.history(index)
     }
 
-    /// A hash of its rows as of [`Probe::applied`].
+    /// Returns a hash of the replica's rows as of [`Probe::applied`].
     ///
     /// # Errors
-    /// Why they could not be read.
+    /// If the rows cannot be read.
     pub fn digest(&self) -> Result<[u8; 32], machine::MachineError> {
         machine::digest(&self.replica.rows)
     }
 
-    /// Newest seq that was delivered here.
+    /// Returns the newest seq delivered on this node.
     pub fn head(&self) -> u64 {
         self.replica.tap.head()
     }

@@ -10,7 +10,7 @@ use crate::api::GroupStatus;
 
 const ANSWER_BYTES_MAX: usize = 1_024;
 
-/// How a group stands on the answering node.
+/// The status of a group on the responding node.
 #[derive(Encode, Decode)]
 pub(crate) struct StatusAnswer {
     leader: Option<u64>,
@@ -19,7 +19,7 @@ pub(crate) struct StatusAnswer {
     last: u64,
     last_term: u64,
     pub(crate) head: u64,
-    /// Whether the node stands for election in this group.
+    /// Whether the node is a candidate in this group.
     pub(crate) is_candidate: bool,
 }
 

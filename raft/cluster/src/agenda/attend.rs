@@ -1,8 +1,8 @@
-//! What is done for a group in which something is due.
+//! Processes a group's due work: delivers scheduled messages and dispatches jobs to the executor.
 //!
-//! The node that leads the group does it, or led it last: only it knows without a request to another node that it is
-//! the one, and a group that sleeps wakes on it without an election. The others look again a little later, and step
-//! in if nothing has happened.
+//! The group's current or last leader does this. That node knows its role without a request to a peer, and a
+//! hibernating group wakes on it without an election. The other replicas check again a little later, and take
+//! over if the work is still pending.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,16 +36,16 @@ use crate::group::outbox::Verdict;
 use crate::group::storage_error;
 use crate::groups::Groups;
 
-/// Scheduled messages that are delivered in one go; with their bodies in memory.
+/// The maximum number of scheduled messages in one delivery batch. Their bodies are held in memory.
 const DELIVERIES_MAX: usize = 64;
-/// How long after this node's start others that are not there yet are waited for.
+/// The grace period after startup, during which this node waits for peers that have not connected yet.
 const START_GRACE_MS: u64 = 10_000;
-/// How long a group may take to know who leads it.
+/// The timeout for finding a group's leader.
 const LED_WITHIN: Duration = Duration::from_secs(4);
-/// More jobs than a channel keeps.
+/// An upper bound on the number of jobs that a channel stores.
 const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 
-/// Sees to what is due in a group. `is_late`: others had their chance.
+/// Processes a group's due work. If `is_late` is set, this node does so even if another node is responsible.
 pub(super) async fn attend(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> Attended {
     if !is_late && !is_ours(groups, id) {
         return Attended::Elsewhere;
@@ -58,13 +58,14 @@ pub(super) async fn attend(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> 
     match serve(&groups.timers, &group).await {
         Ok(attended) => attended,
         Err(error) => {
-            tracing::debug!(group = id.0, %error, "what is due in a group could not be seen to");
+            tracing::debug!(group = id.0, %error, "failed to process a group's due work");
             Attended::Failed
         }
     }
 }
 
-/// Whether this node is the one to do it, as far as is known without opening the group.
+/// Whether this node is responsible for the group's due work, as far as it can determine without opening the
+/// group.
 fn is_ours(groups: &Groups, id: GroupId) -> bool {
     let ctx = &groups.ctx;
     let open = groups.registry.look(id, Group::open_replica).flatten();
@@ -76,9 +77,9 @@ fn is_ours(groups: &Groups, id: GroupId) -> bool {
     match likely.or_else(voted) {
         Some(leader) if leader == ctx.node() => true,
         Some(leader) if ctx.takes_part(id, leader) => false,
-        // Nodes that start at the same time do not see each other at once.
+        // Nodes that start together need some time to connect.
         _ if ctx.now_ms() < START_GRACE_MS => false,
-        // One replica has to begin: the first of those that are up, and the others when it is late.
+        // The first live replica takes over. The others follow once the work is overdue.
         Some(_) | None => {
             let group = groups.get(id);
             group.learn();
@@ -92,7 +93,7 @@ async fn serve(timers: &Timers, group: &GroupHandle) -> Result<Attended, ReadErr
     let (leader, term) = led(group, &replica).await.ok_or(ReadError::NoLeader)?;
     if leader != group.ctx.node() {
         if is_forgotten(group, &replica, leader, term)? {
-            // The leader is awake from here on, and learns what is due.
+            // This read wakes the leader, which then finds the due work.
             group.caught_up(Consistency::Linearizable).await?;
             if !deliver(timers, group, &replica).await?.is_all {
                 return Ok(Attended::Failed);
@@ -111,7 +112,8 @@ async fn serve(timers: &Timers, group: &GroupHandle) -> Result<Attended, ReadErr
     })
 }
 
-/// Who leads the group, and in which term: this node for certain, another one as far as is known.
+/// Waits for the group's leader and returns it with its term. The result is certain only if the leader is
+/// this node.
 pub(crate) async fn led(group: &Group, replica: &Replica) -> Option<(NodeId, u64)> {
     let ctx = &group.ctx;
     let mut changes = replica.consensus.leader_changes();
@@ -139,7 +141,7 @@ pub(crate) async fn led(group: &Group, replica: &Replica) -> Option<(NodeId, u64
         .flatten()
 }
 
-/// Whether something is due that the leader, which is another node, should have seen to.
+/// Whether the remote leader has left due work unprocessed.
 fn is_forgotten(
     group: &Group,
     replica: &Replica,
@@ -154,26 +156,28 @@ fn is_forgotten(
     let jobs = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let is_left = |row: &JobRow| match row.stage {
         Stage::Pending | Stage::Waiting => waits::is_over(row.due_ms, now_ms),
-        // Whether the leader still makes one that it has begun only its own executor knows.
+        // Only the leader's executor knows whether an attempt of the current term is still running.
         Stage::Running { term: of, node } => (of, node) != (term, leader),
         Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
     };
     Ok(jobs.iter().any(|(_, row)| is_left(row)))
 }
 
-/// A place in the order of scheduled messages: a time and an id.
+/// The sort key of a scheduled message: its due time and id.
 type Appointed = (u64, [u8; 16]);
 
-/// How far the scheduled messages of a group have been seen to.
+/// The progress of one delivery pass over a group's scheduled messages.
 #[derive(Default)]
 struct Delivered {
     up_to: Option<Appointed>,
-    /// Nothing is left up to there that is to be tried again before there are news.
+    /// No message up to `up_to` needs a retry before the group's agenda changes.
     is_all: bool,
 }
 
-/// Delivers the messages whose time has come, in the order of their times. Commands beyond the channel's limit of
-/// jobs stay behind, and hold up nothing that comes after them: when a job ends, the replica reports it.
+/// Delivers the due messages in order of due time.
+///
+/// Agent commands that exceed the channel's job limit are skipped and do not block later messages. They are
+/// retried when the replica reports that a job has ended.
 async fn deliver(
     timers: &Timers,
     group: &GroupHandle,
@@ -215,9 +219,9 @@ async fn deliver(
                     let late_ms = clocks.now_ms().saturating_sub(row.due_ms);
                     timers.delivered(late_ms);
                 }
-                // Another request has delivered or cancelled it, or its author is banned.
+                // Another request has already delivered or cancelled the message, or its author is banned.
                 Verdict::Outcome(Outcome::NotFound | Outcome::Done) => {}
-                // It is gone, or was refused; the next look shows it.
+                // The message was either delivered or rejected. The next pass shows which.
                 Verdict::Repeated => is_known = false,
                 Verdict::Outcome(Outcome::TooManyJobs) => full.refused(row),
                 verdict => {
@@ -226,12 +230,12 @@ async fn deliver(
                 }
             }
         }
-        // What was just delivered is to be gone from the rows that are read after this.
+        // Wait for the deliveries to be applied, so that the next read does not return them again.
         group.caught_up(Consistency::Stale).await?;
     }
 }
 
-/// For which commands a channel has no capacity, as far as one look at it has shown.
+/// The job limits that a channel has reached during one delivery pass.
 #[derive(Default)]
 struct Full {
     for_outward: bool,
@@ -248,14 +252,16 @@ impl Full {
 
     fn refused(&mut self, row: &ScheduledRow) {
         match &row.call {
-            // Outward jobs have a lower limit than the others.
+            // Outward jobs have a lower limit than other jobs.
             Some(call) if call.is_outward => self.for_outward = true,
             Some(_) | None => self.for_all = true,
         }
     }
 }
 
-/// The machine knows the channel's own bans only; wider ones are in the directory.
+/// Builds the command that delivers a scheduled message, or cancels it if its author is banned from the
+/// server or the cluster. Those bans are in the directory; the state machine knows only the channel's own
+/// bans.
 fn command(group: &Group, id: [u8; 16], row: &ScheduledRow) -> EncodedCommand {
     let server = group.record().map(|channel| Scope::Server(channel.server));
     let rules = rules::of_user(&group.ctx.directory_rows(), &row.username);
@@ -271,18 +277,18 @@ fn command(group: &Group, id: [u8; 16], row: &ScheduledRow) -> EncodedCommand {
     }))
 }
 
-/// What became of the jobs that are due, or are being attempted.
+/// The result of dispatching a group's due and running jobs to the executor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Handed {
-    /// There are none.
+    /// There was no job to dispatch.
     Nothing,
-    /// The executor has them.
+    /// The executor accepted all jobs.
     All,
-    /// It had no place for some.
+    /// The executor had no capacity for some jobs.
     NotAll,
 }
 
-/// Hands the jobs that are due to the executor.
+/// Dispatches the due jobs to the executor.
 fn hand_over(timers: &Timers, group: &Group, replica: &Replica) -> Result<Handed, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let live: Vec<_> = rows.into_iter().filter(|(_, row)| is_live(row)).collect();
@@ -294,7 +300,7 @@ fn hand_over(timers: &Timers, group: &Group, replica: &Replica) -> Result<Handed
     if live.is_empty() {
         return Ok(Handed::Nothing);
     }
-    // It has been looked up; it is there unless the directory lags, and comes soon then.
+    // The record has already been looked up. It is missing only briefly, while this node's directory lags.
     let channel = group.record().ok_or(ReadError::NoLeader)?;
     let now_ms = group.ctx.clocks.now_ms();
     let mut handed = Handed::Nothing;
@@ -308,9 +314,10 @@ fn hand_over(timers: &Timers, group: &Group, replica: &Replica) -> Result<Handed
     Ok(handed)
 }
 
-/// Whether a job is offered to the leader's executor. Of each attempt that was begun, too: in an older term, whose
-/// leader is gone, or by this executor, which may have given it up meanwhile. No other node would ever take that one
-/// up, since this one leads.
+/// Whether to offer a job to the leader's executor.
+///
+/// Running jobs are offered too. The attempt may belong to the leader of an earlier term, or this executor
+/// may have abandoned it. No other node would resume the job while this node leads.
 fn is_offered(row: &JobRow, now_ms: u64) -> bool {
     match row.stage {
         Stage::Pending | Stage::Waiting => waits::is_over(row.due_ms, now_ms),
@@ -323,7 +330,8 @@ fn is_live(row: &JobRow) -> bool {
     !read::state_of(row).is_over()
 }
 
-/// When the next thing is due that is not yet, of the scheduled messages of those after `after`.
+/// Returns the next due time among the waiting jobs that are not due yet and the messages scheduled after
+/// `after`.
 fn next_due(
     replica: &Replica,
     after: Option<Appointed>,

@@ -1,15 +1,15 @@
-//! What a channel has yet to do, and when: jobs of agents and scheduled messages (docs/adr/0019).
+//! The agenda: each channel's pending agent jobs and scheduled messages (docs/adr/0019).
 //!
 //! ```text
-//! applied rows ─▶ index of due times (storage) ─▶ timetable ─ it is time ─▶ attend: open the group,
-//!       └────────── news ──────────────────────────▲                        deliver what is due,
-//!                                                                           hand jobs to the executor
+//! applied rows ─▶ due-time index (storage) ─▶ timetable ─ due ─▶ attend: open the group,
+//!       └────────── notifications ───────────────▲               deliver due messages,
+//!                                                                dispatch jobs to the executor
 //! ```
 //!
-//! Each node has one task that knows what is due next in all groups that it holds, asleep or awake. A group in which
-//! something is due is attended by the node that leads it or led it last, and by any other that sees it late. Nothing
-//! depends on who that is: the state machine delivers a message once and takes one attempt at a time, whichever node
-//! asks.
+//! One task per node tracks the next due time of every local replica, open or hibernating. The group's
+//! current or last leader processes the due work, and any other replica does so once the work is overdue.
+//! Correctness does not depend on which node acts: the state machine delivers each message once and allows
+//! one attempt per job at a time.
 
 pub(crate) mod attend;
 pub(crate) mod read;

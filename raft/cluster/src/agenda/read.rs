@@ -1,4 +1,4 @@
-//! A replica's agenda as the edge and the executor see it.
+//! Reads a replica's jobs and scheduled messages for the API and the executor.
 
 use accord_machine::channel;
 use accord_machine::channel::JobRow;
@@ -20,14 +20,14 @@ use crate::group::Replica;
 use crate::group::storage_error;
 use crate::history;
 
-/// Most items of one page.
+/// The maximum number of items in a page.
 const ITEMS_MAX: usize = 1_000;
-/// Bytes of texts after which a page ends; a reader asks again from there.
+/// A page ends once its texts exceed this many bytes. The caller continues from the returned cursor.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
-/// More jobs than a channel keeps.
+/// An upper bound on the number of jobs that a channel stores.
 const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 
-/// What is asked for, as far as this replica has it.
+/// Runs an agenda query against this replica's applied state.
 ///
 /// # Errors
 /// `Storage` if rows or entries cannot be read.
@@ -105,10 +105,10 @@ fn page_of_scheduled(
     Ok(Found::Scheduled(items, None))
 }
 
-/// A job with its command, which is in the channel's history.
+/// Builds a job from its row, reading the command text from the channel's history.
 ///
 /// # Errors
-/// `Storage` if that cannot be read.
+/// `Storage` if the history cannot be read.
 pub(super) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadError> {
     let range = Range::After {
         seq: seq.saturating_sub(1),
@@ -125,12 +125,12 @@ pub(super) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadE
         seq,
         agent: AgentName::parse(row.agent).map_err(storage_error)?,
         username: row.username,
-        // A message that retention has removed has nothing to say any more.
+        // The command is empty if retention has removed its message.
         command: command.map_or_else(String::new, |message| message.body.as_str().to_owned()),
         state,
         attempt: row.attempt,
         attempts_max: row.attempts_max,
-        // Unless it waits it is due since it is there.
+        // A job that is not waiting has been due since its creation.
         due_ms: row.due_ms.max(row.created_ms),
         created_ms: row.created_ms,
         last_error: row.last_error,

@@ -1,4 +1,4 @@
-//! The task that knows what is due on this node, and has it attended to.
+//! The task that tracks due times on this node and spawns a task for each due group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::api::Consistency;
 use crate::context::Context;
 use crate::groups::Groups;
 
-/// Groups that are attended to at the same time: as many as are opened at a time, and as many again
-/// that wait for their commit.
+/// The maximum number of groups processed concurrently: twice the limit on concurrent opens, so that as many
+/// groups can wait for a commit.
 const AT_ONCE_MAX: usize = 128;
-/// Rows of the index that are read at a time.
+/// The number of index rows per read.
 const PAGE_ROWS: usize = 1_024;
-/// Between two looks whether a majority is there.
+/// The interval between checks for a quorum at startup.
 const QUORUM_AGAIN: Duration = Duration::from_millis(50);
-/// The longest sleep: the clock that due times refer to may be set, and the index is to be read on.
+/// The maximum sleep. The wall clock may jump, and the next part of the index must be read in time.
 const SLEEP_MAX: Duration = PING_EVERY.saturating_mul(3);
 
 /// Runs until the node stops.
@@ -50,7 +50,7 @@ pub(crate) async fn run(groups: Arc<Groups>) {
             }
         }
         let read_all = read_on(ctx, &mut table, now_ms).await;
-        // While it stops others take over; what it began to do now would be in their way.
+        // A draining node starts no new work, which would interfere with the nodes that take over.
         while !ctx.is_draining()
             && under_way.len() < AT_ONCE_MAX
             && let Some((group, is_late)) = table.take(now_ms)
@@ -80,8 +80,8 @@ pub(crate) async fn run(groups: Arc<Groups>) {
     }
 }
 
-/// Waits until a majority of the nodes is there: what is due cannot be done before, and to try it would
-/// only raise terms.
+/// Waits until a majority of the nodes is available. Processing due work earlier would fail and only raise
+/// terms.
 async fn wait_for_quorum(groups: &Groups) {
     let directory = groups.directory();
     while directory
@@ -93,14 +93,15 @@ async fn wait_for_quorum(groups: &Groups) {
     }
 }
 
-/// On a task of its own: one that waits for a leader holds up nobody.
+/// Processes a group in its own task, so that waiting for its leader does not block other groups.
 async fn begin(groups: &Arc<Groups>, group: GroupId, is_late: bool) -> (GroupId, Attended) {
     let groups = Arc::clone(groups);
     let attending = tokio::spawn(async move { attend::attend(&groups, group, is_late).await });
     (group, attending.await.unwrap_or(Attended::Failed))
 }
 
-/// Reads a page of the index if it is time; false if there is more to read at once.
+/// Reads the next page of the index if the timetable needs it. Returns false if another page should be read
+/// immediately.
 async fn read_on(ctx: &Context, table: &mut Timetable, now_ms: u64) -> bool {
     let Some((after, until_ms)) = table.wants(now_ms) else {
         return true;
@@ -113,9 +114,9 @@ async fn read_on(ctx: &Context, table: &mut Timetable, now_ms: u64) -> bool {
             table.read(&rows, until_ms, all);
             all
         }
-        // A store that failed ends the node by itself.
+        // A failed store terminates the node by itself.
         Ok(Err(error)) => {
-            tracing::error!(%error, "the index of due times could not be read");
+            tracing::error!(%error, "failed to read the due-time index");
             true
         }
         Err(_) => true,

@@ -1,7 +1,8 @@
-//! What replicas report to the task that attends to due groups, and which jobs the executor has.
+//! Collects the replicas' notifications for the agenda task, and tracks the jobs dispatched to the executor.
 //!
-//! Invariant: [`Executor::ended`] is called for each job that was handed over and is not this node's business any
-//! more, once. Also for what this node has settled: a job's row does not show which node ended it.
+//! Invariant: [`Executor::ended`] is called exactly once for each dispatched job, when this node is no longer
+//! responsible for it. That includes jobs that this node completed, because a job's row does not record which
+//! node ended it.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -21,23 +22,23 @@ use crate::api::Job;
 
 pub(crate) struct Timers {
     executor: Arc<dyn Executor>,
-    /// The latest report of each group since the reports were last taken: at most one for each open group.
+    /// The latest pending notification of each group. Bounded by the number of open groups.
     news: Mutex<BTreeMap<GroupId, News>>,
     arrived: Notify,
-    /// Of channels that this node leads, the live jobs that the executor was given.
+    /// The live jobs dispatched to the executor, for each channel that this node leads.
     handed: Mutex<BTreeMap<GroupId, Handed>>,
-    /// Scheduled messages that this node has delivered, and how late they were, all together.
+    /// The number of scheduled messages that this node has delivered. `late_ms` is their total delay.
     deliveries: AtomicU64,
     late_ms: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum News {
-    /// What there is to do has changed; the first of it is due then.
+    /// The group's agenda changed. Carries the earliest due time.
     Due(Option<u64>),
-    /// This node leads the group from now on.
+    /// This node became the group's leader.
     Leads,
-    /// The executor has dropped a job of it.
+    /// The executor dropped one of the group's jobs.
     Left,
 }
 
@@ -58,17 +59,17 @@ impl Timers {
         }
     }
 
-    /// What a group has to do has changed.
+    /// Reports that a group's agenda changed, with its earliest due time.
     pub(crate) fn note(&self, group: GroupId, due_ms: Option<u64>) {
         if due_ms.is_none() {
-            // All that it had has ended.
+            // All of the group's jobs have ended.
             self.lost(group);
         }
         lock(&self.news).insert(group, News::Due(due_ms));
         self.arrived.notify_one();
     }
 
-    /// This node leads the group from now on.
+    /// Reports that this node became the group's leader.
     pub(crate) fn look(&self, group: GroupId) {
         let mut news = lock(&self.news);
         let known = news.entry(group).or_insert(News::Leads);
@@ -79,14 +80,14 @@ impl Timers {
         self.arrived.notify_one();
     }
 
-    /// The executor has dropped a job of the group that it said it had.
+    /// Reports that the executor dropped a job of the group after accepting it.
     pub(crate) fn left(&self, group: GroupId) {
-        // Any other news bring the job sooner.
+        // Keep any pending notification: it causes the job to be offered sooner.
         lock(&self.news).entry(group).or_insert(News::Left);
         self.arrived.notify_one();
     }
 
-    /// Nothing of the group is this node's business any more.
+    /// Releases all of a group's dispatched jobs, because this node is no longer responsible for them.
     pub(crate) fn lost(&self, group: GroupId) {
         let handed = lock(&self.handed).remove(&group);
         if let Some(handed) = handed {
@@ -96,7 +97,7 @@ impl Timers {
         }
     }
 
-    /// A client has cancelled these jobs.
+    /// Releases jobs that a client has cancelled.
     pub(crate) fn cancelled(&self, group: GroupId, jobs: &[[u8; 16]]) {
         for job in jobs {
             let job = Uuid::from_bytes(*job);
@@ -112,7 +113,7 @@ impl Timers {
         }
     }
 
-    /// Hands a job to the executor. Answers whether it has it now.
+    /// Dispatches a job to the executor. Returns whether the executor accepted it.
     pub(super) fn hand(&self, group: GroupId, channel: &Arc<Channel>, job: Job) -> bool {
         {
             let mut all = lock(&self.handed);
@@ -125,7 +126,7 @@ impl Timers {
         self.executor.due(channel, job)
     }
 
-    /// Forgets the jobs of a group that have ended.
+    /// Releases a group's dispatched jobs that are not in `live`.
     pub(super) fn keep_live(&self, group: GroupId, live: &BTreeSet<Uuid>) {
         let mut all = lock(&self.handed);
         let Some(handed) = all.get_mut(&group) else {
@@ -143,19 +144,20 @@ impl Timers {
         }
     }
 
-    /// A scheduled message was delivered, so late.
+    /// Records the delivery of a scheduled message, `late_ms` after its due time.
     pub(super) fn delivered(&self, late_ms: u64) {
         self.deliveries.fetch_add(1, Ordering::Relaxed);
         self.late_ms.fetch_add(late_ms, Ordering::Relaxed);
     }
 
-    /// How many scheduled messages this node has delivered, and the sum of what they were late.
+    /// Returns the number of scheduled messages that this node has delivered, and their total delay in
+    /// milliseconds.
     pub(crate) fn deliveries(&self) -> (u64, u64) {
         let count = self.deliveries.load(Ordering::Relaxed);
         (count, self.late_ms.load(Ordering::Relaxed))
     }
 
-    /// Resolves when there are news.
+    /// Waits for the next notification.
     pub(super) async fn arrived(&self) {
         self.arrived.notified().await;
     }

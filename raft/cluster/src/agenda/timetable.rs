@@ -1,84 +1,86 @@
-//! When to look at which group. Pure: rows of the index and news in, groups to attend to out.
+//! Decides when to check each group for due work. Pure: takes index rows and notifications, and yields the
+//! groups to process.
 //!
-//! The index on the disk knows all groups; here is its front, read page by page as time goes on. What
-//! was read is kept in step by the news of the replicas.
+//! The on-disk index covers all groups. The timetable caches its earliest rows, up to a horizon that advances
+//! page by page. Notifications from the replicas keep the cached rows current.
 //!
-//! Invariants: every group of the index up to the horizon is here, and no other; each is given out once
-//! at a time, and again later until there is nothing to do in it.
+//! Invariants:
+//! - The timetable holds exactly the groups that the index lists up to the horizon.
+//! - A group is processed by one task at a time, and is rescheduled until it has no due work.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use accord_storage::GroupId;
 
-/// How far ahead the index is read, and how near its end may come before it is read on: it is not read
-/// each time that something happens.
+/// The index is read `AHEAD_MS` ahead, and again once the horizon is less than `NEAR_MS` away. This avoids a
+/// read on every event.
 const AHEAD_MS: u64 = 10_000;
 const NEAR_MS: u64 = 5_000;
-/// Groups that are known at a time. Beyond them the index is read on when some are done with.
+/// The maximum number of cached groups. At this limit, index reads pause until entries are removed.
 const ENTRIES_MAX: usize = 100_000;
-/// A group that another node is to attend to is looked at again so much later. Two seconds and no more
-/// is what a delivery may be late when all is well, so this is less.
+/// The delay before rechecking a group that another node is responsible for. It is below two seconds, the
+/// maximum delivery delay in a healthy cluster.
 const LATE_MS: u64 = 1_500;
-/// Bounds of the pause before the next look where there is nothing new, or a try has failed: it doubles
-/// in between.
+/// Bounds of the exponential backoff after a check that failed or found no change.
 const PAUSE_MIN_MS: u64 = 500;
 const PAUSE_MAX_MS: u64 = 30_000;
-/// A clock that is set back by more than this makes all pauses wrong.
+/// If the clock jumps back by more than this, all checks are rescheduled.
 const SET_BACK_MS: u64 = 1_000;
-/// How soon a job is offered again that the executor had no place for, or has dropped.
+/// The delay before offering a job again that the executor rejected or dropped.
 const OFFER_MS: u64 = 5_000;
-/// How soon one that it has, or that another node is to see to: each time its channel is opened, and one
-/// that waits for a slot may sleep.
+/// The delay before rechecking a job that the executor holds or that another node is responsible for. It is
+/// long because each check opens the channel, which may hibernate while its job waits for a slot.
 const KEPT_MS: u64 = 60_000;
 
-/// What came of attending to a group.
+/// The result of processing a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attended {
-    /// All that was due has been seen to. News will say so; what is due next comes then, at the latest.
+    /// All due work is done, which a notification will confirm. The next check is at `next_ms` at the latest.
     Served { next_ms: Option<u64> },
-    /// Jobs are due, and the executor has all of them. Something else is due at the time given.
+    /// The executor accepted all due jobs. Other work is due at `next_ms`.
     InCare { next_ms: Option<u64> },
-    /// Jobs are due, and the executor had no place for some. Something else is due at the time given.
+    /// The executor had no capacity for some due jobs. Other work is due at `next_ms`.
     Refused { next_ms: Option<u64> },
-    /// Another node is up that is to do it.
+    /// Another live node is responsible for the group.
     Elsewhere,
-    /// It did not work.
+    /// Processing failed and must be retried.
     Failed,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// `None` only while it is being attended to: nothing is due any more before the horizon.
+    /// `None` if no work is due before the horizon any more. This occurs only while the group is being
+    /// processed.
     due_ms: Option<u64>,
     look_ms: u64,
-    /// Looks since the last news.
+    /// The number of checks since the last notification.
     looks: u32,
-    /// When it was last said to be late.
+    /// The last time that the group was processed as overdue.
     late_ms: Option<u64>,
-    /// It is being attended to.
+    /// The group is being processed.
     out: bool,
-    /// There were news meanwhile.
+    /// A notification arrived during processing.
     stale: bool,
-    /// The executor has dropped a job meanwhile.
+    /// The executor dropped a job during processing.
     left: bool,
 }
 
-/// See the module.
+/// The groups with work due soon, ordered by the time of their next check.
 #[derive(Debug, Default)]
 pub(super) struct Timetable {
     entries: BTreeMap<GroupId, Entry>,
-    /// Those that are not being attended to.
+    /// The next check of each group that is not being processed.
     looks: BTreeSet<(u64, GroupId)>,
-    /// The last place of the index that was read.
+    /// The last index position that was read.
     horizon: Option<(u64, GroupId)>,
-    /// The latest time by which anything was decided.
+    /// The latest time seen, used to detect that the clock jumped back.
     latest_ms: u64,
 }
 
 impl Timetable {
-    /// After which place the index is to be read, and until when; `None` while it is read as far as it
-    /// should be, or enough is known.
+    /// Returns the index range to read next, as an exclusive start position and an end time. Returns `None`
+    /// if the horizon is far enough ahead or the timetable is full.
     pub(super) fn wants(&self, now_ms: u64) -> Option<(Option<(u64, GroupId)>, u64)> {
         let until_ms = now_ms.saturating_add(AHEAD_MS);
         let is_read = self
@@ -88,13 +90,13 @@ impl Timetable {
         (!is_read && has_capacity).then_some((self.horizon, until_ms))
     }
 
-    /// What the index has there; `all` if nothing more lies before `until_ms`.
+    /// Adds rows read from the index. `all` means that no further row precedes `until_ms`.
     pub(super) fn read(&mut self, rows: &[(u64, GroupId)], until_ms: u64, all: bool) {
         for (due_ms, group) in rows {
             match self.entries.get_mut(group) {
                 None => self.insert(*group, *due_ms),
                 Some(entry) if entry.due_ms.is_none() => entry.due_ms = Some(*due_ms),
-                // News of it are younger than the row.
+                // The entry may come from a notification, which is newer than the row.
                 Some(_) => {}
             }
         }
@@ -105,9 +107,9 @@ impl Timetable {
         self.horizon = self.horizon.max(end);
     }
 
-    /// What there is to do in a group has changed.
+    /// Updates a group's due time after its agenda changed.
     pub(super) fn changed(&mut self, group: GroupId, due_ms: Option<u64>) {
-        // Whatever lies further will be read when its time comes nearer.
+        // A due time beyond the horizon is read from the index later.
         let near = due_ms.filter(|due_ms| self.horizon.is_none_or(|end| (*due_ms, group) <= end));
         match self.entries.get_mut(&group) {
             Some(entry) if entry.out => (entry.due_ms, entry.stale) = (near, true),
@@ -120,7 +122,7 @@ impl Timetable {
         }
     }
 
-    /// This node leads the group from now on: nothing in it is another's business.
+    /// Resets a group's backoff, because this node became its leader and is now responsible for its due work.
     pub(super) fn leads(&mut self, group: GroupId) {
         if let Some(entry) = self.entries.get_mut(&group) {
             match entry.out {
@@ -133,7 +135,7 @@ impl Timetable {
         }
     }
 
-    /// The executor has dropped a job of the group that it had.
+    /// Schedules an earlier check of a group, because the executor dropped one of its jobs.
     pub(super) fn left(&mut self, group: GroupId, now_ms: u64) {
         let Some(entry) = self.entries.get_mut(&group) else {
             return;
@@ -148,8 +150,8 @@ impl Timetable {
         entry.look_ms = look_ms;
     }
 
-    /// Sets the time; to be called before any other method. Whatever waits for a moment of a clock that was ahead is
-    /// looked at by the clock as it is now.
+    /// Sets the current time. Call this before any other method. If the clock jumped back, every check is
+    /// rescheduled to its group's due time.
     pub(super) fn at(&mut self, now_ms: u64) {
         if now_ms.saturating_add(SET_BACK_MS) < self.latest_ms {
             self.latest_ms = now_ms;
@@ -163,12 +165,12 @@ impl Timetable {
         self.latest_ms = self.latest_ms.max(now_ms);
     }
 
-    /// When the next group is to be looked at.
+    /// Returns the time of the next check.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.looks.first().map(|(look_ms, _)| *look_ms)
     }
 
-    /// The next group to attend to, and whether it is late.
+    /// Returns the next group to process, and whether its work is overdue.
     pub(super) fn take(&mut self, now_ms: u64) -> Option<(GroupId, bool)> {
         let (look_ms, group) = self.looks.first().copied()?;
         if look_ms > now_ms {
@@ -177,8 +179,9 @@ impl Timetable {
         self.looks.pop_first();
         let entry = self.entries.get_mut(&group)?;
         let late_ms = entry.due_ms.map(|due_ms| due_ms.saturating_add(LATE_MS));
-        // To whom it is late opens the group, which may sleep because the executor has its jobs. Whether
-        // the node that is to see to it is up is looked at more often.
+        // Processing an overdue group opens it, although it may be hibernating because the executor holds
+        // its jobs. So that happens at most every `KEPT_MS`. The checks in between only test whether the
+        // responsible node is up.
         let again_ms = entry.late_ms.map(|last_ms| last_ms.saturating_add(KEPT_MS));
         let is_late = entry.looks > 0
             && late_ms.is_some_and(|late_ms| now_ms >= late_ms)
@@ -191,7 +194,7 @@ impl Timetable {
         Some((group, is_late))
     }
 
-    /// A task has attended to a group that was taken.
+    /// Records the result of processing a group, and schedules its next check.
     pub(super) fn attended(&mut self, group: GroupId, what: Attended, now_ms: u64) {
         let Some(entry) = self.entries.get_mut(&group).filter(|entry| entry.out) else {
             return;

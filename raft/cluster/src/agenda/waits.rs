@@ -1,23 +1,25 @@
-//! When a job that waits need not wait any longer. Pure.
+//! Decides when a waiting job is due. Pure.
 //!
-//! The time of its next attempt comes from the clock of the node that led the channel then. If that was ahead and has
-//! been set right, the job would wait for as long as it was wrong. No executor puts a job off for more than
-//! [`RETRY_MS_MAX`], so what seems to wait longer waits for nothing.
+//! The time of a job's next attempt comes from the clock of the leader that scheduled it. If that clock was
+//! ahead and was corrected later, the job would be delayed by the clock's error. No executor delays a job by
+//! more than [`RETRY_MS_MAX`], so a job with a longer wait is treated as due.
 
 use accord_machine::channel::Outlook;
 
 use crate::api::RETRY_MS_MAX;
 
-/// How far the clocks of two nodes may be apart before one of them is taken for wrong.
+/// The maximum tolerated clock skew between two nodes.
 const APART_MS_MAX: u64 = 60_000;
 
-/// Whether the time of an attempt has come, or cannot be right.
+/// Whether an attempt is due, or is scheduled implausibly far in the future.
 pub(super) fn is_over(due_ms: u64, now_ms: u64) -> bool {
     due_ms.saturating_sub(now_ms) > RETRY_MS_MAX + APART_MS_MAX || due_ms <= now_ms
 }
 
-/// When a group has something to do, if jobs that wait for nothing are due now. It is found when news of
-/// the group come or it is opened; while nobody uses it, the index on the disk has what its rows say.
+/// Returns a group's next due time, treating jobs with an implausible due time as due now.
+///
+/// This correction applies when the group's agenda changes or the group opens. For an unused group, the
+/// on-disk index keeps the uncorrected time.
 pub(crate) fn due(outlook: &Outlook, now_ms: u64) -> Option<u64> {
     match outlook.jobs_due_ms {
         Some(due_ms) if is_over(due_ms, now_ms) => outlook.due_ms.min(Some(now_ms)),

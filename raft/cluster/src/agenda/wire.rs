@@ -1,4 +1,4 @@
-//! Reads of jobs and scheduled messages for nodes without a replica: what is asked and what comes back.
+//! The wire format in which a node without a replica reads jobs and scheduled messages from a peer.
 
 use accord_machine::Outcome;
 use accord_machine::channel::Keyed;
@@ -22,11 +22,11 @@ use crate::api::Scheduled;
 use crate::api::ScheduledCursor;
 use crate::messages::WireError;
 
-/// Most bytes that an answer may claim to hold: a page, with a generous allowance for names.
+/// The decoding limit for a response: one page, plus a generous allowance for names.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 
-/// A read of a channel's agenda.
+/// A request to read a channel's agenda.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Request {
     pub(crate) group: u64,
@@ -51,13 +51,13 @@ pub(crate) enum What {
     ScheduledOne {
         id: [u8; 16],
     },
-    /// What a command with this key has been answered.
+    /// Looks up the stored result of the command with this idempotency key.
     Recall {
         keyed: Keyed,
     },
 }
 
-/// As [`JobKind`].
+/// The wire form of [`JobKind`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Kind {
     Pending,
@@ -68,7 +68,7 @@ pub(crate) enum Kind {
     Cancelled,
 }
 
-/// What a replica has of it.
+/// The result of an agenda query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Found {
     Jobs(Page<Job>),
@@ -87,7 +87,7 @@ enum AgendaAnswer {
         next: Option<(u64, [u8; 16])>,
     },
     Error(WireError),
-    /// Outcomes as they are encoded for other nodes: one, or none.
+    /// Zero or one outcome, in the peer encoding.
     Recalled {
         outcomes: Vec<u8>,
     },
@@ -172,7 +172,7 @@ pub(crate) fn encode_answer(result: Result<Found, ReadError>) -> Bytes {
 }
 
 /// # Errors
-/// What the other node answered; `NoLeader` for bytes that are no answer.
+/// The error that the peer returned, or `NoLeader` if the response is malformed.
 pub(crate) fn decode_answer(body: &[u8]) -> Result<Found, ReadError> {
     let answer = codec::decode::<AgendaAnswer, ANSWER_BYTES_MAX>(body);
     match answer.map_err(|_| ReadError::NoLeader)? {

@@ -1,43 +1,45 @@
-//! Which of the nodes' clocks are right, and what time it is by them. Pure: clocks come as *offsets*, which is how
-//! much more they show than this node's monotonic clock, in microseconds.
+//! Computes the cluster's time from the nodes' clocks, and classifies each clock's accuracy. Pure.
 //!
-//! Three clocks have a median, which is right as long as two of them are. Where fewer are known, what was agreed
-//! before stands for those that are missing, carried on by the monotonic clock: a clock that is set finds itself
-//! alone then too. If there is nothing to remember, the lower of two clocks counts: a channel stamped too late stays
-//! there, since its time never goes back, and forgets the keys of the last day.
+//! A clock is represented by its *offset*: its reading minus this node's monotonic clock, in microseconds.
+//!
+//! The median of three clocks is correct as long as two of them are. If fewer clocks are known, the
+//! previously agreed offset substitutes for the missing ones, so a clock that jumps is still outvoted.
+//! Without a previous offset, the lower of two clocks wins. A timestamp in the future does more harm: a
+//! channel's time never goes back, and the jump would expire the last day's idempotency keys.
 
 use std::iter;
 
-/// A clock that is further off the median is not used, and its node is not to lead.
+/// The maximum skew from the median. A clock beyond it is ignored, and its node should not lead.
 const WRONG_US: u64 = 10_000_000;
-/// From this offset on, operators are warned.
+/// The skew above which a warning is logged.
 const APART_US: u64 = 500_000;
-/// Others whose clocks make a median together with this node's.
+/// The number of peer clocks needed to form a median with this node's clock.
 pub(super) const OTHERS_MIN: usize = 2;
-/// After so long a node that can ask nobody believes that its clock was set for a reason.
+/// The time after which a node that reaches no peer accepts a jump of its own clock as intentional.
 const BELIEVED_AFTER_US: i64 = 60_000_000;
 
-/// The offset that this node goes by: its own, unless that is too far from the agreed one.
+/// Returns the offset to use: this node's own, unless it is too far from the agreed offset.
 pub(super) fn usable(own: i64, agreed: Option<i64>) -> i64 {
     agreed
         .filter(|agreed| own.abs_diff(*agreed) > WRONG_US)
         .unwrap_or(own)
 }
 
-/// Of an even number of clocks, the lower of the two in the middle.
+/// Returns the median offset. For an even number of clocks, returns the lower of the two middle values.
 fn median(own: i64, others: impl Iterator<Item = i64>) -> i64 {
     let mut all: Vec<_> = others.chain([own]).collect();
     all.sort_unstable();
     all[(all.len() - 1) / 2]
 }
 
-/// Remembers what was agreed.
+/// Tracks the agreed offset.
 #[derive(Debug)]
 pub(super) struct Judge {
-    /// There are no other nodes.
+    /// The cluster has only this node.
     is_alone: bool,
     agreed: Option<i64>,
-    /// Since when this node's clock shows something else, and nobody can be asked.
+    /// The time since which this node's clock has disagreed with the agreed offset while no peer was
+    /// reachable.
     strayed_us: Option<i64>,
 }
 
@@ -50,29 +52,31 @@ impl Judge {
         }
     }
 
-    /// The median as of the last call of [`Judge::judge`]; `None` while this node can compare its clock with nothing.
+    /// Returns the median from the last call to [`Judge::judge`], or `None` if this node has no clock to
+    /// compare with.
     pub(super) fn agreed(&self) -> Option<i64> {
         self.agreed
     }
 
-    /// Updates the agreed offset and returns it. `others`: the known clocks, without this node's. `now_us`: by the
-    /// monotonic clock.
+    /// Updates and returns the agreed offset. `others` holds the peers' offsets, and `now_us` is monotonic
+    /// time.
     pub(super) fn judge(&mut self, own: i64, others: &[i64], now_us: i64) -> Option<i64> {
         if others.is_empty() && self.is_believed(own, now_us) {
-            // A node that has not read another clock yet has no agreed time.
+            // In a cluster, there is no agreed time until a peer's clock has been read.
             self.agreed = self.is_alone.then_some(own);
         }
         if !others.is_empty() {
             let missing = OTHERS_MIN.saturating_sub(others.len());
             let remembered = iter::repeat_n(self.agreed, missing).flatten();
             self.strayed_us = None;
-            // Not this node's clock, which may be off by a little: it would lead the median away step by step.
+            // Pad with the agreed offset, not with this node's own: a small error would shift the median
+            // step by step.
             self.agreed = Some(median(own, others.iter().copied().chain(remembered)));
         }
         self.agreed
     }
 
-    /// Whether a node that can ask nobody goes by its clock: not at once if it was set.
+    /// Whether a node that reaches no peer trusts its own clock. After a jump, it does so only after a delay.
     fn is_believed(&mut self, own: i64, now_us: i64) -> bool {
         let is_set = |agreed: i64| own.abs_diff(agreed) > WRONG_US;
         if !self.agreed.is_some_and(is_set) {
@@ -84,8 +88,8 @@ impl Judge {
     }
 }
 
-/// What is said of a clock. It takes half of what makes it worse to make it better, so that one on the border is not
-/// reported again and again, and no channel goes back and forth.
+/// The accuracy class of a clock. A clock returns to a better class only at half the threshold. This
+/// hysteresis prevents repeated warnings and leadership transfers for a clock near a threshold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Accuracy {
     #[default]

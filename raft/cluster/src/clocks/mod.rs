@@ -1,13 +1,14 @@
-//! What time it is, by the clocks of all nodes: one that is wrong stamps no message.
+//! The cluster's time, derived from the clocks of all nodes, so that a wrong clock never timestamps a
+//! message.
 //!
 //! ```text
-//! run ─ asks the other nodes ─▶ reading ─▶ survey ─▶ judge ─▶ Clocks ─▶ timestamps and timers
+//! run ─ polls the peers ─▶ reading ─▶ survey ─▶ judge ─▶ Clocks ─▶ timestamps and timers
 //! ```
 //!
-//! What a channel remembers and what it has yet to do goes by its timestamps, which never go back. A leader whose
-//! clock is a day ahead for a second would have all keys forgotten, and its channels in the future for a day. So the
-//! other nodes' clocks are known by this node's *monotonic* clock, which nobody sets: if its wall clock is set, it is
-//! alone with what it shows at the next stamp already, not when others are asked next.
+//! A channel's timestamps never go back, and they drive both key expiry and its agenda. If a leader's clock
+//! were a day ahead for one second, its channels would expire all idempotency keys and stay in the future for
+//! a day. So peer clocks are stored relative to this node's *monotonic* clock, which cannot be set. A jump of
+//! the local wall clock is then detected at the next timestamp, without waiting for the next poll.
 
 mod judge;
 mod reading;
@@ -27,22 +28,22 @@ use judge::usable;
 
 const MICROS_PER_SECOND: f64 = 1_000_000.0;
 
-/// What this node knows of the time.
+/// This node's view of the cluster's time.
 pub(crate) struct Clocks {
     node: NodeId,
     known: Mutex<Known>,
-    /// This node's clock is not what it was when others were asked.
+    /// Notified when this node's clock has jumped since the last poll.
     strayed: Notify,
 }
 
-/// As of the last answers.
+/// The results of the last poll.
 #[derive(Default)]
 struct Known {
     /// The offset of the median clock.
     agreed: Option<i64>,
-    /// How much more the other nodes' clocks show than this node's monotonic one, in microseconds.
+    /// Each peer's clock minus this node's monotonic clock, in microseconds.
     others: BTreeMap<NodeId, i64>,
-    /// This node's as well.
+    /// The accuracy of each node's clock, including this node's.
     accuracies: BTreeMap<NodeId, Accuracy>,
 }
 
@@ -61,15 +62,15 @@ impl Clocks {
         }
     }
 
-    /// Unix time in milliseconds: by this node's clock, unless that is wrong.
+    /// Returns Unix time in milliseconds, from this node's clock or, if that is wrong, from the median.
     pub(crate) fn now_ms(&self) -> u64 {
         let wall_us = clock::wall_us();
         let now_us = wall_us.saturating_add(self.missing_us(wall_us));
         u64::try_from(now_us / 1_000).unwrap_or(0)
     }
 
-    /// How far each node's clock is ahead of the median, in seconds, with this node's own; nothing as long as
-    /// no other is known.
+    /// Returns the skew of each node's clock from the median, in seconds, including this node's. The list is
+    /// empty until a peer's clock is known.
     pub(crate) fn ahead(&self) -> Vec<(NodeId, f64)> {
         let own = offset_us(clock::wall_us());
         let known = lock(&self.known);
@@ -83,7 +84,7 @@ impl Clocks {
         all.into_iter().map(ahead).collect()
     }
 
-    /// Whether a node's clock is too wrong for it to lead.
+    /// Whether a node's clock is so far off that the node should not lead.
     pub(crate) fn is_wrong(&self, node: NodeId) -> bool {
         self.accuracy(node) == Accuracy::Wrong
     }
@@ -92,7 +93,7 @@ impl Clocks {
         lock(&self.known).accuracy(node)
     }
 
-    /// What has to be added to this node's clock: nothing, unless it is wrong.
+    /// Returns the correction to add to this node's clock. It is zero unless the clock is wrong.
     fn missing_us(&self, wall_us: i64) -> i64 {
         let own = offset_us(wall_us);
         let known = lock(&self.known);
@@ -104,12 +105,12 @@ impl Clocks {
     }
 }
 
-/// How much more a clock shows than this node's monotonic one, in microseconds.
+/// Returns a wall-clock reading minus this node's monotonic clock, in microseconds.
 fn offset_us(wall_us: i64) -> i64 {
     wall_us.saturating_sub(clock::monotonic_us())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a difference that people read")]
+#[expect(clippy::cast_precision_loss, reason = "only for display")]
 fn seconds(micros: i64) -> f64 {
     micros as f64 / MICROS_PER_SECOND
 }

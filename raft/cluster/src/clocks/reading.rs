@@ -1,10 +1,9 @@
-//! What another node's clock shows, estimated from when it was asked and when it answered. Pure.
+//! Estimates a peer's clock offset from the send and receive times of a request. Pure.
 
-/// Clocks that are kept right run this much faster or slower than others at the most, for a moment: a
-/// thousandth.
+/// The maximum short-term drift between synchronised clocks, as a divisor: one part in a thousand.
 const DRIFT: i64 = 1_000;
 
-/// How much more a clock shows than this node's monotonic one, in microseconds: something from `low` to `high`.
+/// An interval that contains a peer's clock offset from this node's monotonic clock, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reading {
     low_us: i64,
@@ -13,7 +12,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// The clock showed `shown_us` at some moment between two readings of the monotonic clock.
+    /// Creates a reading of a clock that showed `shown_us` at some point between two monotonic times.
     pub(super) fn new(shown_us: i64, asked_us: i64, answered_us: i64) -> Reading {
         Reading {
             low_us: shown_us.saturating_sub(answered_us),
@@ -22,18 +21,18 @@ impl Reading {
         }
     }
 
-    /// The most likely value.
+    /// Returns the best estimate of the offset: the midpoint of the interval.
     pub(super) fn offset_us(&self) -> i64 {
         self.low_us.midpoint(self.high_us)
     }
 
-    /// How far it is from another clock, at the least.
+    /// Returns the minimum possible distance between this clock's offset and `other`.
     pub(super) fn off_us(&self, other: i64) -> u64 {
         other.abs_diff(other.clamp(self.low_us, self.high_us))
     }
 
-    /// Both readings agree on what is true of the clock, so that one quick answer makes up for many slow
-    /// ones. If they do not agree, the clock has been set in between.
+    /// Intersects this reading with a newer one, so that one fast response compensates for many slow ones. If
+    /// the intervals do not overlap, the clock has jumped and the newer reading is returned.
     pub(super) fn refined_by(self, newer: Reading) -> Reading {
         let drift_us = newer.at_us.saturating_sub(self.at_us) / DRIFT;
         let refined = Reading {

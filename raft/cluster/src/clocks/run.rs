@@ -1,5 +1,5 @@
-//! Asks the other nodes what their clocks show, warns operators of those that are wrong, and gives up what this node
-//! leads if its own is.
+//! The task that polls the peers' clocks, warns about clock skew, and gives up leadership if this node's
+//! clock is wrong.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use super::survey::Survey;
 use crate::context::Context;
 use crate::kind;
 
-/// How often all others are asked. Not more often than a wrong clock of another node may go unnoticed: that
-/// of this node is found when it is used.
+/// The interval between polls. It only bounds the time to detect a wrong peer clock: this node's clock is
+/// checked on every use.
 const ASK_EVERY: Duration = PING_EVERY.saturating_mul(15);
-/// How long an answer may take to say anything: twice what clocks may be apart.
+/// The timeout for a clock request: twice the tolerated skew. A slower response is too imprecise to use.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops. `give_up`: others are to lead what this node leads.
+/// Runs until the node stops. Calls `give_up` when this node should transfer its leadership to other nodes.
 pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
     let Some(links) = ctx.transport() else {
         return;
@@ -56,7 +56,7 @@ pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
                 monitor.survey.start_period();
             }
         }
-        // Read once: the judge must not see a jump that the survey has not seen.
+        // Read the clock once: the judge must not see a jump that the survey has missed.
         let own = offset_us(clock::wall_us());
         let mut up = ctx.nodes();
         up.retain(|node| ctx.peer(*node).is_some_and(|peer| peer.is_up()));
@@ -66,7 +66,7 @@ pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
     }
 }
 
-/// Reads another node's clock.
+/// Reads a peer's clock.
 async fn ask(ctx: &Context, question: Question) -> (Question, Answer) {
     let Some(peer) = ctx.peer(question.node) else {
         return (question, Answer::Failed);
@@ -83,15 +83,15 @@ async fn ask(ctx: &Context, question: Question) -> (Question, Answer) {
     (question, answer)
 }
 
-/// Publishes the agreed time, and reports clocks that are off.
+/// Publishes the agreed time and logs clock skew.
 struct Monitor<'a, F> {
     ctx: &'a Context,
     survey: Survey,
     judge: Judge,
     began: Instant,
-    /// Whose clocks were reported while too few were known to decide which one is wrong.
+    /// The nodes whose skew was logged while too few clocks were known to determine which is wrong.
     undecided: BTreeSet<NodeId>,
-    /// This node's clock was wrong when all others were last asked.
+    /// This node's clock was wrong at the previous poll.
     was_wrong: bool,
     give_up: F,
 }
@@ -109,7 +109,7 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
         }
     }
 
-    /// Updates the agreed time. `is_complete`: no question is in flight.
+    /// Updates the agreed time. `is_complete` means that no request is in flight.
     fn judge(&mut self, own: i64, is_complete: bool) {
         let offsets = self.survey.offsets(self.judge.agreed());
         let agreed = self.judge.judge(own, &offsets, clock::monotonic_us());
@@ -118,20 +118,20 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
         let mut known = lock(&self.ctx.clocks.known);
         (known.agreed, known.others) = (agreed, others);
         drop(known);
-        // Nodes that start together do not see each other at once. And before all have answered, a clock may
-        // seem wrong only because others were set together with it.
+        // Nodes that start together need some time to connect. And until all peers have responded, a clock
+        // may seem wrong only because the other clocks were set at the same time.
         let is_early = !self.is_decided() && self.began.elapsed() < ASK_EVERY;
         if is_complete && !is_early {
             self.compare(own, agreed.unwrap_or(own));
         }
     }
 
-    /// Whether enough clocks are known to tell which one is wrong.
+    /// Whether enough clocks are known to determine which is wrong.
     fn is_decided(&self) -> bool {
         self.survey.readings().count() >= OTHERS_MIN
     }
 
-    /// Sees how far each clock is off the median, and logs what has changed.
+    /// Classifies each clock by its distance from the median, and logs changes.
     fn compare(&mut self, own: i64, median: i64) {
         let clocks = &self.ctx.clocks;
         let is_decided = self.is_decided();
@@ -139,7 +139,7 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
         let others = self.survey.readings();
         let others = others.map(|(node, it)| (node, it.offset_us(), it.off_us(median)));
         for (node, offset, off_us) in others.chain([this_node]) {
-            // It is kept of a node that is away, so that the end of a warning is logged, too.
+            // The accuracy of an unreachable node is retained, so that its return to normal is logged too.
             let before = clocks.accuracy(node);
             let accuracy = before.next(off_us);
             lock(&clocks.known).accuracies.insert(node, accuracy);
@@ -154,8 +154,8 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
         }
     }
 
-    /// Hands over what this node leads if its clock was wrong already when others were last asked. One that is
-    /// wrong for a moment moves nothing: it stamps nothing either.
+    /// Gives up leadership if this node's clock was wrong at two consecutive polls. A brief error needs no
+    /// transfer, because a wrong clock is never used for timestamps.
     fn give_up(&mut self) {
         let ctx = self.ctx;
         let is_wrong = self.is_decided() && ctx.clocks.is_wrong(ctx.node());
@@ -166,21 +166,21 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
     }
 }
 
-/// Logs how accurate a node's clock is. `others`: how many clocks are known besides this node's.
+/// Logs the accuracy of a node's clock. `others` is the number of known peer clocks.
 fn log_accuracy(node: NodeId, accuracy: Accuracy, ahead_s: f64, others: usize) {
     if accuracy == Accuracy::Right {
-        tracing::info!("the clock of node {node} is right again");
+        tracing::info!("the clock of node {node} is correct again");
         return;
     }
     let direction = if ahead_s < 0.0 { "behind" } else { "ahead of" };
     let by_s = ahead_s.abs();
     let than = match others {
-        0 => "what it showed before",
-        1 => "the other one that is known, and either may be wrong",
+        0 => "its own earlier time",
+        1 => "the only other known clock, and either may be wrong",
         _ => "the median of the nodes",
     };
     let used = match accuracy {
-        Accuracy::Wrong => "; messages are not stamped by it",
+        Accuracy::Wrong => "; it is not used for message timestamps",
         Accuracy::Apart | Accuracy::Right => "",
     };
     tracing::warn!("the clock of node {node} is {by_s:.1} s {direction} {than}{used}");

@@ -1,9 +1,10 @@
-//! Decides which clocks to read, and which readings may move the cluster's time. Pure.
+//! Decides which clocks to read, and which readings may change the cluster's time. Pure.
 //!
-//! Clocks are read at different moments. An old reading of a clock that has been corrected since could form a majority
-//! with another clock that jumped later, although the two were never wrong together. So every jump starts a new
-//! *generation*, and a reading is *confirmed* only if it was requested in the current generation and agrees with the
-//! reading before it. All confirmed readings, and this node's clock, were then true when the generation started.
+//! Clocks are read at different times. A stale reading of a clock that has since been corrected could form a
+//! majority with a clock that jumped later, although the two were never wrong at the same time. So every jump
+//! starts a new *generation*. A reading is *confirmed* only if it was requested in the current generation and
+//! agrees with the previous reading. All confirmed readings, and this node's clock, were therefore valid when
+//! the generation started.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,10 @@ use accord_transport::NodeId;
 
 use super::reading::Reading;
 
-/// A smaller change of a clock is drift or measurement error.
+/// The smallest change in offset that counts as a jump. Smaller changes are drift or measurement error.
 const JUMP_US: u64 = 500_000;
-/// Questions to one node in one period. Enough for the nodes of a large cluster to start one after another; a clock
-/// that jumps all the time causes no more traffic than this.
+/// The maximum number of requests to one peer per period. It lets the nodes of a large cluster start one
+/// after another, and bounds the traffic caused by a clock that keeps jumping.
 const QUESTIONS_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ pub(super) struct Question {
 pub(super) enum Answer {
     Read(Reading),
     TimedOut,
-    /// The link failed, or the node runs a version that does not know the question.
+    /// The link failed, or the peer's version does not support the request.
     Failed,
 }
 
@@ -45,20 +46,20 @@ struct PeerClock {
     /// The generation in which the reading was requested.
     generation: u64,
     is_asked: bool,
-    /// In this period.
+    /// The number of requests in the current period.
     questions: u32,
     last_answer: Option<Answer>,
 }
 
 impl Survey {
-    /// Makes every peer due for a question.
+    /// Starts a new period, in which every peer is polled again.
     pub(super) fn start_period(&mut self) {
         for peer in self.peers.values_mut() {
             peer.questions = 0;
         }
     }
 
-    /// Records this node's offset and the peers that are up, and returns the questions to send now.
+    /// Records this node's offset and the live peers, and returns the requests to send now.
     pub(super) fn poll(&mut self, own: i64, up: &[NodeId]) -> Vec<Question> {
         if own.abs_diff(self.own) > JUMP_US {
             self.own = own;
@@ -71,7 +72,7 @@ impl Survey {
             let peer = self.peers.entry(node).or_default();
             let needs_another = match peer.last_answer {
                 Some(Answer::Read(_)) => peer.generation != generation,
-                // Until it knows another clock, this node stamps by its own, unchecked.
+                // Retry: until it has read a peer's clock, this node uses its own clock unchecked.
                 Some(Answer::TimedOut) => knows_none,
                 Some(Answer::Failed) | None => false,
             };
@@ -103,14 +104,14 @@ impl Survey {
         peer.generation = question.generation;
     }
 
-    /// The last reading of each peer, confirmed or not.
+    /// Returns each peer's latest reading, confirmed or not.
     pub(super) fn readings(&self) -> impl Iterator<Item = (NodeId, Reading)> {
         let peers = self.peers.iter();
         peers.filter_map(|(node, peer)| Some((*node, peer.reading?)))
     }
 
-    /// The peers' offsets, with `agreed` in place of each that is not confirmed. Before anything is agreed, an
-    /// unconfirmed reading is better than none.
+    /// Returns the peers' offsets, substituting `agreed` for each unconfirmed one. Without an agreed offset,
+    /// unconfirmed readings are used as they are.
     pub(super) fn offsets(&self, agreed: Option<i64>) -> Vec<i64> {
         let offset = |peer: &PeerClock| {
             let offset = peer.reading?.offset_us();

@@ -1,4 +1,4 @@
-//! What the nodes have said of the space on their disks.
+//! The disk space that each node last reported.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,15 +10,15 @@ use accord_transport::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a node's report is valid: as long as three of them take to come.
+/// The lifetime of a report: three report intervals.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
-/// How much space the nodes have on their disks.
+/// The last reported disk space of each node.
 #[derive(Default)]
 pub(crate) struct KnownSpace {
-    /// This node's disk space, as last reported to the others.
+    /// This node's disk space, as last reported to its peers.
     pub(super) own: watch::Sender<Space>,
-    /// Those of the others that are short of it, and when they said so.
+    /// The peers that are low on disk space, with the time of each report.
     reports: Mutex<BTreeMap<NodeId, (Space, Instant)>>,
 }
 
@@ -31,7 +31,7 @@ impl KnownSpace {
         };
     }
 
-    /// Whether no other node is known to be short of disk space, as is mostly so.
+    /// Whether no peer has reported low disk space. This is the common case.
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.reports).is_empty()
     }

@@ -1,17 +1,17 @@
-//! Which nodes are short of disk space, and what they leave to the others.
+//! Tracks which nodes are low on disk space, and shifts their work to other nodes.
 //!
-//! | free, of `free_bytes_min` | what the node still does |
+//! | free space, relative to `free_bytes_min` | the node's behaviour |
 //! |---|---|
-//! | all of it | everything |
-//! | half | It follows, and has others lead what it led. Its clients' writes go to those. |
-//! | an eighth | It follows the directory, which is small, and without which it would know no new channel. In channels the others go on as if it were gone, and its clients read there what they ask it for. |
-//! | less | It votes. What is left is for flushes and compactions. |
+//! | at least all | Normal operation. |
+//! | at least half | It replicates as a follower, transfers its leadership, and forwards its clients' writes to the new leaders. |
+//! | at least an eighth | It replicates only the directory, which is small and lists new channels. Channels treat it as down, and it forwards its clients' reads to peers. |
+//! | less | It only votes. The remaining space is reserved for flushes and compactions. |
 //!
-//! So a group can be written to as long as a majority of its replicas has disk space. Where none has, writes are
-//! refused on every node: they could be appended, but committed only by filling a disk.
+//! A group therefore accepts writes as long as a majority of its replicas has disk space. Otherwise every
+//! node rejects them: they could be appended, but committing them would fill a disk.
 //!
-//! A node's report is valid for a few seconds and is renewed while it holds, so a node that was cut off while short
-//! of disk space is not taken for that for ever.
+//! A report expires after a few seconds unless it is renewed. So a node that was partitioned while low on
+//! disk space does not keep that status forever.
 
 pub(crate) mod known;
 pub(crate) mod run;
@@ -27,8 +27,8 @@ use tokio::time::Instant;
 use crate::api::WriteError;
 use crate::context::Context;
 
-/// A request of [`kind::DISK_SPACE`](crate::kind::DISK_SPACE). Nodes of the first release know only whether it
-/// is 0.
+/// Encodes the body of a [`kind::DISK_SPACE`](crate::kind::DISK_SPACE) request. Nodes of the first release
+/// only distinguish zero from non-zero.
 fn encode(space: Space) -> u8 {
     match space {
         Space::Ample => 0,
@@ -47,7 +47,7 @@ fn decode(body: &[u8]) -> Space {
     }
 }
 
-/// How much space there is on a node's disk, as far as is known here.
+/// Returns a node's disk space, as last known to this node.
 pub(crate) fn of(ctx: &Context, node: NodeId) -> Space {
     match node == ctx.node() {
         true => ctx.store.space(),
@@ -55,32 +55,34 @@ pub(crate) fn of(ctx: &Context, node: NodeId) -> Space {
     }
 }
 
-/// Whether this node should leave it to others to lead.
+/// Whether a node is too low on disk space to lead.
 pub(crate) fn is_short(ctx: &Context, node: NodeId) -> bool {
     of(ctx, node) < Space::Ample
 }
 
-/// Whether a node's replicas fall behind, since its disk has no space for more.
+/// Whether a node is too low on disk space to replicate channels.
 pub(crate) fn is_full(ctx: &Context, node: NodeId) -> bool {
     of(ctx, node) <= Space::Scarce
 }
 
-/// Whether this node takes entries of the group.
+/// Whether this node accepts log entries for the group.
 pub(crate) fn takes_entries(ctx: &Context, group: GroupId) -> bool {
     match ctx.store.space() {
         Space::Ample | Space::Short => true,
-        // The other nodes get the report first, so that leaders need not find out by a refusal.
+        // Keep accepting entries until the peers have been sent the report, so that leaders need not find
+        // out from a rejection.
         Space::Scarce => {
             let is_known = *ctx.known_space.own.borrow() <= Space::Scarce;
-            // Where the others are too few, nothing is written but what was under way when the disks filled up.
-            // Without it no leader knows what is committed, and nobody reads.
+            // Also accept them if too few other nodes are available. Only the entries that were in flight
+            // when the disks filled up are written then. Without them, no leader could determine the commit
+            // index, and reads would fail.
             group == DIRECTORY || !is_known || !are_dispensable(ctx)
         }
         Space::Full => false,
     }
 }
 
-/// Whether this node's replica falls behind while others go on.
+/// Whether this node's replica lags for lack of disk space while other replicas continue.
 pub(crate) fn falls_behind(
     ctx: &Context,
     group: GroupId,
@@ -94,10 +96,10 @@ pub(crate) fn falls_behind(
     others.any(|node| ctx.is_up(*node) && !is_full(ctx, *node))
 }
 
-/// Lets a write pass unless disks are in its way.
+/// Admits a write unless too many of the group's replicas are low on disk space.
 ///
 /// # Errors
-/// `NoRoom`, with the nodes whose disks they are.
+/// `NoRoom`, with the nodes that are low on disk space.
 pub(crate) fn admit(
     ctx: &Context,
     replicas: impl FnOnce() -> Option<Vec<NodeId>>,
@@ -123,12 +125,13 @@ struct Replica {
     is_up: bool,
 }
 
-/// The nodes whose disks keep a majority of the replicas from taking a write.
+/// Returns the nodes whose lack of disk space prevents a majority from accepting a write.
 fn in_the_way(replicas: &[Replica]) -> Vec<NodeId> {
     let is_majority = |count: usize| count >= quorum(replicas.len());
     let count = |is: fn(&&Replica) -> bool| replicas.iter().filter(is).count();
     let has_space = is_majority(count(|it| it.space == Space::Ample));
-    // A node that is down has disk space, and is of no use now. Those that are short can stand in for it for a while.
+    // A node that is down counts as having space, but cannot accept entries. Nodes at `Short` can replace it
+    // for a while.
     let takes_entries = count(|it| it.space <= Space::Scarce) == 0
         || is_majority(count(|it| it.is_up && it.space > Space::Scarce));
     if has_space && takes_entries {
@@ -138,19 +141,20 @@ fn in_the_way(replicas: &[Replica]) -> Vec<NodeId> {
     short.map(|it| it.node).collect()
 }
 
-/// Notes what another node says of its disk. True if it takes entries again: as if it were back.
+/// Records a peer's disk space report. Returns true if the peer accepts entries again, which the caller
+/// treats as a reconnect.
 pub(crate) fn receive_report(ctx: &Context, node: NodeId, body: &[u8]) -> bool {
     ctx.known_space.note(node, decode(body), Instant::now());
     judge(ctx, node)
 }
 
-/// Whether this node leaves it to the others to find a leader for the group.
+/// Whether this node stays out of the group's elections because its disk is full.
 pub(crate) fn stands_aside(ctx: &Context, group: GroupId) -> bool {
     group != DIRECTORY && is_full(ctx, ctx.node()) && are_dispensable(ctx)
 }
 
-/// Whether every group has a majority without the nodes that are away and those that take no entries. Where one
-/// may not, what a majority has acknowledged may be on full disks alone: they have to lead then, or nobody reads it.
+/// Whether every group has a majority without the nodes that are unavailable or full. If not, acknowledged
+/// entries may exist only on full disks. Those nodes must then lead, or the entries would be unreadable.
 fn are_dispensable(ctx: &Context) -> bool {
     let nodes = ctx.nodes();
     let is_away = |node: NodeId| {
@@ -163,8 +167,8 @@ fn are_dispensable(ctx: &Context) -> bool {
     out + quorum(replicas) <= replicas
 }
 
-/// Counts a node as gone from all channels while it takes no entries of theirs and the others are enough. True if
-/// it did until now.
+/// Excludes a peer from all channels while its disk is full and enough other nodes are available. Returns
+/// true if this call ends the exclusion.
 fn judge(ctx: &Context, node: NodeId) -> bool {
     let is_out = is_full(ctx, node) && are_dispensable(ctx);
     let was_out = ctx.peer(node).is_some_and(|peer| peer.set_full(is_out));

@@ -1,4 +1,4 @@
-//! Reports to the other nodes how much disk space this node has.
+//! The task that reports this node's disk space to its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,15 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::kind;
 
-/// How often a node looks how much space it has, and says so while it is short of it.
+/// The interval between disk space checks, and between reports while space is low.
 const LOOK_EVERY: Duration = PING_EVERY.saturating_mul(2);
-/// How long sending a report may take.
+/// The timeout for sending a report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops. `came_back`: a node takes part again, as if its link had just come up; `returned`: this
-/// node has disk space again, and may have missed what that node has.
+/// Runs until the node stops.
+///
+/// Calls `came_back` for a peer that participates again, as after a reconnect. Calls `returned` for each node
+/// when this node regains disk space, because it may have missed that node's entries.
 pub(crate) async fn run(
     groups: Arc<Groups>,
     came_back: impl Fn(NodeId) + Send,
@@ -36,7 +38,7 @@ pub(crate) async fn run(
         }
         ctx.known_space.own.send_replace(space);
         for node in ctx.nodes() {
-            // The node's report may have expired, or it may be needed now that others are away.
+            // The peer's report may have expired, or the peer may be needed because other nodes are down.
             if judge(ctx, node) {
                 came_back(node);
             }
@@ -58,7 +60,7 @@ pub(crate) async fn run(
 fn broadcast(ctx: &Context, space: Space) {
     for node in ctx.nodes() {
         if let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
-            // The answer is not awaited: a report of low disk space is repeated, and expires by itself.
+            // Ignore the response: a report of low disk space is repeated, and expires by itself.
             let body = Bytes::copy_from_slice(&[encode(space)]);
             drop(peer.call(kind::DISK_SPACE, body, REPORT_DEADLINE));
         }

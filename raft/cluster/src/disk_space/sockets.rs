@@ -1,5 +1,5 @@
-//! What is said in channels whose replicas here take no entries, for the sockets that follow them here: it
-//! comes from the others' replicas, as it does on a node that has none.
+//! Keeps local sockets supplied with messages while this node's disk is too full to replicate their channels.
+//! The messages come through a feed, as on a node without a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::feed;
 use crate::groups::Groups;
 use crate::hibernation::unopened_head;
 
-/// Between two looks whether a socket follows a channel still, and whether its replica here has caught up.
+/// The interval between checks whether a feed is still needed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Begins for all channels that have sockets here. A socket that connects from now on is seen to by
-/// [`Node::attach`](crate::Node::attach).
+/// Starts a feed for each locally replicated channel that has subscribers on this node.
+/// [`Node::attach`](crate::Node::attach) handles sockets that connect later.
 pub(super) fn follow_elsewhere(groups: &Arc<Groups>) {
     for id in groups.ctx.delivery.followed() {
         let group = groups.get(id);
@@ -38,7 +38,7 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     let id = GroupId(channel.group);
     let head = groups.ctx.store.state_row(id, &channel::head_key()).ok();
     let head = head.and_then(|row| channel::head_of(row.as_deref()).ok());
-    // What was delivered already is known for that, should this be behind.
+    // The stored head may be stale. That is harmless, because delivery skips duplicates.
     let after = head.map_or(0, |head| head.seq);
     let (_hold, held) = oneshot::channel();
     tokio::select! {
@@ -47,7 +47,7 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     }
 }
 
-/// Resolves when this node's own replica delivers everything again, or nobody wants it any more.
+/// Waits until the local replica has caught up or the channel has no subscribers.
 async fn is_needless(groups: &Arc<Groups>, id: GroupId) {
     while groups.ctx.delivery.follows(id) {
         let has_space = groups.ctx.store.space() > Space::Scarce;
@@ -63,6 +63,6 @@ async fn has_caught_up(groups: &Arc<Groups>, id: GroupId) -> bool {
     if unopened_head::of(&group).await.is_some() {
         return true;
     }
-    // In vain this takes as long as a request may.
+    // If the replica cannot catch up, this blocks until the request timeout.
     group.caught_up(Consistency::Linearizable).await.is_ok()
 }

@@ -1,4 +1,4 @@
-//! The heads of channels that feeds of other nodes wait for.
+//! The heads of the channels that peers follow through feeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use accord_storage::GroupId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a channel's head is kept for feeds after the last one asked: several times as long as a
-/// feed waits, so that one that asks again finds it.
+/// The time for which a head is kept after the last feed request. It spans several long polls, so the next
+/// request still finds the head.
 const HEAD_KEPT: Duration = Duration::from_secs(60);
 
-/// The heads outlive the replicas, so that a channel may sleep while it is followed: a feed that asks for what comes
-/// after the head need not wake it.
+/// The heads of followed channels. A head outlives its replica, so a followed channel can hibernate: a feed
+/// that waits for messages after the head does not wake it.
 #[derive(Default)]
 pub(crate) struct FeedHeads {
     followed: Mutex<BTreeMap<GroupId, Followed>>,
@@ -27,13 +27,13 @@ struct Followed {
 }
 
 impl FeedHeads {
-    /// Where the head of `group` is published, if a feed follows it.
+    /// Returns the watch channel for the head of `group`, if a feed follows the group.
     pub(crate) fn of(&self, group: GroupId) -> Option<Arc<watch::Sender<u64>>> {
         let followed = lock(&self.followed);
         followed.get(&group).map(|it| Arc::clone(&it.heads))
     }
 
-    /// A feed follows `group`, whose replica publishes its head to `heads`.
+    /// Records a feed request for `group`, whose replica publishes its head to `heads`.
     pub(crate) fn follow(&self, group: GroupId, heads: &Arc<watch::Sender<u64>>) {
         let mut followed = lock(&self.followed);
         let it = Followed {
@@ -43,7 +43,7 @@ impl FeedHeads {
         followed.insert(group, it);
     }
 
-    /// Forgets channels that no feed has asked for in a while.
+    /// Removes the channels without a recent feed request.
     pub(crate) fn prune(&self) {
         let mut followed = lock(&self.followed);
         followed.retain(|_, it| it.asked.elapsed() < HEAD_KEPT);

@@ -1,8 +1,6 @@
-//! How a node that holds no replica of a channel receives its messages: it asks a node that does for what comes after
-//! the last one it had, and is answered as soon as there is something.
+//! Feeds: a node without a replica of a channel receives its messages by long-polling a node that has one.
 //!
-//! The cursor lives here, so another replica can go on where one failed, and nothing is missed or
-//! seen twice.
+//! The polling node owns the cursor, so it can fail over to another replica without gaps or duplicates.
 
 pub(crate) mod heads;
 pub(crate) mod wire;
@@ -24,11 +22,12 @@ use crate::messages;
 use wire::FeedRequest;
 use wire::WAIT_MAX;
 
-/// Pause before another replica is asked after one has failed. It doubles with each failure in a row.
+/// The initial backoff before trying another replica after a failure. It doubles with each consecutive
+/// failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(800);
 
-/// Delivers everything after `after` until `hold` is dropped or the node stops.
+/// Delivers all messages after `after`, until the sender of `hold` is dropped or the node stops.
 pub(crate) async fn run(
     ctx: Arc<Context>,
     channel: Arc<Channel>,
@@ -50,7 +49,7 @@ pub(crate) async fn run(
                         None => pause(RETRY_PAUSE).await,
                     }
                 }
-                // Nothing new there for a while: another replica may know more.
+                // The long poll returned no messages. Try another replica, which may be further ahead.
                 Some(_) => turn += 1,
                 None => {
                     turn += 1;
@@ -69,7 +68,7 @@ pub(crate) async fn run(
 
 async fn ask(ctx: &Context, channel: &Channel, after: u64, turn: usize) -> Option<Vec<Message>> {
     let up = ctx.readable(GroupId(channel.group), &channel.replicas);
-    // Not the preferred leader first: it has enough to do.
+    // Start with the last replica: the first is the preferred leader, which has the most load.
     let node = up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))?;
     let request = FeedRequest {
         group: channel.group,
@@ -86,7 +85,8 @@ async fn ask(ctx: &Context, channel: &Channel, after: u64, turn: usize) -> Optio
         .map(|found| found.messages)
 }
 
-/// Answers the new cursor. What is not the next in order is not delivered, but asked for again.
+/// Delivers the messages and returns the new cursor. Returns `None` and delivers nothing if they have a gap;
+/// the caller then requests them again.
 fn deliver(ctx: &Context, channel: &Channel, after: u64, messages: Vec<Message>) -> Option<u64> {
     let first = messages.first()?;
     let gapless = messages

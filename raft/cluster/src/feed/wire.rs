@@ -1,4 +1,5 @@
-//! What a feed asks for. It is answered as a read is ([`crate::messages`]).
+//! The wire format of a feed request. The response has the same format as that of a read
+//! ([`crate::messages`]).
 
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use bincode::Encode;
 use bytes::Bytes;
 
 const REQUEST_BYTES_MAX: usize = 1_024;
-/// Longest that a feed may wait for news before it is answered with none.
+/// The maximum duration of a long poll, after which the response is empty.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Asks for whatever is committed after `after`, as soon as there is anything, or for nothing after
-/// `wait_ms`. Answered with messages.
+/// A long poll for the messages committed after `after`. The peer responds as soon as it has any, or with an
+/// empty list after `wait_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FeedRequest {
     pub(crate) group: u64,

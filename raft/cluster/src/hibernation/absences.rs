@@ -1,4 +1,4 @@
-//! What this node remembers of others that were away.
+//! Tracks the groups that hibernated while a peer was unavailable.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -13,12 +13,13 @@ use tokio::sync::Notify;
 
 #[derive(Default)]
 pub(crate) struct Absences {
-    /// For each node, the groups that were closed here without its confirmation that it has caught up: a number for
-    /// each channel that was used while it was away.
+    /// For each peer, the groups that closed here before it confirmed that it had caught up. Holds one id for
+    /// each channel used during the peer's absence.
     lagging: Mutex<BTreeMap<NodeId, BTreeSet<GroupId>>>,
-    /// For each node, how many of the groups that were taken from there have yet to be woken.
+    /// For each peer, the number of groups taken from `lagging` that have not been woken yet.
     waking: Mutex<BTreeMap<NodeId, usize>>,
-    /// Nodes that are being asked. A permit says that one was lost and came back meanwhile.
+    /// The peers with a running catch-up task. A stored permit means that the peer has reconnected since the
+    /// pass began.
     asking: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
 }
 
@@ -35,13 +36,14 @@ impl Absences {
         lock(&self.waking).insert(node, groups);
     }
 
-    /// The number of sleeping groups in which the node may lack entries.
+    /// Returns the number of hibernating groups in which the peer may lack entries.
     pub(super) fn count(&self, node: NodeId) -> usize {
         let noted = lock(&self.lagging).get(&node).map_or(0, BTreeSet::len);
         noted + lock(&self.waking).get(&node).unwrap_or(&0)
     }
 
-    /// `None` if a task for this node is under way: it goes round once more then.
+    /// Registers a catch-up task for the peer. If one is already running, requests another pass from it and
+    /// returns `None`.
     pub(super) fn begin(&self, node: NodeId) -> Option<Arc<Notify>> {
         let mut asking = lock(&self.asking);
         if let Some(again) = asking.get(&node) {
@@ -53,7 +55,7 @@ impl Absences {
         Some(again)
     }
 
-    /// Whether the task may end: false if it is to go round once more.
+    /// Unregisters the peer's catch-up task. Returns false instead if another pass was requested.
     pub(super) fn end(&self, node: NodeId, again: &Notify) -> bool {
         let mut asking = lock(&self.asking);
         let ends = again.notified().now_or_never().is_none();

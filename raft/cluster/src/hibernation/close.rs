@@ -1,4 +1,4 @@
-//! Closes a group that was retired.
+//! Closes a retired group.
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use tokio::task::JoinHandle;
 use crate::groups::Groups;
 use crate::groups::registry::Retired;
 
-/// What becomes of the Raft log of a replica that closes. Messages stay in any case.
+/// Whether a closing replica keeps or purges its Raft log. Messages are retained in both cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Log {
     Kept,
-    /// Purged up to its last entry. All replicas have caught up to that entry, so a leader that wakes finds each
-    /// follower's match index with the first request instead of searching for it. It asks with an entry in its hand:
-    /// without any it would send a snapshot.
+    /// Purges all entries except the last. Every replica has that entry, so a waking leader finds each
+    /// follower's match index with its first request. The leader needs one entry for that request; with an
+    /// empty log it would send a snapshot.
     Purged,
 }
 
-/// The task ends when the group can be opened again.
+/// Spawns a task that closes the group. The group can be reopened once the task ends.
 pub(super) fn begin(groups: &Arc<Groups>, retired: Retired, log: Log) -> JoinHandle<()> {
     let closing = close(Arc::clone(groups), retired, log);
     tokio::spawn(vital::task("closing", closing))
@@ -31,7 +31,7 @@ async fn close(groups: Arc<Groups>, retired: Retired, log: Log) {
         before.ended().await;
     }
     let replica = group.open_replica();
-    // Its lane and whatever else works for it end with it.
+    // Dropping the group stops its lane and its other tasks.
     drop(group);
     if let Some(replica) = replica {
         let led = replica.consensus.leadership().is_this_node();

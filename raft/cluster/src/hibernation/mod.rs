@@ -1,12 +1,12 @@
-//! Channels that nobody uses cost nothing: their replicas are closed, on all nodes, until a client uses them again
+//! Hibernation: the replicas of an idle channel close on all nodes until a client uses the channel again
 //! (docs/adr/0016).
 //!
 //! ```text
-//! sweep ─ policy ─▶ ask the followers ─ caught up ─▶ retire ─▶ close ─▶ have the followers hibernate
+//! sweep ─ policy ─▶ poll the followers ─ caught up ─▶ retire ─▶ close ─▶ notify the followers
 //! ```
 //!
-//! A group that sleeps has no entry in memory but, where it was led, one bit. It wakes when anybody
-//! asks for it: a client, or a peer's message.
+//! A hibernating group uses no memory, except for one bit on its last leader. Any client request or peer
+//! message for the group wakes it.
 
 mod absences;
 mod close;
@@ -52,8 +52,8 @@ impl Hibernation {
         })
     }
 
-    /// For each group of the request, whether this node's replica is where its leader is, and when it was
-    /// last used here.
+    /// Handles a `CAUGHT_UP` request. Reports for each group whether the local replica has caught up with the
+    /// leader, and how long the group has been idle on this node.
     ///
     /// # Errors
     /// If the request is malformed.
@@ -74,8 +74,10 @@ impl Hibernation {
         Ok(wire::encode_caught_up(&answers.collect()))
     }
 
-    /// The leader of these groups has closed them: this node's replicas may close, too. One that was used
-    /// since it was asked does so all the same: only its leader could keep it awake, and it wakes both.
+    /// Handles a `HIBERNATE` request: closes the local replicas of groups that their leader has closed.
+    ///
+    /// A replica closes even if it was used after the `CAUGHT_UP` request. It cannot stay open without its
+    /// leader, and the next use wakes both.
     ///
     /// # Errors
     /// If the request is malformed.
@@ -93,7 +95,7 @@ impl Hibernation {
     }
 }
 
-/// Whether the replica follows that leader, and has all of its log and has applied it.
+/// Whether the replica follows the given leader, and has stored and applied that leader's whole log.
 fn stands_at(group: &Group, place: LeaderPosition) -> bool {
     !group.is_recovering()
         && group.open_replica().is_some_and(|replica| {

@@ -1,7 +1,10 @@
-//! Three nodes and one group under random events, with messages that are lost or late, and followers that are cut
-//! off. Checked: the policy closes nothing that is in use, here or at another node that can be asked, a leader closes
-//! only where its followers are caught up or noted as missing, and whatever was lost, all are caught up and asleep in
-//! the end.
+//! A randomised model of hibernation: three nodes and one group, with lost and delayed messages and
+//! partitioned followers.
+//!
+//! The model checks that:
+//! - the policy never closes a group that is in use on this node or on a reachable peer;
+//! - a leader closes only when each follower has caught up or is recorded as missing;
+//! - all replicas eventually catch up and hibernate, whichever messages were lost.
 
 use std::time::Duration;
 

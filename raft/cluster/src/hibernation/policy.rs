@@ -1,40 +1,41 @@
-//! When a replica may be closed. Pure: facts and times in, a decision out.
+//! Decides when a replica may close. Pure.
 //!
-//! Closing is always safe, since a replica keeps what it promised on the disk; this is about not closing what is in
-//! use, and not waking again what was just closed. The leader closes first, once every follower that can be reached
-//! answers that it has caught up: a follower that closed earlier would be woken by the next heartbeat. Then the
-//! leader asks the followers to hibernate. A follower that misses the request receives no heartbeats any more, and
-//! closes after a silence.
+//! Closing is always safe, because a replica's vote and log are on disk. The policy only avoids closing a
+//! group that is in use, and waking a group that has just closed.
+//!
+//! The leader closes first, once every reachable follower confirms that it has caught up. A follower that
+//! closed earlier would be woken by the next heartbeat. The leader then sends the followers a request to
+//! hibernate. A follower that misses the request closes after it stops receiving heartbeats.
 
 use std::time::Duration;
 
-/// The times that decide.
+/// The timeouts of the hibernation policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// A group that nobody used for this long may close.
+    /// The idle time after which a group may close.
     pub(crate) idle: Duration,
-    /// The same for one that openraft runs, if that is shorter: it costs much more to keep open, and
-    /// goes on without it when it wakes.
+    /// The idle time for a group on full Raft, if shorter than `idle`. Such a group costs much more to keep
+    /// open, and returns to the fast path when it wakes.
     pub(crate) full_raft: Duration,
-    /// The same while too many are awake, and for a follower whose leader has closed. One that is
-    /// used more often than this would be opened as often again, which costs more than it awake.
+    /// The idle time while too many groups are open, and for a follower whose leader has closed. For a group
+    /// that is used more often than this, reopening costs more than staying open.
     pub(crate) idle_pressed: Duration,
-    /// A follower that has had no request from its leader for this long takes it for closed; longer than the time
-    /// between two heartbeats, shorter than an election timeout.
+    /// The time without a request from the leader after which a follower assumes that the leader has closed.
+    /// Longer than the heartbeat interval and shorter than the election timeout.
     pub(crate) silence: Duration,
-    /// A replica that knows no leader waits this much longer than `idle`, so that it does not close
-    /// amid an election.
+    /// The time that a leaderless replica waits in addition to `idle`, so that it does not close during an
+    /// election.
     pub(crate) leaderless: Duration,
 }
 
-/// A group on this node at one moment.
+/// The current state of a group on this node, as input to the policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
-    /// Since the group's last use, at any node as far as this one knows.
+    /// The time since the group's last known use on any node.
     pub(crate) idle: Duration,
-    /// Nobody holds it and nothing waits in it.
+    /// No task holds the group, and no request is pending in it.
     pub(crate) quiet: bool,
-    /// So many are open that the least recently used ones need not be idle for long.
+    /// Too many groups are open, and this is among the least recently used.
     pub(crate) pressed: bool,
     pub(crate) role: Role,
 }
@@ -43,22 +44,23 @@ pub(crate) struct Facts {
 pub(crate) enum Role {
     /// No replica is open on this node.
     Absent,
-    /// `settled`: all of its log is applied. `caught_up`: every follower that is up has just said that it holds all
-    /// of it, and has applied it, too.
+    /// This node leads on full Raft. `settled`: its whole log is applied. `caught_up`: every live follower
+    /// has just confirmed that it has stored and applied the whole log.
     Leader { settled: bool, caught_up: bool },
-    /// Since the last request from a leader that is alive.
+    /// This node follows a live leader on full Raft. `silent` is the time since the leader's last request.
     Follower { silent: Duration },
-    /// It replicates without openraft, so that nothing wakes it but use. `is_idle`: all that it began
-    /// has ended, and every follower that it has not left out knows it.
+    /// The replica is on the fast path, so only actual use wakes it. `is_idle`: no operation is in flight,
+    /// and every attached follower knows the commit index.
     FastPath { is_idle: bool },
-    /// No leader is known, or the last one is dead. Since that leader's last request, or the waking.
+    /// No leader is known, or the last leader is down. `silent` is the time since that leader's last request,
+    /// or since the group woke.
     Leaderless { silent: Duration },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Stay,
-    /// Ask the followers whether they have caught up.
+    /// Check whether the followers have caught up.
     Ask,
     Close,
 }
@@ -66,8 +68,8 @@ pub(crate) enum Decision {
 pub(crate) fn decide(rules: &Rules, facts: &Facts) -> Decision {
     let idle = match (facts.role, facts.pressed) {
         (Role::Leader { .. }, false) => rules.idle.min(rules.full_raft),
-        // Its leader knew of all use here but what came while it closed. Staying awake without it
-        // would end in an election.
+        // The leader knew of all use on this node, except for use while it was closing. Staying open without
+        // the leader would trigger an election.
         (Role::Follower { .. }, _) | (_, true) => rules.idle_pressed,
         (_, false) => rules.idle,
     };
@@ -93,19 +95,20 @@ pub(crate) fn decide(rules: &Rules, facts: &Facts) -> Decision {
     }
 }
 
-/// A group that is awake, in the count of them.
+/// An open group, as input to the eviction threshold.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Awake {
     pub(crate) used_ms: u64,
-    /// It closes by this node's decision: no other node leads it.
+    /// This node decides when the group closes, because no other node leads it.
     pub(crate) closes_here: bool,
 }
 
-/// Groups that close by this node's decision and were last used before this are pressed to close.
+/// Returns the eviction threshold. Groups that this node can close, and that were last used before this time,
+/// close early.
 ///
-/// What other nodes lead counts, since it is awake here, too; but it presses this node's own only
-/// down to their share. Beyond that it is its leaders that have to close, and closing what is left
-/// here would help little.
+/// Groups led by other nodes count toward `awake_max`, because they are open here too. But this node evicts
+/// its own groups only down to its quota, `awake_max / replication`. The other leaders must close the
+/// remaining excess; evicting more here would help little.
 pub(crate) fn pressed_ms(awake: &[Awake], awake_max: usize, replication: usize) -> u64 {
     let mut own: Vec<u64> = awake
         .iter()

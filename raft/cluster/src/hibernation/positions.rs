@@ -1,4 +1,4 @@
-//! How far nodes are in groups, open or not: nothing is opened to find out.
+//! Queries the log positions of local and remote replicas without opening them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::group::storage_error;
 use crate::kind;
 use crate::recovery::state::Recovery;
 
-/// How long another node may take to look up one group.
+/// The timeout for a peer to report the position of one group.
 const END_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Where this node's replicas stand, in the order of the groups.
+/// Returns the log positions of this node's replicas, in the order of `groups`.
 pub(crate) async fn own(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
@@ -29,7 +29,8 @@ pub(crate) async fn own(
     let (ctx, recovery) = (Arc::clone(ctx), Arc::clone(recovery));
     let look = move || {
         let reported = groups.iter().map(|group| {
-            // First: what it has when it has recovered is what counts.
+            // Read the flag first, so that a replica reported as recovered has its position from after the
+            // recovery.
             let is_recovering = recovery.may_have_forgotten(*group);
             let position = ctx.store.position(*group).map_err(storage_error)?;
             Ok(PositionReport {
@@ -44,10 +45,10 @@ pub(crate) async fn own(
     looked.unwrap_or(Err(ReadError::Stopping))
 }
 
-/// Asks another node how far it is in some groups. The answers are in their order.
+/// Requests a peer's log positions, and returns them in the order of `groups`.
 ///
 /// # Errors
-/// `NoLeader` if it does not answer in time, `Storage` if the answer is malformed.
+/// `NoLeader` if the request fails or times out, `Storage` if the response is malformed.
 pub(crate) async fn ask(
     peer: &Peer,
     groups: &[GroupId],
@@ -59,13 +60,13 @@ pub(crate) async fn ask(
     wire::decode_positions(&answer).map_err(storage_error)
 }
 
-/// Where another node's log of a group ends. `None` if it is empty, or if it does not say.
+/// Returns the id of a peer's last log entry in a group, or `None` if the log is empty or the request fails.
 pub(crate) async fn end_of_log(ctx: &Context, node: NodeId, group: GroupId) -> Option<LogId> {
     let reported = ask(&ctx.peer(node)?, &[group], END_DEADLINE).await;
     reported.ok()?.first()?.position.last
 }
 
-/// Answers another node's question how far this one is in some groups.
+/// Handles a peer's `POSITIONS` request.
 ///
 /// # Errors
 /// If the request is malformed, or the groups cannot be read.

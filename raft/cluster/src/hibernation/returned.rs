@@ -1,13 +1,13 @@
-//! What is woken when a node is back.
+//! Catches up hibernating groups when a peer reconnects.
 //!
-//! While a node cannot be reached, the others go on and fall asleep without it. When it is back, two
-//! things must not wait for the next message: its replicas are to hold what they missed, and sockets
-//! on either side of the cut are to get it.
+//! While a node is unreachable, groups commit entries and hibernate without it. After it reconnects, two
+//! things must happen without waiting for the next message: its replicas must receive the missed entries, and
+//! so must the sockets on both sides of the partition.
 //!
-//! So a node asks one that is back how far it is, in the groups that were closed here without it, and in the channels
-//! that this node has sockets for, since it may be this node that was cut off. Neither opens anything for that. Only
-//! where the two differ is the group woken. There is one such task for each other node, and it pauses as long as it
-//! works, so a link that comes and goes makes no storm.
+//! So this node compares log positions with the peer for two sets of groups: those that closed here without
+//! the peer, and those with local subscribers, since this node may have been the isolated one. The comparison
+//! opens no replica, and only groups whose positions differ are woken. One task runs per peer. It pauses
+//! after each pass for as long as the pass took, so a flapping link cannot cause a storm of wake-ups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,33 +28,32 @@ use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::group::storage_error;
 
-/// Groups that are woken at the same time: few, since each competes with what clients ask for.
+/// The maximum number of groups woken concurrently. It is low because they compete with client requests.
 const AT_ONCE_MAX: usize = 8;
-/// How long the other node may take to look up as many groups as one request names.
+/// The timeout for a `POSITIONS` request of the maximum size.
 const POSITIONS_DEADLINE: Duration = Duration::from_secs(10);
-/// Bounds of the pause before the next try, if something could not be asked or woken; it doubles in
-/// between.
+/// Bounds of the exponential backoff after a failed request or wake-up.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 impl Hibernation {
-    /// Remembers that a group was closed here without these nodes.
+    /// Records that a group closed before these peers had caught up.
     pub(super) fn note_missing(self: &Arc<Self>, group: GroupId, nodes: &[NodeId]) {
         for node in nodes {
             self.absences.note(group, *node);
-            // One that came back before this was noted has been asked without it.
+            // If the peer has already reconnected, its catch-up pass missed this group.
             if self.ctx.is_whole(*node) {
                 self.returned(*node);
             }
         }
     }
 
-    /// The number of groups that were closed here without this node, and that it has not caught up with since.
+    /// Returns the number of groups that closed without the peer and that it has not caught up with since.
     pub(crate) fn asleep_without(&self, node: NodeId) -> u64 {
         self.absences.count(node) as u64
     }
 
-    /// A node can be reached again: catches up the groups that hibernated while it was away.
+    /// Starts catching up the groups that hibernated while the peer was unreachable.
     pub(crate) fn returned(self: &Arc<Self>, node: NodeId) {
         if let Some(again) = self.absences.begin(node) {
             let running = Arc::clone(self).welcome(node, again);
@@ -73,7 +72,7 @@ impl Hibernation {
                 all = self.catch_up(node) => all,
             };
             let took = began.elapsed();
-            // One that is down again is asked when it is back.
+            // If the peer is down again, its next reconnect starts a new task.
             if (all || !ctx.is_whole(node)) && self.absences.end(node, &again) {
                 return;
             }
@@ -92,8 +91,8 @@ impl Hibernation {
         }
     }
 
-    /// Asks `node` about everything that it may have missed, or this node, and wakes what differs. False
-    /// if that is to be tried again.
+    /// Compares the positions of all groups in which either node may have missed entries, and wakes those
+    /// that differ. Returns false if a retry is needed.
     async fn catch_up(&self, node: NodeId) -> bool {
         let lagging: Vec<_> = self.absences.take(node).into_iter().collect();
         let mut all = true;
@@ -103,7 +102,7 @@ impl Hibernation {
             let differing = match self.differing(node, some.to_vec()).await {
                 Ok(differing) => differing,
                 Err(error) => {
-                    tracing::debug!(node, %error, "could not ask what a node has missed");
+                    tracing::debug!(node, %error, "failed to compare the positions of hibernating groups with a peer");
                     all = false;
                     for id in some {
                         self.absences.note(*id, node);
@@ -122,7 +121,7 @@ impl Hibernation {
             match groups {
                 Ok(differing) => all &= self.wake(node, differing).await,
                 Err(error) => {
-                    tracing::debug!(node, %error, "could not ask how far a node is");
+                    tracing::debug!(node, %error, "failed to compare the positions of subscribed channels with a peer");
                     all = false;
                 }
             }
@@ -130,7 +129,7 @@ impl Hibernation {
         all
     }
 
-    /// Those of the groups of which both nodes have replicas.
+    /// Returns the groups that have a replica on both this node and the peer.
     async fn held_by_both(
         &self,
         node: NodeId,
@@ -142,7 +141,8 @@ impl Hibernation {
         let look = move || {
             let mut held = Vec::new();
             for group in groups {
-                // A task on this node has found it there before, and nothing is deleted.
+                // A local task has already found this channel in the directory, and channels are never
+                // deleted.
                 let found =
                     directory::channel_of_group(&replica.rows, group.0).map_err(storage_error)?;
                 let is_held = found.is_some_and(|channel| {
@@ -156,7 +156,7 @@ impl Hibernation {
         looked.unwrap_or(Err(ReadError::Stopping))
     }
 
-    /// Those of the groups in which this node and the other do not stand at the same place.
+    /// Returns the groups whose log positions differ between this node and the peer.
     async fn differing(
         &self,
         node: NodeId,
@@ -167,7 +167,7 @@ impl Hibernation {
         }
         let peer = self.ctx.peer(node).ok_or(ReadError::NoLeader)?;
         let theirs = positions::ask(&peer, &groups, POSITIONS_DEADLINE).await?;
-        // After the other's: what came here meanwhile is no reason to wake anything.
+        // Read the local positions last, so that entries received during the request do not cause a wake-up.
         let (groups, ours) = positions::own(&self.ctx, &self.recovery, groups).await?;
         if theirs.len() != ours.len() {
             return Err(ReadError::NoLeader);
@@ -175,21 +175,21 @@ impl Hibernation {
         let both = ours.iter().zip(&theirs);
         let differ = groups.iter().zip(both).filter(|(_, (ours, theirs))| {
             let (ours, theirs) = (ours.position, theirs.position);
-            // An entry that one of them has and the other has not applied, committed or not.
+            // One node has an entry, committed or not, that the other has not applied.
             theirs.last > ours.applied || ours.last > theirs.applied
         });
         Ok(differ.map(|(group, _)| *group).collect())
     }
 
-    /// Wakes groups in which `node` and this one differ. Those that cannot be woken now are noted again;
-    /// false if there are any.
+    /// Wakes groups in which `node` and this node differ. Returns false if any fail to wake, and records
+    /// those for a retry.
     async fn wake(&self, node: NodeId, groups: Vec<GroupId>) -> bool {
         if !groups.is_empty() {
             let groups = groups.len();
             tracing::info!(
                 node,
                 groups,
-                "waking groups in which a returned node differs"
+                "waking groups whose logs differ from those of a reconnected peer"
             );
         }
         let woken = futures_util::stream::iter(groups)
@@ -203,16 +203,16 @@ impl Hibernation {
         failed.is_empty()
     }
 
-    /// Has this node's replica reach what its leader has, and the leader bring all others there that can
-    /// be reached: it does not sleep before.
+    /// Wakes a group, catches up the local replica, and makes the leader catch up all reachable followers
+    /// before the group hibernates again. Returns whether that succeeded.
     async fn is_woken(&self, id: GroupId) -> bool {
         let group = self.groups.get(id);
-        // One that slept knows nothing of where its replicas are.
+        // A group that was hibernating has not loaded its replica list yet.
         group.learn();
         if group.replicas().is_none() {
             return false;
         }
-        // What recovers does so by itself.
+        // A recovering replica catches up by itself.
         if !group.serves_here() {
             return true;
         }

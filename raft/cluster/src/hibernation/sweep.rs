@@ -1,4 +1,4 @@
-//! Looks at all groups that are awake, again and again, and closes those that nobody uses.
+//! The task that periodically scans the open groups and closes the idle ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,17 +32,17 @@ use crate::groups::Groups;
 use crate::groups::registry::Retired;
 use crate::kind;
 
-/// Bounds of the time between two sweeps: a quarter of the idle time in between.
+/// Bounds of the sweep interval, which is otherwise a quarter of the idle time.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = PING_EVERY.saturating_mul(2);
-/// A group that is used more often stays awake, however many are: closing and opening three replicas
-/// costs a few milliseconds of a processor, and three that are awake cost about as much in a second.
+/// The minimum idle time for eviction, however many groups are open. Closing and reopening three replicas
+/// costs a few milliseconds of CPU time, about as much as keeping them open for a second.
 const IDLE_PRESSED: Duration = Duration::from_secs(1);
-/// How long a follower may take to answer in which groups it has caught up.
+/// The timeout for `CAUGHT_UP` and `HIBERNATE` requests.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
-/// Groups that close at the same time.
+/// The maximum number of groups that close concurrently.
 const CLOSINGS_AT_ONCE_MAX: usize = 256;
-/// How long a settled group that openraft runs may be idle, at most.
+/// The maximum idle time of a settled group on full Raft.
 const FULL_RAFT_IDLE_MAX: Duration = Duration::from_millis(250);
 
 /// Runs until the node stops.
@@ -53,7 +53,7 @@ pub(crate) async fn run(hibernation: Arc<Hibernation>) {
         idle: ctx.options.hibernation.idle,
         full_raft: FULL_RAFT_IDLE_MAX,
         idle_pressed: IDLE_PRESSED.min(ctx.options.hibernation.idle),
-        // Heartbeats go by the beat, too, and are up to one late.
+        // Heartbeats are sent on the beat, so they can be up to one beat late.
         silence: (timing.heartbeat.saturating_mul(3) / 2).saturating_add(PING_EVERY),
         leaderless: timing.election_timeout.saturating_mul(2),
     };
@@ -78,7 +78,7 @@ pub(crate) async fn run(hibernation: Arc<Hibernation>) {
     }
 }
 
-/// Groups that were last used before this are to close although they were used lately.
+/// Returns the eviction threshold: groups last used before this time close early.
 fn pressure(groups: &Groups) -> u64 {
     let ctx = &groups.ctx;
     let awake = groups.registry.survey(|group| {
@@ -93,7 +93,7 @@ fn pressure(groups: &Groups) -> u64 {
     pressed_ms(&awake, awake_max, ctx.options.replication)
 }
 
-/// Whether only another node can begin to close the group.
+/// Whether another node leads the group on full Raft, and so decides when it closes.
 fn is_led_elsewhere(ctx: &Context, group: &Group) -> bool {
     let replica = group.open_replica();
     let leader = replica
@@ -108,27 +108,27 @@ struct Sweep<'a> {
     groups: &'a Arc<Groups>,
     rules: &'a Rules,
     now_ms: u64,
-    /// What scheduled messages and jobs go by.
+    /// The cluster's time, to which the due times of scheduled messages and jobs refer.
     wall_ms: u64,
     pressed_ms: u64,
 }
 
-/// A leader's group that closes.
+/// A group that this node leads and is about to close.
 struct Leaving {
     idle: Idle,
     followers: Vec<NodeId>,
 }
 
-/// What a leader's followers have just answered.
+/// The result of polling a group's followers.
 struct CaughtUpFollowers {
-    /// The end of the log that they hold.
+    /// The leader's last log entry at the time of the poll.
     last: LogId,
-    /// Those that do.
+    /// The followers that confirmed that entry.
     nodes: Vec<NodeId>,
 }
 
 impl CaughtUpFollowers {
-    /// The followers that did not answer, and may lack something.
+    /// Returns the followers that did not confirm, and may lack entries.
     fn missing(&self, followers: &[NodeId]) -> Vec<NodeId> {
         let followers = followers.iter().copied();
         followers
@@ -154,12 +154,13 @@ impl Sweep<'_> {
         self.close(&caught_up).await;
     }
 
-    /// `caught_up` is what its followers say, if they were asked.
+    /// Applies the policy to a group. `caught_up` is the result of polling its followers, if they were
+    /// polled.
     fn decision(&self, group: &Group, caught_up: Option<&CaughtUpFollowers>) -> Decision {
         if group.id == DIRECTORY || group.is_recovering() {
             return Decision::Stay;
         }
-        // Both may have been moved on since this sweep began.
+        // The times of last use and last contact may be later than the start of this sweep.
         let since = |ms: u64| Duration::from_millis(self.now_ms.saturating_sub(ms));
         let silent = since(group.contact_ms());
         let role = match group.open_replica() {
@@ -187,8 +188,9 @@ impl Sweep<'_> {
         decide(self.rules, &facts)
     }
 
-    /// Whether there is something to do for the leader before the group would have slept for long. What
-    /// nobody has done for as long as that may wait asleep: its time is in the index.
+    /// Whether this node leads the group, and a job is running or work is due within the idle time. Work that
+    /// is overdue by more than the idle time does not keep the group open, because the due-time index wakes
+    /// it.
     fn is_awaited(&self, group: &Group) -> bool {
         let leading = group
             .open_replica()
@@ -201,8 +203,8 @@ impl Sweep<'_> {
         })
     }
 
-    /// Whether all followers that are up have all of the leader's log. One that was down when they
-    /// were asked is asked, too, once it is up.
+    /// Whether all live followers have the leader's whole log. Returns false if a follower has come back
+    /// since the poll, so that it is polled too.
     fn has_caught_up(&self, leader: &Replica, caught_up: &CaughtUpFollowers) -> bool {
         let followers = self.followers(leader);
         let missing = caught_up.missing(&followers);
@@ -216,7 +218,8 @@ impl Sweep<'_> {
         followers
     }
 
-    /// Closes these groups unless they are in use again, and asks the followers of those led here to hibernate.
+    /// Closes these groups unless they are in use again. For groups led by this node, requests that the
+    /// followers hibernate too.
     async fn close(&self, ids: &[(GroupId, Option<CaughtUpFollowers>)]) {
         for some in ids.chunks(CLOSINGS_AT_ONCE_MAX) {
             let mut leaving = Vec::new();
@@ -255,7 +258,7 @@ impl Sweep<'_> {
         Some((retired, leaving))
     }
 
-    /// `None` unless this node leads the group.
+    /// Returns the group's leader position and followers, or `None` unless this node leads it on full Raft.
     fn leaving(&self, group: &Group) -> Option<Leaving> {
         let replica = group.open_replica()?;
         if replica.consensus.is_on_fast_path() {
@@ -269,13 +272,15 @@ impl Sweep<'_> {
         })
     }
 
-    /// In which of these groups all live followers have caught up. In the other groups the commit index is flushed at
-    /// once. When they were used at the followers is known here from then on, so that a group's last use is that at
-    /// any node, under pressure, too.
+    /// Polls the followers, and returns the groups in which all live followers have caught up. Sends the
+    /// other groups' followers the commit index immediately.
+    ///
+    /// Also records the followers' idle times, so that both the idle timeout and eviction consider a group's
+    /// last use on any node.
     async fn ask(&self, ids: &[GroupId]) -> Vec<(GroupId, Option<CaughtUpFollowers>)> {
         let look = |id: &GroupId| self.groups.registry.look(*id, |group| self.leaving(group));
         let idle: Vec<Leaving> = ids.iter().filter_map(look).flatten().collect();
-        // `None` for one in which a follower is behind.
+        // The value is `None` if a follower is behind.
         let mut by_group: BTreeMap<GroupId, Option<CaughtUpFollowers>> = BTreeMap::new();
         for leaving in &idle {
             let caught_up = CaughtUpFollowers {
@@ -299,7 +304,7 @@ impl Sweep<'_> {
                     (Some(answer), Some(caught_up)) if answer.has_caught_up => {
                         caught_up.nodes.push(node)
                     }
-                    // As one that is gone.
+                    // Treat an unavailable follower as down: it does not keep the group open.
                     _ if !self.ctx.is_whole(node) => {}
                     _ => *caught_up = None,
                 }
@@ -315,7 +320,8 @@ impl Sweep<'_> {
         caught_up
     }
 
-    /// One request to each follower for as many groups as fit; no answer is an empty one.
+    /// Sends each follower `CAUGHT_UP` requests for batches of groups. A failed request yields an empty
+    /// response.
     fn questions(
         &self,
         idle: &[Leaving],
@@ -344,7 +350,7 @@ impl Sweep<'_> {
         questions
     }
 
-    /// Sends the commit index to a group's followers; a follower that is not open opens.
+    /// Sends the commit index to a group's followers. This wakes any follower that has closed.
     async fn remind(&self, id: GroupId) {
         let replica = self.groups.registry.look(id, |group| group.open_replica());
         if let Some(replica) = replica.flatten() {
@@ -358,7 +364,7 @@ impl Sweep<'_> {
                 continue;
             };
             for some in idle.chunks(wire::IDLE_MAX) {
-                // A follower that misses it closes after a silence.
+                // A follower that misses this request closes after it stops receiving heartbeats.
                 drop(peer.call(kind::HIBERNATE, wire::encode(some), ASK_DEADLINE));
             }
         }

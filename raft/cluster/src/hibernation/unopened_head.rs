@@ -1,9 +1,9 @@
-//! Where a sleeping channel ends, found out without waking it on any node.
+//! Reads the head of a hibernating channel without waking it on any node.
 //!
-//! Whatever was acknowledged is in the logs of a majority. So if a majority holds logs that end alike, and
-//! this node, one of them, has applied all of its own, it has everything that was acknowledged before they
-//! were asked: two majorities have a replica in common. One that has lost its disk is no help, since it may
-//! have forgotten what it acknowledged.
+//! Every acknowledged entry is in the logs of a majority, and any two majorities intersect. Suppose that the
+//! logs of a majority end with the same entry, and that this node is part of that majority and has applied
+//! its whole log. Then this node has every entry acknowledged before the check. A replica that lost its disk
+//! does not count, because it may have lost acknowledged entries.
 
 use std::time::Duration;
 
@@ -17,11 +17,12 @@ use super::positions;
 use super::wire::PositionReport;
 use crate::group::Group;
 
-/// How long the others may take: about as long as a node may be silent. The caller wakes the channel if this fails.
+/// The timeout for the peers' responses, close to the failure detection timeout. On failure, the caller wakes
+/// the channel.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// The seq of the channel's last message. `None` if its replica here is open, or the channel must be woken
-/// to find out.
+/// Returns the seq of the channel's last message. Returns `None` if the local replica is open, or if the head
+/// cannot be confirmed without waking the channel.
 pub(crate) async fn of(group: &Group) -> Option<u64> {
     if group.open_replica().is_some() {
         return None;
@@ -33,11 +34,11 @@ pub(crate) async fn of(group: &Group) -> Option<u64> {
     }
     let row = store.state_row(group.id, &channel::head_key());
     let head = channel::head_of(row.ok()?.as_deref()).ok()?;
-    // What it held before it was opened meanwhile may have been replaced, by a snapshot.
+    // If the replica has opened in the meantime, a snapshot may have replaced the state that was read.
     group.open_replica().is_none().then_some(head.seq)
 }
 
-/// Whether the logs of enough other replicas end where this node's does.
+/// Whether a majority of the replicas, including this one, has the same last log entry.
 async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
     let ctx = &group.ctx;
     let Some(voters) = group.replicas() else {

@@ -1,4 +1,4 @@
-//! Groups as nodes name them to each other to put them to sleep and to wake them.
+//! The wire format of the `CAUGHT_UP`, `HIBERNATE` and `POSITIONS` requests.
 
 use accord_consensus::LeaderPosition;
 use accord_storage::GroupId;
@@ -10,17 +10,18 @@ use bincode::Decode;
 use bincode::Encode;
 use bytes::Bytes;
 
-/// Groups in one request.
+/// The maximum number of groups in a `CAUGHT_UP` or `HIBERNATE` request.
 pub(super) const IDLE_MAX: usize = 1_000;
-/// Five numbers of at most nine bytes for each, and the count.
+/// The decoding limit: five integers of at most nine bytes per group, plus the length prefix.
 const BYTES_MAX: usize = IDLE_MAX * 45 + 16;
-/// Groups in one request for how far they are: their records are read one by one, a millisecond for
-/// some tens of them.
+/// The maximum number of groups in a `POSITIONS` request. The receiver reads their records one by one, at a
+/// few tens per millisecond.
 pub(super) const POSITIONS_MAX: usize = 4_096;
-/// A number for each, and four and a byte in the answer, which take 40 bytes in memory: the larger counts.
+/// The decoding limit, set by the response: four integers and a flag per group, which take 40 bytes in
+/// memory.
 const POSITIONS_BYTES_MAX: usize = POSITIONS_MAX * 40 + 16;
 
-/// A group and where its leader stands.
+/// An idle group and its leader's log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Idle {
     pub(super) group: u64,
@@ -61,12 +62,12 @@ pub(super) fn decode(body: &[u8]) -> Result<Vec<Idle>, Malformed> {
     codec::decode::<_, BYTES_MAX>(body)
 }
 
-/// What a follower says of an idle group.
+/// A follower's response for one idle group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct CaughtUp {
-    /// It has all of its leader's log, and has applied it.
+    /// The follower has stored and applied the leader's whole log.
     pub(super) has_caught_up: bool,
-    /// How long nobody has used the group at this node.
+    /// The time since the group was last used on the follower's node.
     pub(super) unused_ms: u64,
 }
 
@@ -87,15 +88,15 @@ pub(super) fn decode_groups(body: &[u8]) -> Result<Vec<GroupId>, Malformed> {
     Ok(groups.into_iter().map(GroupId).collect())
 }
 
-/// What a node says of its replica of a group, open or not.
+/// The log position that a node reports for its replica, open or closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PositionReport {
     pub(crate) position: ReplicaPosition,
-    /// It may have acknowledged more than it knows of (docs/adr/0012).
+    /// The replica lost its disk and may lack entries that it acknowledged (docs/adr/0012).
     pub(crate) is_recovering: bool,
 }
 
-/// [`PositionReport`], with the term and the index, plus one, of two entries, both 0 for none.
+/// The wire form of [`PositionReport`]. A log id is encoded as `(term, index + 1)`, and `None` as `(0, 0)`.
 #[derive(Encode, Decode)]
 struct WirePosition {
     last: (u64, u64),
@@ -133,7 +134,7 @@ pub(super) fn decode_positions(body: &[u8]) -> Result<Vec<PositionReport>, Malfo
     Ok(reported.collect())
 }
 
-/// For the fuzz targets: see [`crate::fuzzing`].
+/// Entry points for the fuzz targets. See [`crate::fuzzing`].
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing {
     use accord_transport::fuzzing::settles;
@@ -160,7 +161,7 @@ pub(crate) mod fuzzing {
         });
     }
 
-    /// One body of each, in the order in which they are above.
+    /// Returns one valid body for each target above, in the same order.
     #[cfg(test)]
     pub(crate) fn seeds() -> [Bytes; 4] {
         let id = |index| LogId { term: 3, index };

@@ -1,4 +1,4 @@
-//! The nodes with a link that goes one way only, as far as this one knows ([`super::one_way`]).
+//! The set of nodes known to have a one-way link ([`super::one_way`]).
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

@@ -1,7 +1,7 @@
-//! Which replica of a group should lead it (docs/adr/0035).
+//! Chooses which replica should lead each group (docs/adr/0035).
 //!
-//! `policy` ranks the replicas, `standings` gathers its input, and `transfer` is the one task that acts on it.
-//! Elections use the same ranking for the order of candidates.
+//! `policy` ranks the replicas, `standings` gathers its input, and `transfer` is the only task that acts on
+//! the ranking. Elections use the same ranking to order their candidates.
 
 pub(crate) mod half_linked;
 pub(crate) mod one_way;

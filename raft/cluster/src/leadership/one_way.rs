@@ -1,8 +1,8 @@
-//! Finds the nodes with a link that goes one way only. They should not lead.
+//! Detects nodes with a one-way link. Such nodes should not lead.
 //!
-//! Two nodes are linked by a connection each way, and one of them may be broken for long: a wrong address, a
-//! firewall. Both nodes are well and serve their clients. But one receives nothing of the groups that the other
-//! leads, and the other has nobody to send its clients' writes to.
+//! Two nodes are linked by one connection in each direction. A wrong address or a firewall can break one
+//! direction for a long time, while both nodes stay healthy and serve clients. One node then receives no
+//! entries from the groups that the other leads, and the other cannot forward its clients' writes.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -17,7 +17,8 @@ use tokio::time::Instant;
 use crate::context::Context;
 
 const LOOK_EVERY: Duration = PING_EVERY.saturating_mul(5);
-/// How long a link may take to go both ways: each node dials again when it sees the other, and says so later.
+/// The time allowed for a link to come up in both directions. Each node redials when it sees the other, and
+/// reports the new connection a little later.
 const MUTUAL_WITHIN: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops.
@@ -38,7 +39,7 @@ pub(crate) async fn run(ctx: Arc<Context>) {
     }
 }
 
-/// All nodes that reach another one which does not reach them, or the other way round.
+/// Returns both ends of every link that works in only one direction.
 fn half_linked(ctx: &Context) -> BTreeSet<NodeId> {
     let Some(links) = ctx.transport() else {
         return BTreeSet::new();
@@ -58,7 +59,8 @@ fn half_linked(ctx: &Context) -> BTreeSet<NodeId> {
     found
 }
 
-/// Whether a node reaches another one, if this one can know. `calls`: it has a connection to this one.
+/// Whether `from` can reach `to`, or `None` if this node does not know. `calls` returns whether a node has an
+/// inbound connection to this node.
 fn sees(view: &View, from: NodeId, to: NodeId, calls: impl Fn(NodeId) -> bool) -> Option<bool> {
     if from == view.node {
         return Some(view.sees(to));

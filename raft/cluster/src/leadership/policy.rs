@@ -1,7 +1,8 @@
-//! Ranks the replicas of a group as leaders: first by handicap, then by the round trip to a quorum. Pure.
+//! Ranks the replicas of a group as leaders: first by handicap, then by round-trip time to a quorum. Pure.
 //!
-//! Leadership moves only to a replica that ranks strictly higher, and by distance only if that is much nearer. So it
-//! never moves between equals, and the spread that placement and elections have made stays.
+//! Leadership moves only to a replica with a milder handicap, or with the same handicap and a much shorter
+//! round trip. It never moves between equals, which preserves the balance that placement and elections have
+//! produced.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,7 +15,7 @@ pub(super) const FAR_MARGIN: Duration = Duration::from_millis(20);
 /// [`FAR_MARGIN`] is the hysteresis.
 const NEAR_MARGIN: Duration = Duration::from_millis(5);
 
-/// A reason why a node should not lead, from the mildest on.
+/// A reason why a node should not lead, ordered from mildest to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Handicap {
     None,
@@ -29,11 +30,12 @@ pub(crate) enum Handicap {
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     pub(crate) handicap: Handicap,
-    /// To the farthest member of its nearest quorum, if that is measured.
+    /// The round-trip time to the farthest member of the candidate's nearest quorum, if measured.
     pub(crate) round_trip: Option<Duration>,
 }
 
-/// The replicas that should lead in the place of `leader`, all equally good. Empty if it should stay.
+/// Returns the equally ranked replicas that should replace `leader`. The list is empty if the leader should
+/// stay.
 pub(crate) fn successors(leader: Candidate, others: &[Candidate]) -> Vec<NodeId> {
     let Some(mildest) = others.iter().map(|it| it.handicap).min() else {
         return Vec::new();
@@ -51,13 +53,14 @@ pub(crate) fn successors(leader: Candidate, others: &[Candidate]) -> Vec<NodeId>
     chosen.map(|it| it.node).collect()
 }
 
-/// Moves the candidates to the end that would have to hand the group over again. Keeps the order of equals.
+/// Sorts candidates by rank, so that those that would have to transfer leadership again come last. The sort
+/// is stable.
 pub(crate) fn sort(candidates: &mut [Candidate]) {
     let nearest = candidates.iter().filter_map(|it| it.round_trip).min();
     candidates.sort_by_key(|it| (it.handicap, is_far(*it, nearest)));
 }
 
-/// The candidates that are as good as the best one.
+/// Returns the candidates that rank as high as the best.
 pub(crate) fn preferred(candidates: &[Candidate]) -> Vec<NodeId> {
     let stays = |it: &&Candidate| successors(**it, candidates).is_empty();
     candidates.iter().filter(stays).map(|it| it.node).collect()
@@ -69,14 +72,14 @@ fn is_far(candidate: Candidate, nearest: Option<Duration>) -> bool {
 }
 
 impl fmt::Display for Handicap {
-    /// The reason for a transfer, as the log gives it.
+    /// Formats the handicap as the reason for a transfer, for the log.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Handicap::None => "it is far from a majority",
             Handicap::WrongClock => "its clock is wrong",
-            Handicap::OneWayLink => "one of its links goes one way only",
+            Handicap::OneWayLink => "one of its links works in only one direction",
             Handicap::Slow => "it is much slower than its peers",
-            Handicap::LowDiskSpace => "its disk is short of space",
+            Handicap::LowDiskSpace => "it is low on disk space",
             Handicap::Draining => "it is stopping",
         })
     }

@@ -1,4 +1,4 @@
-//! Gathers the input of the leadership [`policy`] from what this node knows of the others.
+//! Gathers the input of the leadership [`policy`] from this node's view of the cluster.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::policy::Handicap;
 use crate::context::Context;
 use crate::disk_space;
 
-/// The most severe handicap of a node.
+/// Returns a node's most severe handicap.
 pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Handicap {
     if node == ctx.node() && ctx.is_draining() {
         Handicap::Draining
@@ -29,14 +29,14 @@ pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Handicap {
     }
 }
 
-/// Describes the `available` ones of a group's `voters`, in their order.
+/// Builds a candidate for each `available` voter, in order. `voters` is the group's total number of voters.
 pub(crate) fn candidates(ctx: &Context, available: &[NodeId], voters: usize) -> Vec<Candidate> {
     let is_quick = |node: &&NodeId| ctx.vitals.slowness(**node).is_none();
     let has_quick_quorum = available.iter().filter(is_quick).count() >= quorum(voters);
     let candidate = |&node: &NodeId| Candidate {
         node,
         handicap: match handicap(ctx, node) {
-            // Every commit waits for a slow node then, whoever leads.
+            // Without a quorum of fast nodes, every commit waits for a slow node regardless of the leader.
             Handicap::Slow if !has_quick_quorum => Handicap::None,
             handicap => handicap,
         },
@@ -45,10 +45,10 @@ pub(crate) fn candidates(ctx: &Context, available: &[NodeId], voters: usize) -> 
     available.iter().map(candidate).collect()
 }
 
-/// The nodes that a channel should avoid if it is made now.
+/// Returns the nodes that the placement of a new channel should avoid.
 pub(crate) fn avoided(ctx: &Context) -> Avoided {
     let view = ctx.transport().map(|links| links.alive());
-    // One that only this node has yet to reach is not down.
+    // A node that other peers can reach is not down, even if this node has not connected to it yet.
     let is_seen =
         |node| !ctx.is_up(node) && view.as_ref().is_some_and(|view| view.seen_by(node) > 0);
     let nodes = ctx.nodes().into_iter();

@@ -19,13 +19,14 @@ use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::groups::Groups;
 
-/// How long the same replica is asked to lead, in milliseconds.
+/// The time to wait for one successor before trying the next, in milliseconds.
 const TURN_MS: u64 = 1_000;
-/// Between two scans of the groups that this node leads.
+/// The interval between scans of the groups that this node leads.
 const SCAN_EVERY: Duration = PING_EVERY.saturating_mul(3);
-/// Transfers at the same time: each starts openraft on all replicas of its group.
+/// The maximum number of concurrent transfers. Each starts openraft on all replicas of its group.
 const TRANSFERS_MAX: usize = 16;
-/// The followers of a slow node replace it without its disk and without openraft. It leaves that to them for so long.
+/// The time that a resigned node waits before it transfers leadership itself. Its followers can usually
+/// replace it sooner, without involving its disk or openraft.
 const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops. `clock_stays_wrong` is set once this node's clock has been wrong for some seconds.
@@ -43,7 +44,7 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
             Handicap::WrongClock => clock_stays_wrong.load(Ordering::Relaxed),
             Handicap::Slow => resigned_since.is_none_or(|it| it.elapsed() >= REPLACED_WITHIN),
             Handicap::OneWayLink | Handicap::LowDiskSpace => true,
-            // `Node::drain` does it, within its own time.
+            // `Node::drain` transfers leadership, under its own deadline.
             Handicap::Draining => false,
         };
         if is_due {
@@ -54,12 +55,14 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
     }
 }
 
-/// Asks the best other replica to lead. False if this node does not lead, or should go on.
+/// Starts a leadership transfer to the best other replica. Returns false if this node is not the leader or
+/// should remain the leader.
 pub(crate) async fn hand_over(group: &Group) -> bool {
     ask(group, successors(group)).await
 }
 
-/// Spares a cluster on one site the look at its groups.
+/// Whether any peer is distant enough to justify a transfer. This lets a single-site cluster skip the scan of
+/// its groups.
 fn may_be_far(ctx: &Context) -> bool {
     let distance = |node| ctx.vitals.distance(ctx.node(), node);
     let mut distances = ctx.nodes().into_iter().filter_map(distance);
@@ -68,7 +71,7 @@ fn may_be_far(ctx: &Context) -> bool {
 
 async fn transfer_all(groups: &Groups, reason: Handicap) {
     let mut led = groups.all();
-    // Where nothing can be written any leader will do.
+    // If a group rejects writes anyway, its leader does not matter.
     led.retain(|group| leads(group) && group.admit().is_ok() && !successors(group).is_empty());
     let count = led.len();
     let transfers = stream::iter(led)
@@ -82,12 +85,13 @@ async fn transfer_all(groups: &Groups, reason: Handicap) {
         tracing::info!(
             left,
             groups = count,
-            "others lead now what this node led, since {reason}"
+            "this node transferred leadership because {reason}"
         );
     }
 }
 
-/// True if another replica leads.
+/// Transfers the leadership of one group. Returns true once this node no longer leads it, or has started to
+/// drain.
 async fn transfer(group: GroupHandle) -> bool {
     let Some(replica) = group.open_replica() else {
         return false;
@@ -98,13 +102,13 @@ async fn transfer(group: GroupHandle) -> bool {
     }
     loop {
         let led = async { while leads(&group) && changes.changed().await {} };
-        // Another one is asked then.
+        // On timeout, try another successor.
         let _ = tokio::time::timeout(Duration::from_millis(TURN_MS), led).await;
         if !leads(&group) || group.ctx.is_draining() {
             return true;
         }
-        // After the first request openraft takes no writes of this leader. So all replicas that can take over at once
-        // are asked in turn now, whatever the policy says.
+        // After the first transfer request, openraft rejects writes on this leader. So try every replica
+        // that can take over immediately, in turn, regardless of the policy.
         let (mut others, behind) = (available(&group), replica.consensus.behind());
         others.retain(|node| *node != group.ctx.node());
         if others.iter().any(|node| !behind.contains(node)) {
@@ -116,7 +120,8 @@ async fn transfer(group: GroupHandle) -> bool {
     }
 }
 
-/// Also true for a leader that no quorum has confirmed yet, as when its replica has just fallen back to openraft.
+/// Whether this node leads the group. Includes a leader that no quorum has confirmed yet, as happens just
+/// after a fall-back to full Raft.
 fn leads(group: &Group) -> bool {
     let replica = group.open_replica();
     replica.is_some_and(|replica| replica.consensus.leadership().is_this_node())
@@ -139,7 +144,8 @@ fn successors(group: &Group) -> Vec<NodeId> {
         return Vec::new();
     };
     let leader = others.remove(place);
-    // Writes would wait until such a successor has caught up. That is worth it only if this node cannot go on.
+    // Writes would stall until a lagging successor catches up. Accept that only if this node cannot continue
+    // to lead.
     let behind = replica.consensus.behind();
     let mut current = others.clone();
     current.retain(|it| !behind.contains(&it.node));
@@ -155,7 +161,7 @@ async fn ask(group: &Group, successors: Vec<NodeId>) -> bool {
     let Some(replica) = group.open_replica().filter(|_| leads(group)) else {
         return false;
     };
-    // Spread over the successors, and another one a while later: this one may be unable to lead.
+    // Spread groups over the successors, and rotate over time in case a successor cannot lead.
     let turn = group.id.0.wrapping_add(group.ctx.now_ms() / TURN_MS);
     let index = usize::try_from(turn).unwrap_or(0) % successors.len().max(1);
     let Some(successor) = successors.get(index) else {

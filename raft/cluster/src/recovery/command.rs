@@ -1,4 +1,4 @@
-//! `accord rejoin`: replaces a node's damaged store by an empty one that is marked as such.
+//! `accord rejoin`: replaces a node's damaged store with an empty store that is marked as rejoining.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use accord_transport::NodeId;
 
 use super::state::REJOIN_FACT;
 
-/// Which directory to replace.
+/// The options of `accord rejoin`.
 #[derive(Clone, Debug)]
 pub struct RejoinOptions {
     pub cluster: String,
@@ -19,30 +19,30 @@ pub struct RejoinOptions {
     pub delete: bool,
 }
 
-/// What was done.
+/// The result of `accord rejoin`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejoined {
     pub old: OldData,
-    /// Unix milliseconds; the other nodes accept the new directory because this is higher than what
-    /// they know.
+    /// The creation time of the new store, in Unix milliseconds. Peers accept the store because this is
+    /// higher than the incarnation that they know.
     pub incarnation: u64,
 }
 
-/// What became of the old directory.
+/// The action taken on the old store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OldData {
-    /// There was none.
+    /// No old store existed.
     Nothing,
     MovedTo(PathBuf),
     Deleted,
 }
 
-/// Sets the store aside and makes an empty one that the other nodes will take for this node's.
-/// The node must not run, here or anywhere else.
+/// Moves or deletes the old store, and creates an empty store that peers will accept for this node. The node
+/// must not be running on any machine.
 ///
 /// # Errors
-/// `Locked` while the node runs on this machine, if the store is not this node's, or why the files cannot be
-/// changed. The command can be given again.
+/// `Locked` if the node is running on this machine. Also fails if the store belongs to another node, or on an
+/// I/O error. The command is safe to retry.
 pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
     let incarnation = clock::now_ms();
     let dir = &options.data_dir;

@@ -1,4 +1,4 @@
-//! What a node's data holds, for the operator who is about to give it up.
+//! Lists the channels in a node's data directory, so that an operator can review them before discarding it.
 
 use std::path::Path;
 
@@ -16,20 +16,20 @@ use crate::api::StartError;
 use crate::group::storage_error;
 use crate::witness;
 
-/// A channel of which a node has a copy.
+/// A channel with a replica in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holding {
     pub channel: Uuid,
     pub name: String,
-    /// Seq of the last message that was acknowledged, as far as this copy knows.
+    /// The seq of the last acknowledged message known to this replica.
     pub head: u64,
 }
 
-/// The channels with messages in a node's data directory, the newest `max` of them; `None` for one
-/// without a store. Nothing is changed.
+/// Lists the newest `max` non-empty channels in a data directory, without modifying it. Returns `None` if the
+/// directory contains no store.
 ///
 /// # Errors
-/// If it is damaged, in use, of a newer version, or not this node's.
+/// If the store is damaged, is in use, was written by a newer version, or belongs to another node.
 pub fn holdings(
     dir: &Path,
     cluster: &str,

@@ -1,9 +1,12 @@
-//! Checks the argument of docs/adr/0012 on a small Raft: a few nodes, messages that come late, in
-//! any order or never, nodes that crash and lose what was not on their disks yet, a candidate its own
-//! vote and a leader its last entries, and nodes that lose everything they knew, though never more than
-//! a minority at a time. Random schedules must never lead to two leaders of a term, to a leader that lacks what
-//! was committed, or to two commits at one index. The same schedules without one of the precautions
-//! must: that is how the model shows that it can see.
+//! Checks the safety argument of docs/adr/0012 on a small model of Raft.
+//!
+//! Messages are delayed, reordered and dropped. Nodes crash and lose unsynced state, including a candidate's
+//! own vote and a leader's last entries. Nodes also lose their whole disk, but never more than a minority at
+//! a time.
+//!
+//! No random schedule may produce two leaders in one term, a leader that lacks a committed entry, or two
+//! different commits at one index. With any one safeguard removed, the same schedules must produce a
+//! violation, which shows that the model can detect one.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;

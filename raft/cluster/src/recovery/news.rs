@@ -1,5 +1,5 @@
-//! Notifies the other nodes whether to count on this one. As long as it recovers, they go on in all channels as if it
-//! were gone: what it would refuse holds up nobody.
+//! Notifies peers whether this node is recovering. During its recovery, they treat it as down in all
+//! channels, so that no group waits for requests that it would reject.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use super::state::Recovery;
 use crate::kind;
 use crate::witness::Witness;
 
-/// How long another node may take to answer, and the pause before the next attempt.
+/// The timeout for a report, and the delay before a retry.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Sends the request to one node, until that node has answered or cannot be reached.
+/// Spawns a task that sends this node's recovery status to a peer, retrying until the peer responds or
+/// disconnects.
 pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: NodeId) {
     if recovery.incarnation() == 0 {
         return;
@@ -26,7 +27,7 @@ pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: Nod
     let reporting = async move {
         let ctx = &witness.ctx;
         while let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
-            // Its only source cannot go on without it.
+            // After `accord recover`, the source node needs this node to form a quorum.
             let is_needed = witness.sole_source().is_some();
             let is_out = !is_needed && recovery.is_out();
             let body = Bytes::copy_from_slice(&[u8::from(is_out)]);

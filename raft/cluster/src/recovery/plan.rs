@@ -1,4 +1,4 @@
-//! Finds the channels that lost their majority, and the replica to repair each one from (docs/adr/0028).
+//! Finds the channels that lost their majority, and the replica from which to repair each (docs/adr/0028).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::group::Replica;
 use crate::group::storage_error;
 use crate::hibernation::positions;
 
-/// Groups examined at a time; one request for positions takes no more.
+/// The number of groups examined per page. A page must fit into one `POSITIONS` request.
 const PAGE_GROUPS: usize = 1_000;
-/// How long a node may take to report the positions of a page.
+/// The timeout for a peer to report the positions of one page.
 const PAGE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A channel that lost the majority of its replicas.
@@ -29,7 +29,7 @@ pub struct LostChannel {
     pub channel: Channel,
     /// The node with the most advanced replica.
     pub source: NodeId,
-    /// False if no replica has anything left: the channel will be empty.
+    /// False if no replica has any data, so that the repaired channel will be empty.
     pub has_copy: bool,
 }
 
@@ -41,10 +41,10 @@ struct Standing {
     is_intact: bool,
 }
 
-/// Lists the lost channels in order of creation. `rejoined` are the nodes that have ever replaced a disk.
+/// Lists the lost channels in order of creation. `rejoined` holds the nodes that have ever replaced a disk.
 ///
 /// # Errors
-/// If a node does not answer, or the directory cannot be read.
+/// If a node does not respond, or the directory cannot be read.
 pub(crate) async fn lost_channels(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
@@ -76,7 +76,7 @@ pub(crate) async fn lost_channels(
     Ok(lost)
 }
 
-/// Asks every replica of these channels where it stands, without waking them.
+/// Requests the log position of every replica of these channels, without waking them.
 async fn standings(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
@@ -94,7 +94,9 @@ async fn standings(
             None => positions::own(ctx, recovery, groups.clone()).await?.1,
         };
         if reports.len() != groups.len() {
-            return Err(storage_error(format!("node {node} left out a channel")));
+            return Err(storage_error(format!(
+                "node {node} omitted a channel from its response"
+            )));
         }
         for (group, report) in groups.into_iter().zip(reports) {
             standings.entry(group).or_default().push(Standing {
@@ -109,8 +111,8 @@ async fn standings(
 
 /// Returns the replica to repair from, or `None` if a majority is intact.
 ///
-/// A replica that was still catching up counts too. It may have applied entries that no intact one has, and a log
-/// without them must not overwrite it.
+/// A replica that was still catching up is eligible too. It may have applied entries that no intact replica
+/// has, and a log without those entries must not overwrite it.
 fn source_of(replicas: &[Standing]) -> Option<Standing> {
     let intact = replicas.iter().filter(|replica| replica.is_intact);
     if intact.count() >= quorum(replicas.len()) {

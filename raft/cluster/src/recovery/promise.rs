@@ -1,5 +1,5 @@
-//! What a replica without a memory does before it is opened: it asks all other voters for their terms, and saves
-//! the vote that keeps its forgotten promises.
+//! The first step of recovery, which runs before the replica opens. It requests the terms of all other
+//! voters, and saves a vote that keeps the replica from contradicting its lost votes and acknowledgements.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,15 +19,18 @@ use crate::group::storage_error;
 use crate::kind;
 use crate::witness::Witness;
 
-/// How long another voter may take to report its term, or who leads.
+/// The timeout for a voter to report its term or its leader.
 pub(super) const INQUIRY_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The refusal by which a replica reports its own disk loss. Released programs send the same text, so it is part of
-/// the peer protocol.
+/// The rejection text with which a replica reports its own disk loss. Released versions send the same text,
+/// so it is part of the peer protocol.
 pub(crate) const DISK_LOST: &str = "this node's replica is recovering after a lost disk";
 
+/// Requests the other voters' terms, and durably saves a vote for this node in the highest term.
+///
 /// # Errors
-/// `Recovering` if the answers do not suffice yet, `Stopping`, or `Storage` if the vote cannot be saved.
+/// `Recovering` if the responses are not sufficient yet, `Stopping`, or `Storage` if the vote cannot be
+/// saved.
 pub(crate) async fn promise(
     recovery: &Recovery,
     witness: &Witness,
@@ -39,11 +42,12 @@ pub(crate) async fn promise(
     let is_away = |node: &NodeId| !ctx.is_up(*node);
     let away: Vec<NodeId> = others.iter().copied().filter(is_away).collect();
     if !away.is_empty() {
-        // Being asked opens the group on the others, in vain as long as one of them is missing.
+        // An inquiry opens the group on the peers, which is wasted work while any voter is down.
         return Err(waits(recovery, group, &Undecided::Silent(away)));
     }
     if group.id == DIRECTORY && witness.repairs.are_incomplete() {
-        // Clients find channels once the directory is here, and must then be told the right eras.
+        // Clients can find channels as soon as the directory has recovered, and must then see the correct
+        // eras.
         return Err(ReadError::Recovering);
     }
     let mut inquiry = Inquiry {
@@ -66,7 +70,7 @@ pub(crate) async fn promise(
     };
     let (sender, saved) = tokio::sync::oneshot::channel();
     let done = move |result| {
-        // A receiver that is gone belongs to a node that stops.
+        // The receiver is dropped only when the node stops.
         let _ = sender.send(result);
     };
     stored.save_vote(vote, Box::new(done));
@@ -76,7 +80,7 @@ pub(crate) async fn promise(
     }
 }
 
-/// Runs one round of inquiry.
+/// Runs one round of inquiry, and returns the term to vote in.
 async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, Undecided> {
     let calls = inquiry.others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::TERM, INQUIRY_DEADLINE)?;
@@ -87,20 +91,20 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, Undecided> 
         match answer {
             Ok(body) => match kind::number(&body) {
                 Some(term) => drop(reported.insert(node, Report::Term(term))),
-                None => tracing::warn!(node, "an answer to an inquiry cannot be read"),
+                None => tracing::warn!(node, "received a malformed response to a term request"),
             },
             Err(CallError::Refused(why)) if why == DISK_LOST => {
                 reported.insert(node, Report::DiskLost);
             }
             Err(error) => {
-                tracing::debug!(group = group.id.0, node, %error, "an inquiry was not answered");
+                tracing::debug!(group = group.id.0, node, %error, "a term request failed");
             }
         }
     }
     inquiry.promised_term(|node| reported.get(&node).copied())
 }
 
-/// Logs now and then why a group waits.
+/// Logs, with a rate limit, why a group cannot recover yet. Returns `Recovering`.
 fn waits(recovery: &Recovery, group: &Group, why: &Undecided) -> ReadError {
     match why {
         Undecided::AskAgain(_) => {}
@@ -121,8 +125,8 @@ fn waits(recovery: &Recovery, group: &Group, why: &Undecided) -> ReadError {
     ReadError::Recovering
 }
 
-/// The other replicas that have anything which counts: all, but where an operator has decided that one node's
-/// copy does.
+/// Returns the other replicas whose state matters. That is all of them, or only the source node after `accord
+/// recover`.
 pub(super) fn others(witness: &Witness, group: &Group) -> Vec<NodeId> {
     let source = witness.sole_source();
     let mut others = group.replicas().unwrap_or_default();

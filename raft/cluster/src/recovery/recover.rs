@@ -1,7 +1,7 @@
-//! `accord recover`: one node's copy of the data counts from now on, because the others are lost for good.
+//! `accord recover`: makes one node's data authoritative after the other nodes are permanently lost.
 //!
-//! Nothing is changed but the era ([`crate::witness`]). Nodes of an earlier one are refused; those that rejoin
-//! with an empty disk get everything from this one.
+//! The command only starts a new era ([`crate::witness`]). Nodes of an earlier era are rejected. Nodes that
+//! rejoin with an empty disk copy all data from this node.
 
 use std::path::PathBuf;
 
@@ -21,10 +21,10 @@ use super::state::mark_of;
 use crate::api::StartError;
 use crate::witness;
 
-/// Channels that are named in a plan; the others are counted.
+/// The maximum number of missing channels listed by name. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
-/// Which copy is to count.
+/// The options of `accord recover`.
 #[derive(Clone, Debug)]
 pub struct RecoverOptions {
     pub cluster: String,
@@ -33,21 +33,21 @@ pub struct RecoverOptions {
     pub data_dir: PathBuf,
 }
 
-/// What a node's copy holds.
+/// A summary of the data in a node's store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// Channels that this node has a copy of, and the messages in them.
+    /// The number of channels with a replica on this node. `messages` is their total message count.
     pub channels: u64,
     pub messages: u64,
-    /// When the newest of these messages was written, Unix milliseconds.
+    /// The timestamp of the newest message, in Unix milliseconds.
     pub newest_ms: Option<u64>,
-    /// Channels that only other nodes had: they will be empty.
+    /// The number of channels that only other nodes stored. They will be empty after the recovery.
     pub missing: u64,
-    /// The names of some of them.
+    /// The names of the first few missing channels.
     pub missing_names: Vec<String>,
 }
 
-/// Why a copy cannot be used.
+/// The reason why a store cannot be used for recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error("{0}")]
@@ -56,16 +56,13 @@ pub enum RecoverError {
     Unusable(#[from] StartError),
     #[error("the data could not be read: {0}")]
     Read(String),
-    #[error("there is no cluster's data in {}", .0.display())]
+    #[error("there is no cluster data in {}", .0.display())]
     Nothing(PathBuf),
-    #[error(
-        "this node was getting its own data back from the others and has not got all of it: {0} is no whole \
-         copy"
-    )]
+    #[error("this node had not finished rejoining: its copy of {0} is incomplete")]
     Incomplete(String),
 }
 
-/// One node's store, held so that no process changes it between the look and the decision.
+/// A node's store, locked so that no process can change it between inspection and recovery.
 pub struct Recoverable {
     options: RecoverOptions,
     store: Store,
@@ -73,7 +70,7 @@ pub struct Recoverable {
 }
 
 impl Recoverable {
-    /// Looks at what the copy holds, and changes nothing.
+    /// Opens the store and takes its inventory, without modifying it.
     ///
     /// # Errors
     /// See [`RecoverError`].
@@ -100,13 +97,13 @@ impl Recoverable {
         &self.inventory
     }
 
-    /// Makes this copy the one that counts.
+    /// Makes this store authoritative by starting a new era.
     ///
     /// # Errors
     /// If the store cannot be written.
     pub fn begin(self) -> Result<(), RecoverError> {
         let RecoverOptions { node, others, .. } = &self.options;
-        // It waits for nobody any more.
+        // End any unfinished rejoin: this node no longer waits for its peers.
         let whole = self.store.set_fact(COMPLETE_FACT, &[1]);
         whole.map_err(unreadable)?;
         witness::begin_era(&self.store, *node, others, clock::now_ms()).map_err(unreadable)

@@ -1,51 +1,54 @@
-//! What a replica without a memory may conclude from the other voters' answers. Pure.
+//! Decides what a replica that lost its disk may conclude from the other voters' responses. Pure.
 
 use accord_consensus::quorum;
 use accord_transport::NodeId;
 
-/// How often in a row a recovering replica must reach a confirmed read index.
+/// The number of successive confirmed read indexes that a recovering replica must reach.
 ///
-/// Once is not enough: the leader may still count an acknowledgement that was given before the loss,
-/// and commit with it an entry above the first index. By the time that the first index is applied
-/// here, a leader has found out how short this log is, and counts only what is here; so the second
-/// index covers all that was ever committed with forgotten help.
+/// One is not enough: the leader may still count an acknowledgement from before the disk loss, and use it to
+/// commit an entry above the first index. By the time this replica has applied the first index, the leader
+/// has learned the true length of its log. So the second index covers every entry that was committed with a
+/// lost acknowledgement.
 pub(crate) const CONFIRMATIONS: usize = 2;
 
-/// Another voter's answer to an inquiry.
+/// A voter's response to an inquiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
     Term(u64),
-    /// It lost its disk too, and has not recovered the group.
+    /// The voter also lost its disk, and has not recovered the group.
     DiskLost,
 }
 
-/// Why a round of inquiry gives no term.
+/// The reason why a round of inquiry yields no term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Undecided {
-    /// These voters did not answer.
+    /// These voters did not respond.
     Silent(Vec<NodeId>),
-    /// These voters lost their disks. The terms must be requested again, now that this is known.
+    /// These voters lost their disks. A second round is needed, because only terms reported after a loss are
+    /// safe.
     AskAgain(Vec<NodeId>),
     /// Too few voters are intact. Only an operator can accept the possible loss of data.
     MajorityLost,
 }
 
-/// One round of asking the other voters.
+/// One round of term requests to the other voters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inquiry<'a> {
     pub(crate) others: &'a [NodeId],
     /// The voters that reported a lost disk before this round began.
     pub(crate) known_lost: &'a [NodeId],
-    /// The replica from which an operator has chosen to repair the group. It stands in for a majority.
+    /// The replica that an operator chose as the source for repairing the group. Its term substitutes for
+    /// those of a majority.
     pub(crate) source: Option<NodeId>,
 }
 
 impl Inquiry<'_> {
-    /// Returns the term M up to which the replica must assume that it has voted.
+    /// Returns the highest term M in which the replica must assume that it has voted.
     ///
-    /// Every other voter must answer: only the candidate may know of a forgotten vote, and only the leader of a
-    /// forgotten acknowledgement. A voter that lost its disk is no candidate or leader any more. If it won a term
-    /// before, one of an intact majority voted for it, and reports that term when asked after the loss.
+    /// Every other voter must respond, because a lost vote may be known only to its candidate, and a lost
+    /// acknowledgement only to its leader. A voter that lost its disk is no longer a candidate or leader. If
+    /// it won a term earlier, then a member of the intact majority voted for it, and reports at least that
+    /// term in a round that starts after the loss.
     pub(crate) fn promised_term(
         self,
         reported: impl Fn(NodeId) -> Option<Report>,

@@ -1,5 +1,5 @@
-//! Brings the groups of a rejoining node back, the directory first, then every group that the
-//! directory places here, a few at a time.
+//! The task that recovers the groups of a rejoining node: first the directory, then every channel that the
+//! directory places on this node, a few at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,22 +32,23 @@ use crate::kind;
 use crate::status::StatusAnswer;
 use crate::witness::Witness;
 
-/// Groups that recover at the same time: enough to hide the way to the others, few enough that each
-/// gets its snapshot soon.
+/// The maximum number of groups that recover concurrently: enough to hide network latency, and few enough
+/// that each receives its snapshot soon.
 const GROUPS_AT_ONCE_MAX: usize = 16;
-/// Bounds of how long one try takes at reaching what a leader confirms; it doubles in between. The first one is
-/// short: a leader that has been woken makes contact sooner, and if it was not, another node is to be asked. A
-/// replica with much to fetch gets the time for it.
+/// Bounds of the timeout for one catch-up attempt, which doubles on each retry. The first timeout is short: a
+/// woken leader makes contact sooner than that, and otherwise another node must be tried. Later timeouts
+/// leave time to fetch a large backlog.
 const CATCH_UP_MIN: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
-/// Tries of a group at a time, a dozen seconds; then others that wait go first.
+/// The maximum number of consecutive attempts for one group, about twelve seconds in total. The group then
+/// moves to the back of the queue.
 const TRIES_MAX: usize = 4;
-/// Between two tries at anything that another node must do first.
+/// The delay before retrying a step that depends on another node.
 const TRY_AGAIN: Duration = Duration::from_millis(200);
-/// How often the log says how many groups are left.
+/// The interval between progress logs.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 
-/// Recovers everything; ends early only when the node stops.
+/// Recovers all groups. Returns early if the node stops or its store fails.
 pub(crate) async fn run(groups: Arc<Groups>, recovery: Arc<Recovery>, witness: Arc<Witness>) {
     tracing::warn!(
         incarnation = recovery.incarnation(),
@@ -70,7 +71,7 @@ pub(crate) async fn run(groups: Arc<Groups>, recovery: Arc<Recovery>, witness: A
             );
         }
         Err(ReadError::Stopping) => {}
-        Err(error) => tracing::error!(%error, "the recovery of this node cannot go on"),
+        Err(error) => tracing::error!(%error, "the recovery of this node failed"),
     }
 }
 
@@ -87,7 +88,7 @@ impl Rejoin {
         let recovers = directory.is_recovering();
         let replica = loop {
             match self.catch_up(&directory).await {
-                // Nothing else could be done meanwhile.
+                // Retry indefinitely: no channel can recover before the directory.
                 Err(ReadError::Recovering) => {}
                 other => break other?,
             }
@@ -114,11 +115,12 @@ impl Rejoin {
             }
             match recovering.next().await {
                 None => break,
-                // It waits for a node that may be away for long, and must not keep others from their turn.
+                // The group may be waiting for a node that stays down for long. Requeue it, so that other
+                // groups can proceed.
                 Some((id, Err(ReadError::Recovering))) => {
                     waiting.push_back(id);
                     in_vain += 1;
-                    // Nothing is left but groups that cannot recover for now: no reason to keep out of all others.
+                    // All remaining groups are blocked, so start participating in the recovered groups.
                     if in_vain > waiting.len() + recovering.len() {
                         self.come_back();
                     }
@@ -138,7 +140,7 @@ impl Rejoin {
         Ok(total)
     }
 
-    /// From now on the others count on this node again.
+    /// Notifies the peers that this node participates in channels again.
     fn come_back(&self) {
         if self.recovery.come_back() {
             for node in self.ctx.nodes() {
@@ -147,8 +149,8 @@ impl Rejoin {
         }
     }
 
-    /// The groups of which this node may have forgotten something and has not recovered. Their numbers
-    /// only: there may be any number of them, and few are worked on at a time.
+    /// Lists the local groups that still need recovery. Returns only ids, because the list can be very long
+    /// and few groups are processed at a time.
     async fn groups_here(&self, replica: &Arc<Replica>) -> Result<Vec<GroupId>, ReadError> {
         let (recovery, replica) = (Arc::clone(&self.recovery), Arc::clone(replica));
         let this_node = self.ctx.node();
@@ -172,7 +174,7 @@ impl Rejoin {
         let group = &self.groups.get(id);
         group.learn();
         if self.witness.sole_source().is_some() && others(&self.witness, group).is_empty() {
-            // What was in it is gone, and all its replicas begin anew.
+            // The group's data is lost, and all of its replicas start empty.
             self.note(move |recovery| recovery.mark(id)).await?;
             group.set_recovered();
             return Ok(());
@@ -181,7 +183,8 @@ impl Rejoin {
             // The source needs this node's vote.
             self.come_back();
             if source == self.ctx.node() {
-                // No replica has more than this one has fetched, which may be nothing.
+                // This node is the source: no replica has more than it has already fetched, which may be
+                // nothing.
                 self.note(move |recovery| recovery.mark(id)).await?;
                 group.set_recovered();
                 if let Some(replica) = group.open_replica() {
@@ -197,11 +200,11 @@ impl Rejoin {
         Ok(())
     }
 
-    /// Opens the replica, which inquires first if it must, and has it catch up with a leader.
+    /// Opens the replica, running the inquiry first if needed, and catches it up with a leader.
     ///
     /// # Errors
-    /// `Recovering` if the others do not do their part for now. It can be tried again; what it has promised
-    /// and what it has caught up with stays.
+    /// `Recovering` if the other replicas are not ready. The call can be retried, and keeps the saved vote
+    /// and the fetched entries.
     async fn catch_up(&self, group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
         let replica = match group.open_replica_once().await {
             Ok(replica) => replica,
@@ -245,22 +248,22 @@ impl Rejoin {
         Ok(replica)
     }
 
-    /// Has the leader catch this replica up. Where the group sleeps on the others, or they replicate it on the fast
-    /// path, no leader would do so without a request.
+    /// Asks the leader to catch this replica up. A leader that is hibernating or on the fast path does so
+    /// only on request.
     async fn wake_leader(&self, group: &Group) {
         let mut asked = others(&self.witness, group);
         asked.retain(|node| self.ctx.is_up(*node));
         if let Some(leader) = leader_by(group, &asked).await {
             asked = vec![leader];
         }
-        // If none of them knows of one, all of them see to it that there is one.
+        // If no peer knows a leader, send the request to all of them, so that they elect one.
         for node in asked {
-            // Being asked is what opens it; nobody waits for the answer.
+            // The request itself wakes the group, so the response is ignored.
             drop(group.ask(node, kind::FALL_BACK, INQUIRY_DEADLINE));
         }
     }
 
-    /// Notes something on the disk, which waits for an fsync, so a thread does it.
+    /// Persists recovery progress on a blocking thread, because the write waits for an fsync.
     async fn note(
         &self,
         note: impl FnOnce(&Recovery) -> Result<(), storage::Error> + Send + 'static,
@@ -287,7 +290,7 @@ fn become_ordinary(group: &Group, replica: &Replica) {
     group.look();
 }
 
-/// Which of the others leads, according to the node that knows the latest term.
+/// Returns the peer that leads the group, according to the peer with the highest term.
 async fn leader_by(group: &Group, others: &[NodeId]) -> Option<NodeId> {
     let calls = others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::STATUS, INQUIRY_DEADLINE)?;

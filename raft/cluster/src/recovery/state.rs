@@ -1,4 +1,4 @@
-//! How far a node's recovery is, as its disk says.
+//! The persistent progress of a node's recovery.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -14,30 +14,31 @@ use accord_storage::GroupId;
 use accord_storage::Store;
 use tokio::time::Instant;
 
-/// When the directory was made anew by `accord rejoin`: Unix milliseconds, 8 bytes little-endian.
+/// The time at which `accord rejoin` created the store: Unix milliseconds, 8 bytes little-endian.
 pub(super) const REJOIN_FACT: &str = "rejoin";
-/// Groups from this number on were created after the directory had recovered here.
+/// The lowest id among groups created after the directory recovered on this node. These groups need no
+/// recovery.
 const SPARED_FACT: &str = "rejoin spares groups from";
-/// Every group that this node replicates has recovered.
+/// Set once every group that this node replicates has recovered.
 pub(super) const COMPLETE_FACT: &str = "rejoin complete";
 
-/// What `spared_from` says while the directory has not recovered.
+/// The value of `spared_from` until the directory has recovered.
 const NONE_SPARED: u64 = u64::MAX;
-/// How often the log says what is being waited for, and how long after the first time that it could.
+/// The interval between logs about a blocked recovery, and the delay before the first of them.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 const SAY_AFTER: Duration = Duration::from_secs(1);
 
-/// How far this node's recovery is. A node that never rejoined is through with it from the start.
+/// The progress of this node's recovery. It is complete from the start on a node that never rejoined.
 pub(crate) struct Recovery {
     store: Store,
     incarnation: u64,
     spared_from: AtomicU64,
     complete: AtomicBool,
-    /// What is reported to the other nodes: they go on in all channels as if this node were gone.
+    /// Whether peers should treat this node as down in all channels.
     is_out: AtomicBool,
-    /// Groups that are known to be waiting or under way.
+    /// The number of groups known to be queued or recovering.
     groups_left: AtomicU64,
-    /// When the log says again what is waited for.
+    /// The earliest time for the next log about a blocked recovery.
     say_at: Mutex<Option<Instant>>,
 }
 
@@ -64,7 +65,7 @@ impl Recovery {
         }))
     }
 
-    /// Of this node's storage: 0 if it is the first, else when it was made.
+    /// Returns the store's incarnation: 0 for the node's first store, otherwise the time of the rejoin.
     pub(crate) fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -73,9 +74,8 @@ impl Recovery {
         self.complete.load(Ordering::Acquire)
     }
 
-    /// Whether this node may have forgotten something of the group, unless the group's own mark says
-    /// that it has recovered. A group that was created after the directory had recovered here was
-    /// created after the loss.
+    /// Whether the disk loss may have affected the group, ignoring the group's own recovery mark. A group
+    /// created after the directory recovered on this node postdates the loss, and is unaffected.
     pub(crate) fn concerns(&self, group: GroupId) -> bool {
         let spared_from = self.spared_from();
         !self.is_complete()
@@ -86,18 +86,18 @@ impl Recovery {
             }
     }
 
-    /// Whether a group recovered in an earlier life of this process. If its mark cannot be read it counts
-    /// as recovering, which is safe.
+    /// Whether the group has a durable recovery mark, possibly from before a restart. An unreadable mark
+    /// counts as absent, which is safe.
     pub(crate) fn is_marked(&self, group: GroupId) -> bool {
         self.concerns(group) && matches!(self.store.fact(&mark_of(group)), Ok(Some(_)))
     }
 
-    /// Whether a replica, open or not, has lost its memory and not recovered yet.
+    /// Whether the replica, open or closed, lost its state and has not recovered yet.
     pub(crate) fn may_have_forgotten(&self, group: GroupId) -> bool {
         self.concerns(group) && !self.is_marked(group)
     }
 
-    /// Groups that have not recovered, as far as they are known.
+    /// Returns the number of groups known to need recovery.
     pub(crate) fn groups_left(&self) -> u64 {
         self.groups_left.load(Ordering::Relaxed)
     }
@@ -106,17 +106,18 @@ impl Recovery {
         self.groups_left.store(groups, Ordering::Relaxed);
     }
 
-    /// One more has recovered. So many are left.
+    /// Counts one group as recovered, and returns the number that remain.
     pub(super) fn note_recovered(&self) -> u64 {
         self.groups_left.fetch_sub(1, Ordering::Relaxed) - 1
     }
 
-    /// Groups below this number may have been forgotten.
+    /// Returns the lowest group id that the disk loss cannot have affected.
     pub(super) fn spared_from(&self) -> u64 {
         self.spared_from.load(Ordering::Acquire)
     }
 
-    /// The directory has recovered. Waits for the disk.
+    /// Records that the directory has recovered, and that groups with ids of at least `from` need no
+    /// recovery. Blocks until the fsync completes.
     ///
     /// # Errors
     /// If the store cannot be written.
@@ -126,7 +127,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// A group has recovered. Waits for the disk.
+    /// Marks a group as recovered. Blocks until the fsync completes.
     ///
     /// # Errors
     /// If the store cannot be written.
@@ -134,7 +135,7 @@ impl Recovery {
         self.store.set_fact(&mark_of(group), &[1])
     }
 
-    /// All groups have recovered. Waits for the disk.
+    /// Records that all groups have recovered. Blocks until the fsync completes.
     ///
     /// # Errors
     /// If the store cannot be written.
@@ -144,17 +145,17 @@ impl Recovery {
         Ok(())
     }
 
-    /// Whether the others are to go on without this node.
+    /// Whether peers should treat this node as down in all channels.
     pub(super) fn is_out(&self) -> bool {
         self.is_out.load(Ordering::Acquire)
     }
 
-    /// The others are to count on this node again. True if they were not until now.
+    /// Marks this node as participating in channels again. Returns true if it was excluded until now.
     pub(super) fn come_back(&self) -> bool {
         self.is_out.swap(false, Ordering::AcqRel)
     }
 
-    /// Whether it is time to say again what is waited for: one line for all groups.
+    /// Whether a log about a blocked recovery is due. All groups share this rate limit.
     pub(super) fn may_say(&self) -> bool {
         let mut say_at = lock(&self.say_at);
         let say_at = say_at.get_or_insert_with(|| Instant::now() + SAY_AFTER);
@@ -166,7 +167,7 @@ impl Recovery {
     }
 }
 
-/// Marks a group as recovered.
+/// Returns the name of the fact that marks a group as recovered.
 pub(super) fn mark_of(group: GroupId) -> String {
     format!("rejoin recovered group {group}")
 }

@@ -1,4 +1,4 @@
-//! The latest report of each node, this one included.
+//! Stores the latest vitals report of each node, including this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use super::report::Report;
 use super::report::Slowness;
 
-/// How long a report counts. It outlasts a short loss of the link, which a stuttering node has again and again.
+/// The lifetime of a report. It outlasts the brief disconnects that a frequently paused node suffers.
 const VALID_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Board {
     reports: Mutex<BTreeMap<NodeId, (Instant, Arc<Report>)>>,
-    /// This node has resigned. Its report says so a little later.
+    /// Whether this node has resigned. Its report announces the resignation after a short delay.
     has_resigned: AtomicBool,
 }
 
@@ -39,7 +39,8 @@ impl Board {
         self.of(node)?.slowness
     }
 
-    /// The round trip between two nodes: the lower of their measurements, so that all nodes find the same.
+    /// Returns the round-trip time between two nodes. Uses the lower of their two measurements, so that all
+    /// nodes get the same value.
     pub(crate) fn distance(&self, one: NodeId, other: NodeId) -> Option<Duration> {
         let measured = |from, to| self.of(from)?.link(to)?.distance_us;
         let both = [measured(one, other), measured(other, one)];

@@ -1,4 +1,4 @@
-//! Turns samples of a node's own delays into figures that a single outlier does not move. Pure.
+//! Aggregates samples of this node's delays into values that are robust against outliers. Pure.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,20 +9,21 @@ use tokio::time::Instant;
 use super::report::Delay;
 use super::report::micros;
 
-/// With one sample per beat, about four seconds.
+/// The size of the sample window: about four seconds at one sample per beat.
 const SAMPLES_MAX: usize = 12;
-/// An idle disk gives no samples. Its old ones count for so long.
+/// The maximum age of a sample. Samples need to expire because an idle disk produces no new ones.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The recent samples of one delay.
 pub(super) struct DelayGauge {
     samples: VecDeque<(Instant, Duration)>,
-    /// So many samples must reach a value for it to be typical.
+    /// The typical delay is the `rank`-th highest sample.
     rank: usize,
 }
 
 impl DelayGauge {
-    /// A disk is slow if most of its syncs are: that takes a stall of over two seconds.
+    /// Creates a gauge for fsync latency. A disk counts as slow only if most samples are slow, which takes a
+    /// stall of over two seconds.
     pub(super) fn of_disk() -> DelayGauge {
         DelayGauge {
             samples: VecDeque::new(),
@@ -30,7 +31,8 @@ impl DelayGauge {
         }
     }
 
-    /// A process that is paused half of the time is late for a third of its timers.
+    /// Creates a gauge for process pauses. A process that is paused half of the time misses a third of its
+    /// timers.
     pub(super) fn of_pauses() -> DelayGauge {
         DelayGauge {
             samples: VecDeque::new(),
@@ -60,16 +62,17 @@ impl DelayGauge {
     }
 }
 
-/// Derives samples of the sync time from the store's counters, also while a sync has not returned.
+/// Derives fsync latency samples from the store's counters, even while an fsync is stalled.
 #[derive(Default)]
 pub(super) struct DiskSampler {
     before: WriteProgress,
-    /// Since when writes have waited without one being completed.
+    /// The time since which writes have been pending without any completing.
     stalled_since: Option<Instant>,
 }
 
 impl DiskSampler {
-    /// `None` if the disk has been idle since the last call.
+    /// Returns the mean fsync latency since the last call, or the duration of the current stall. Returns
+    /// `None` if the disk was idle.
     pub(super) fn sample(&mut self, progress: WriteProgress, now: Instant) -> Option<Duration> {
         let before = std::mem::replace(&mut self.before, progress);
         if progress.batches == before.batches && progress.is_busy && before.is_busy {

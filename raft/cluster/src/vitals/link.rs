@@ -1,4 +1,4 @@
-//! The measurements of the link to one other node. Pure: time is an argument.
+//! Measures the link to one peer. Pure: time is an argument.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,16 +9,17 @@ use accord_transport::NodeId;
 use super::report::LinkReport;
 use super::report::micros;
 
-/// The distance is the shortest of so many round trips, and unknown before half of them.
+/// The size of the round-trip window. The distance is the window's minimum, and is unknown until the window
+/// is half full.
 const ROUND_TRIPS: usize = 8;
-/// Above this rate, in bytes per second, a longer round trip may be a queue. It is not taken for distance: a busy
-/// leader would look far, and so would each of its successors.
+/// The rate, in bytes per second, above which a longer round trip may be queueing delay. Such samples are
+/// discarded; otherwise a busy leader would look distant, and so would each of its successors.
 const CALM_RATE_MAX: u64 = 125_000;
-/// A peak rate is reported for so many periods.
+/// The number of periods for which a peak rate is reported.
 const PEAK_PERIODS: usize = 6;
-/// So many periods in a row make a link saturated or busy.
+/// The number of consecutive periods after which a link is reported as saturated or busy.
 const PERSISTENT_PERIODS: u32 = 3;
-/// A round trip above one and a half times the distance, plus this, has waited in a queue.
+/// A round trip indicates queueing if it exceeds one and a half times the distance, plus this margin.
 const QUEUE_DELAY_MIN: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
@@ -33,7 +34,7 @@ pub(super) struct LinkGauge {
 }
 
 impl LinkGauge {
-    /// `reverse_rate`: what the other node sends to this one.
+    /// Records a round-trip sample. `reverse_rate` is the rate at which the peer sends to this node.
     pub(super) fn record_round_trip(&mut self, round_trip: Duration, reverse_rate: u64) {
         self.latest_round_trip = round_trip;
         let is_calm = self.rate.max(reverse_rate) <= CALM_RATE_MAX;
@@ -42,7 +43,7 @@ impl LinkGauge {
         }
     }
 
-    /// Records the use of the link during the last `period`.
+    /// Records the link's load during the last `period`.
     pub(super) fn record_load(&mut self, load: LinkLoad, period: Duration) {
         self.rate = load.sent_bytes * 1_000_000 / u64::from(micros(period).max(1));
         self.load = load;
@@ -62,7 +63,8 @@ impl LinkGauge {
         self.busy_periods = count(self.busy_periods, is_busy);
     }
 
-    /// The size of a probe that can show eight times `rate`. `None` for a saturated link, whose capacity is known.
+    /// Returns the probe size needed to measure a bandwidth of eight times `rate`. Returns `None` for a
+    /// saturated link, whose capacity is already known.
     pub(super) fn probe_bytes(&self, rate: u64) -> Option<usize> {
         let bytes = u128::from(rate) * 8 * self.load.span.as_millis() / 1_000;
         usize::try_from(bytes)

@@ -1,8 +1,9 @@
-//! How fast each node and each link is (docs/adr/0035).
+//! Vitals: measures the speed of each node and each link (docs/adr/0035).
 //!
-//! Every node measures its own disk, pauses and links (`gauges`, `link`), and sends a `report` to all others once a
-//! second (`monitor`). It compares itself with their reports (`verdict`), and says in its own whether it is slow. So
-//! all nodes agree on that. `board` holds the reports for the leadership policy, `problems` and the metrics.
+//! Every node measures its own disk, pauses and links (`gauges`, `link`), and sends a `report` to all peers
+//! once a second (`monitor`). Each node compares itself with its peers' reports (`verdict`) and declares in
+//! its own report whether it is slow, so all nodes agree on which are slow. `board` stores the reports for
+//! the leadership policy, `problems` and the metrics.
 
 pub(crate) mod board;
 mod gauges;

@@ -1,4 +1,4 @@
-//! The task that measures this node, reports to the others, and resigns while this node is slow.
+//! The task that measures this node, reports to its peers, and resigns while this node is slow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,16 +33,17 @@ use crate::kind;
 use crate::readmission;
 use crate::recovery::state::Recovery;
 
-/// Beats between two reports: about a second.
+/// The number of beats between reports: about a second.
 const REPORT_BEATS: u32 = 3;
-/// How long a report or a probe may wait for its link and its answer.
+/// The timeout for a report or a probe, including its time in the send queue.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Between the end of a slow node's proposals and the report of its resignation. Its last entries arrive meanwhile,
-/// so that the followers' logs end alike and they can elect on the fast path.
+/// The delay between a slow node's last proposal and the announcement of its resignation. Its last entries
+/// reach the followers during this time, so their logs match and they can elect a leader on the fast path.
 const RESIGNATION_DELAY: Duration = Duration::from_millis(600);
-/// Re-admissions of resigned nodes at the same time. They take no turns from elections: such a node answers slowly.
+/// The maximum number of concurrent re-admissions of resigned nodes. This limit is separate from that on
+/// elections, because resigned nodes respond slowly.
 const READMISSIONS_MAX: usize = 16;
-/// The flow of probes, which no group has.
+/// The flow id for probes. No group has this id.
 const PROBE_FLOW: u64 = u64::MAX;
 
 struct Monitor {
@@ -72,7 +73,8 @@ pub(crate) async fn run(
 ) {
     let ctx = Arc::clone(&groups.ctx);
     let peers = ctx.peers();
-    // More answers than this between two beats come only after a pause, and say nothing of the distance.
+    // More responses than this arrive within one beat only after a pause, and their round trips are
+    // meaningless.
     let (round_trips, mut answered) = mpsc::channel(2 * peers.len().max(1));
     let mut monitor = Monitor {
         groups,
@@ -149,7 +151,7 @@ impl Monitor {
         }
     }
 
-    /// Updates the verdict. Returns whether the others should get a report at once.
+    /// Updates the verdict, and resigns or resumes accordingly. Returns whether to send a report immediately.
     fn judge(&mut self, ctx: &Context, now: Instant) -> bool {
         let reports: Vec<_> = self
             .peers
@@ -177,8 +179,8 @@ impl Monitor {
         before != (slowness, has_resigned)
     }
 
-    /// Whether every group has a majority that can replace this node. A peer without a report runs an older version,
-    /// which would not.
+    /// Whether every group has a majority that can replace this node as leader. A peer without a report does
+    /// not count: it runs an older version, which ignores resignations.
     fn is_dispensable(&self, ctx: &Context) -> bool {
         let fit_report = |peer: &Peer| {
             let report = ctx.vitals.of(peer.node())?;
@@ -191,7 +193,7 @@ impl Monitor {
         });
         let unfit = 1 + self.peers.len() - fit.len();
         let replicas = ctx.options.replication.min(self.peers.len() + 1);
-        // Channels that were made with fewer replicas may have no majority without this node.
+        // Channels created with fewer replicas may have no majority without this node.
         let are_replicated = |(channels, held)| held >= channels * replicas as u64;
         unfit + quorum(replicas) <= replicas
             && are_linked
@@ -208,12 +210,12 @@ impl Monitor {
             let (node, sent_at, round_trips) =
                 (peer.node(), Instant::now(), self.round_trips.clone());
             let answered = move |answer| {
-                // An older version refuses the request, which takes a round trip too.
+                // An older version rejects the request, which still measures a round trip.
                 if let Ok(_) | Err(CallError::Refused(_)) = answer {
                     let _ = round_trips.try_send((node, sent_at.elapsed()));
                 }
             };
-            // A node that is down gets the next report.
+            // No retry is needed: a peer that is down receives a later report.
             drop(peer.call_then(Traffic::Control, kind::VITALS, &body, DEADLINE, answered));
         }
     }
@@ -235,7 +237,7 @@ impl Monitor {
                 .and_then(|it| it.probe_bytes(rate))
             {
                 let body = [Bytes::from(vec![0; bytes.min(probes::BYTES_MAX)])];
-                // The link measures it; the answer says nothing.
+                // The link measures the throughput, so the response is ignored.
                 drop(peer.call_then(
                     Traffic::Bulk(PROBE_FLOW),
                     kind::PROBE,
@@ -247,8 +249,8 @@ impl Monitor {
         }
     }
 
-    /// Ends resignations whose report has expired, and re-admits resigned nodes to the groups that were elected
-    /// without their votes.
+    /// Clears resignations whose report has expired, and re-admits resigned peers to the groups that elected
+    /// a leader without them.
     fn attend_to_resigned_peers(&mut self, ctx: &Context) {
         let mut resigned = Vec::new();
         for peer in self.peers.iter().filter(|peer| peer.has_resigned()) {

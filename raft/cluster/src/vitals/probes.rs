@@ -1,32 +1,34 @@
 //! Decides when to measure the capacity of this node's links. Pure: time is an argument.
 //!
-//! A node whose links are a bottleneck cannot know whether the links between the others are any better, since those
-//! may be idle. So while any node has a bottleneck, all send a few probes of padding, as catch-up traffic.
+//! A node with congested links cannot know whether the links between its peers are faster, because those may
+//! be idle. So while any node has a bottleneck, all nodes send a few padding probes as catch-up traffic.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Links that carry this much, in bytes per second, are not suspected.
+/// The rate, in bytes per second, at or above which a bottleneck triggers no probes.
 const RATE_MAX: u64 = 12_500_000;
-/// The largest probe.
+/// The maximum size of a probe.
 pub(super) const BYTES_MAX: usize = 4 << 20;
-/// Probes of one round, one in each report period. A busy machine may delay one of them.
+/// The number of probes per round, one per report period. Several are sent because a busy machine may delay
+/// one.
 const PROBES: u32 = 3;
 const ROUND_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Probes {
-    /// When the last round began, and for which rate.
+    /// The start time and the bottleneck rate of the last round.
     round: Option<(Instant, u64)>,
     left: u32,
 }
 
 impl Probes {
-    /// Takes the rates of all bottlenecks. Returns the rate to compare with, if a probe is due.
+    /// Returns the bottleneck rate to probe against, if a probe is due. `rates` holds the rates of all
+    /// bottlenecks.
     pub(super) fn due(&mut self, rates: impl Iterator<Item = u64>, now: Instant) -> Option<u64> {
         if let Some(rate) = rates.filter(|rate| (1..RATE_MAX).contains(rate)).min() {
-            // A rate that has halved may be a link that has just become narrow.
+            // A halved rate may mean that a link has just lost bandwidth, so start a new round early.
             let is_due = |(began, known)| now - began >= ROUND_EVERY || rate < known / 2;
             if self.round.is_none_or(is_due) {
                 (self.round, self.left) = (Some((now, rate)), PROBES);

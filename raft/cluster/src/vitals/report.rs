@@ -1,4 +1,4 @@
-//! The body of a [`VITALS`](crate::kind::VITALS) request. A later layout needs a new kind.
+//! The body of a [`VITALS`](crate::kind::VITALS) request. Changing the layout requires a new request kind.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,47 +13,48 @@ use bytes::Bytes;
 /// One node's measurements of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Report {
-    /// How long an fsync takes.
+    /// The fsync latency.
     pub(crate) disk: Delay,
-    /// How late timers fire: CPU starvation, swapping, or a suspended process.
+    /// The lateness of timers, caused by CPU starvation, swapping or a suspended process.
     pub(crate) pauses: Delay,
     pub(crate) slowness: Option<Slowness>,
-    /// It is slow and has stopped leading: its followers are to replace it.
+    /// The node is slow and has stopped leading, so its followers should replace it.
     pub(crate) has_resigned: bool,
-    /// The groups that it has yet to copy after the loss of its disk.
+    /// The number of groups that the node has yet to recover after a disk loss.
     pub(crate) unrecovered: u64,
-    /// Its links that are up.
+    /// The node's live links.
     pub(crate) links: Vec<LinkReport>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Delay {
-    /// What most of the recent samples exceed, in microseconds.
+    /// The delay that a fixed share of the recent samples reaches, in microseconds.
     pub(crate) typical_us: u32,
-    /// 0 if there is no recent sample.
+    /// The latest sample, or 0 if there is no recent sample.
     pub(crate) latest_us: u32,
 }
 
-/// The link from the reporting node to another one.
+/// The measurements of the link from the reporting node to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct LinkReport {
     pub(crate) node: NodeId,
-    /// The round trip without a queue, in microseconds.
+    /// The round-trip time without queueing delay, in microseconds.
     pub(crate) distance_us: Option<u32>,
-    /// Bytes per second.
+    /// The send rate, in bytes per second.
     pub(crate) rate: u64,
-    /// The highest rate of the last seconds.
+    /// The highest rate in the last few seconds.
     pub(crate) peak_rate: u64,
     pub(crate) queued_bytes: u64,
-    /// It delays what it carries, so it may be a bottleneck.
+    /// The link adds queueing delay, so it may be a bottleneck.
     pub(crate) is_busy: bool,
-    /// Data has waited for this link most of the last seconds.
+    /// The send queue was backlogged for most of the last few seconds.
     pub(crate) is_saturated: bool,
-    /// The groups in which that node lacks entries that the reporting one committed over a second ago.
+    /// The number of groups in which the peer lacks entries that the reporting node committed over a second
+    /// ago.
     pub(crate) groups_behind: u64,
 }
 
-/// The part of a node that is much slower than that of its peers.
+/// The resource in which a node is much slower than its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Slowness {
     Disk,
@@ -67,7 +68,7 @@ impl Report {
     }
 
     /// # Errors
-    /// If the body is no report.
+    /// If the body is malformed.
     pub(crate) fn decode(body: &[u8]) -> Result<Report, Malformed> {
         wire::decode(body)
     }
@@ -87,7 +88,7 @@ impl fmt::Display for Slowness {
     }
 }
 
-/// Saturates at 71 minutes.
+/// Converts a duration to microseconds, saturating at 71 minutes.
 pub(super) fn micros(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! Counts the replicas that lack entries of the groups that this node leads.
+//! Counts the lagging followers in the groups that this node leads.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use crate::group::GroupHandle;
 
 #[derive(Default)]
 pub(super) struct Stragglers {
-    /// The applied index of each group that this node leads, at the last count.
+    /// The applied index of each group that this node leads, at the previous count.
     applied: BTreeMap<GroupId, u64>,
 }
 
 impl Stragglers {
-    /// By node, the open groups in which it still lacks an entry that was applied here at the last count.
+    /// Counts, for each peer, the open groups in which it is detached or lacks an entry that this node had
+    /// applied at the previous count.
     pub(super) fn count(&mut self, open: &[GroupHandle]) -> BTreeMap<NodeId, u64> {
         let mut counts = BTreeMap::new();
         let before = std::mem::take(&mut self.applied);

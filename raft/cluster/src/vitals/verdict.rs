@@ -1,6 +1,6 @@
 //! Decides whether this node is much slower than its peers. Pure: time is an argument.
 //!
-//! Every test is relative to the median peer, so nodes that are equally slow are not slow.
+//! Every threshold is relative to the median peer, so if all nodes are equally slow, none is reported.
 
 use std::time::Duration;
 
@@ -12,39 +12,44 @@ use super::report::LinkReport;
 use super::report::Report;
 use super::report::Slowness;
 
-/// A delay must be so many times that of the peers, plus a margin that no client would mind.
+/// A delay counts as slow if it exceeds the peers' median by this factor, plus a margin too small to matter
+/// to clients.
 const DELAY_FACTOR: u64 = 5;
 const DISK_MARGIN_US: u64 = 20_000;
 const PAUSES_MARGIN_US: u64 = 50_000;
-/// The peers' links must have shown so many times the capacity of this node's.
+/// A node's links count as slow only if its peers' links have at least this many times their capacity.
 const CAPACITY_FACTOR: u64 = 4;
-/// Links are the bottleneck if they never carried so many times their present rate, probes included.
+/// Links count as a bottleneck only if their peak rate, including probes, is at most this many times their
+/// current rate.
 const HEADROOM_FACTOR: u64 = 3;
 
-/// Two report periods: peers that became slow at the same moment have said so by then.
+/// The time for which slowness must persist: two report periods. Peers that slowed down at the same moment
+/// have reported by then.
 const CONFIRMED_AFTER: Duration = Duration::from_secs(2);
-/// How long a verdict outlasts its evidence.
+/// The time for which a node stays marked as slow after the last slow measurement.
 const CLEARED_AFTER: Duration = Duration::from_secs(10);
-/// The same for links, which may show nothing once this node has stopped leading.
+/// The time for which a node stays marked for slow links. It is longer because the links may be idle once the
+/// node stops leading.
 const LINKS_CLEARED_AFTER: Duration = Duration::from_secs(60);
 
-/// The links of one node in one direction, while at least two of them are busy. One alone is the other node's matter.
+/// A node's incoming or outgoing links, when at least two of them are busy. A single busy link is attributed
+/// to the peer.
 pub(super) struct Bottleneck {
-    /// What each of two links carries, in bytes per second.
+    /// The rate of the second-fastest busy link, in bytes per second.
     pub(super) rate: u64,
-    /// The most that any of the links has carried lately.
+    /// The highest recent peak rate among the links.
     capacity: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Verdict {
     suspected_since: Option<Instant>,
-    /// The verdict in force, and its end.
+    /// The current verdict and its expiry time.
     slow: Option<(Slowness, Instant)>,
 }
 
 impl Verdict {
-    /// Takes the latest reports of this node and of its peers, and returns the verdict in force.
+    /// Updates the verdict from the latest reports of this node and its peers, and returns it.
     pub(super) fn update(
         &mut self,
         node: NodeId,
@@ -72,16 +77,16 @@ impl Verdict {
 
 fn suspect(node: NodeId, own: &Report, peers: &[&Report]) -> Option<Slowness> {
     let exceeds = |delay: fn(&Report) -> Delay, margin_us| {
-        // The latest sample too: a peer that has had fewer samples may be just as slow.
+        // Include the latest sample: a peer with fewer samples may be just as slow.
         let worst = |peer: &&Report| delay(peer).typical_us.max(delay(peer).latest_us);
-        // An idle disk has no samples, and is no measure.
+        // Skip idle disks, which have no samples.
         let measured = sorted(peers.iter().map(worst).filter(|us| *us > 0));
         let usual = measured.get(measured.len() / 2).copied();
         usual.is_some_and(|usual| {
             u64::from(delay(own).typical_us) > u64::from(usual) * DELAY_FACTOR + margin_us
         })
     };
-    // Pauses first: they also delay the return of a sync.
+    // Check pauses first, because they also inflate the fsync latency.
     if exceeds(|report| report.pauses, PAUSES_MARGIN_US) {
         Some(Slowness::Pauses)
     } else if exceeds(|report| report.disk, DISK_MARGIN_US) {
@@ -91,7 +96,8 @@ fn suspect(node: NodeId, own: &Report, peers: &[&Report]) -> Option<Slowness> {
     }
 }
 
-/// The bottlenecks of a node: its outgoing links by its `own` report, its incoming ones by the others.
+/// Returns a node's bottlenecks. Uses its `own` report for outgoing links, and the reports of the `others`
+/// for incoming links.
 pub(super) fn bottlenecks(
     node: NodeId,
     own: &Report,

@@ -1,6 +1,8 @@
-//! Names the channels whose histories differ, when a disk that went back is found out too late: after it took part
-//! with a node that could not know (docs/adr/0027). What only one side has must not be overwritten before an operator
-//! has been warned of it.
+//! Finds and logs the channels whose histories have diverged (docs/adr/0027).
+//!
+//! Histories can diverge if a rolled-back disk is detected too late, after it has replicated with a node that
+//! could not detect the rollback. Entries that only one side has must not be overwritten before the operator
+//! has been warned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,20 +28,20 @@ use crate::context::Context;
 use crate::hibernation::positions;
 use crate::kind;
 
-/// Channels in one request: their positions take 100 KiB at most.
+/// The maximum number of channels per request. Their positions take at most 100 KiB.
 const AT_ONCE_MAX: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
-/// How long an answer may take, which reads as many entries.
+/// The timeout for a request. The peer reads one log entry per channel.
 const DEADLINE: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// Channels that are named; the others are counted.
+/// The maximum number of channels listed by name. The rest are only counted.
 const NAMED_MAX: usize = 50;
 
-/// A position in a group's log: its number, the term and the index.
+/// A position in a group's log: group id, term and index.
 type Position = (u64, u64, u64);
 
-/// Compares what this node has applied with what the others hold in its place, and says what differs. A node
-/// that was just started opens no replica before that is done.
+/// Compares this node's applied entries with those of its peers, and logs the diverged channels. A node that
+/// has just started opens no replica until this finishes.
 pub(super) async fn report(witness: Arc<Witness>, gone_back: NodeId) {
     let ctx = &witness.ctx;
     let rows = UnopenedRows::new(ctx.store.clone(), DIRECTORY);
@@ -71,15 +73,16 @@ async fn compare(ctx: &Context, rows: &UnopenedRows, gone_back: NodeId) {
     }
     if count > 0 {
         tracing::error!(
-            "the histories of {count} channels differ between this node and the others, which went on with the \
-             old copy of node {gone_back}'s data: {}. Keep the data directories of all nodes, and choose with \
-             `accord recover` whose copy counts",
+            "the histories of {count} channels differ between this node and the others, which continued with the \
+             old copy of node {gone_back}'s data: {}. Keep the data directories of all nodes, and use \
+             `accord recover` to choose the authoritative copy",
             names.join(", ")
         );
     }
 }
 
-/// Whether there is a link to the node, or will be in a moment: this one may have started just now.
+/// Waits briefly for a link to the peer, since this node may have just started. Returns whether the link is
+/// up.
 async fn is_reached(ctx: &Context, node: NodeId) -> bool {
     let end = Instant::now() + INTRODUCED_WITHIN;
     while !ctx.is_up(node) && Instant::now() < end {
@@ -88,7 +91,8 @@ async fn is_reached(ctx: &Context, node: NodeId) -> bool {
     ctx.is_up(node)
 }
 
-/// Some channels from group `from` on that both this node and `node` hold, and where to go on.
+/// Returns a page of the channels that both this node and `node` replicate, starting at group `from`, and the
+/// start of the next page.
 async fn channels_with(
     ctx: &Context,
     rows: &UnopenedRows,
@@ -117,8 +121,8 @@ fn look(
     Ok((from < end).then_some((channels, group)))
 }
 
-/// Those in which `node` and this one have applied different entries. Of two logs that differ the rest differs too,
-/// so the last entry that both have applied decides.
+/// Returns the channels in which `node` and this node have applied different entries. Logs that diverge never
+/// match again, so comparing the last index that both have applied is enough.
 async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> Vec<&'a Channel> {
     let groups: Vec<GroupId> = channels
         .iter()
@@ -164,13 +168,14 @@ async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> 
     found
 }
 
-/// Whether this node has another entry in this place.
+/// Whether the local log has an entry with a different term at this index.
 fn holds_other(store: &Store, group: GroupId, at: LogId) -> Result<bool, storage::Error> {
     let held = store.term_at(group, at.index)?;
     Ok(held.is_some_and(|held| held != at.term))
 }
 
-/// Answers for each position whether this node holds another entry in its place: a byte, 1 or 0.
+/// Handles a `DIFFERS` request. Returns one byte per position: 1 if the local log has a conflicting entry
+/// there, otherwise 0.
 ///
 /// # Errors
 /// If the request is malformed, or an entry cannot be read.
@@ -184,7 +189,7 @@ pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferError> {
     Ok(answer.into())
 }
 
-/// Why positions could not be compared.
+/// An error in handling a `DIFFERS` request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DifferError {
     #[error("{0}")]

@@ -1,8 +1,7 @@
-//! Eras: which copy of the data a cluster goes by. Pure.
+//! Eras identify the authoritative copy of a cluster's data. Pure.
 //!
-//! A new cluster is in its first era. When an operator has decided that one node's copy counts (`accord recover`), a
-//! new one begins with that node as its source, and a node that belongs to an earlier era has data that may
-//! contradict it.
+//! A new cluster is in its first era. `accord recover` starts a new era, with the node that it ran on as the
+//! source. A node from an earlier era may hold data that conflicts with the source's.
 
 use std::fmt;
 
@@ -11,26 +10,26 @@ use accord_transport::NodeId;
 use bincode::Decode;
 use bincode::Encode;
 
-/// Ordered by when they began.
+/// An era of the cluster. Eras are ordered by start time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Era {
-    /// Unix milliseconds of the recovery; 0 for the first era.
+    /// The time of the recovery in Unix milliseconds, or 0 for the first era.
     pub(crate) since_ms: u64,
-    /// The node whose copy counts; of no meaning in the first era.
+    /// The node with the authoritative copy. Unused in the first era.
     pub(crate) source: NodeId,
 }
 
 impl Era {
-    /// The node from whose copy alone the others are made, if there is one.
+    /// Returns the node from which all other nodes copy their data, or `None` in the first era.
     pub(crate) fn source(self) -> Option<NodeId> {
         (self.since_ms > 0).then_some(self.source)
     }
 }
 
-/// Why a node cannot go on in its era.
+/// The reason why a node cannot continue in its era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outvoted {
-    /// So many nodes are in a later era that the rest is no majority.
+    /// The nodes that are not in a later era no longer form a majority.
     ByLater,
     /// A majority still runs in an earlier era, so the recovery was not needed.
     ByEarlier,
@@ -48,8 +47,8 @@ pub(crate) fn outvoted(ours: Era, claims: &[Era], nodes: usize) -> Option<Outvot
     }
 }
 
-/// Identifies one history of a channel. It changes whenever a recovery may have reused the channel's sequence
-/// numbers, and is equal on all nodes. Its text is opaque and consists of `0-9`, `a-f` and `-`.
+/// Identifies one history of a channel. The value is equal on all nodes, and changes whenever a recovery may
+/// have reused the channel's sequence numbers. Its text form is opaque and consists of `0-9`, `a-f` and `-`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChannelEra {
     cluster: Era,

@@ -1,39 +1,40 @@
-//! The starts of a node on one disk, and whether that disk holds all that others saw of it. Pure.
+//! The history of a node's starts on one disk, used to detect a rollback. Pure.
 //!
-//! A disk cannot detect that it is an older copy of itself: everything in it fits together. But each start adds a
-//! random number to a list on the disk before any other node learns of it, and the others remember the last one, with
-//! the number of the last record that was on the disk by then. A copy from before that start lacks it; a copy from
-//! the middle of it shows that it ended too early; and of two copies that both run, the one that was started last has
-//! a start that the other lacks.
+//! A disk cannot detect that it is an older copy of itself, because the copy is internally consistent. So
+//! each start durably appends a random tag to a list before any peer learns of it. Peers remember the latest
+//! tag and the number of the last synced record. This exposes three cases:
+//! - A copy taken before that start lacks the tag.
+//! - A copy taken during that run has too few records.
+//! - Of two copies that both run, the one started last has a tag that the other lacks.
 
 use bincode::Decode;
 use bincode::Encode;
 
-/// Starts that are listed: 16 KiB, more than anybody misses between two looks at a disk.
+/// The maximum number of starts kept (16 KiB): more than a peer misses between two checks of a disk.
 const STARTS_MAX: usize = 1_000;
 
 /// One start of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Start {
     tag: u64,
-    /// The number of the last record that was found on the disk.
+    /// The number of the last record on the disk at startup.
     found: u64,
 }
 
-/// All starts on one disk, but for the oldest of very many.
+/// The most recent starts on one disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct History {
-    /// How many were left out.
+    /// The number of older starts that were dropped from the list.
     forgotten: u64,
     starts: Vec<Start>,
 }
 
-/// How far a disk was when its node last reported it.
+/// A disk's high-water mark, as last reported by its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Reached {
-    /// How many starts there were before the one that was under way.
+    /// The index of the start during which the mark was reported.
     start: u64,
-    /// The number of the last record that was on the disk.
+    /// The number of the last synced record.
     records: u64,
     tag: u64,
 }
@@ -45,7 +46,7 @@ impl Reached {
 }
 
 impl History {
-    /// Adds a start, which found this many records.
+    /// Appends a start. `found` is the number of records on the disk at startup.
     pub(crate) fn begin(&mut self, tag: u64, found: u64) {
         self.starts.push(Start { tag, found });
         let surplus = self.starts.len().saturating_sub(STARTS_MAX);
@@ -53,7 +54,8 @@ impl History {
         self.forgotten += surplus as u64;
     }
 
-    /// What others are to remember now that so many records are on the disk; `None` before the first start.
+    /// Returns the high-water mark for peers to remember once `records` records are synced. Returns `None`
+    /// before the first start.
     pub(crate) fn reached(&self, records: u64) -> Option<Reached> {
         let start = self.starts.last()?;
         Some(Reached {
@@ -63,12 +65,14 @@ impl History {
         })
     }
 
-    /// Whether a disk with this history holds all that it held when it was `seen`. It cannot go back while its
-    /// node runs, so of the last start only the tag counts: what a node says of itself may arrive later than
-    /// what others say of it.
+    /// Whether a disk with this history contains everything up to the mark `seen`.
+    ///
+    /// For the current start, only the tag is compared. A disk cannot roll back while its node runs, and the
+    /// node's own report may be older than a mark relayed by a peer.
     pub(crate) fn holds(&self, seen: Reached) -> bool {
         let Some(place) = seen.start.checked_sub(self.forgotten) else {
-            // It is not listed any more, but what came next began where it had ended.
+            // The start was dropped from the list. The oldest listed start must have found at least as many
+            // records.
             return self
                 .starts
                 .first()
@@ -109,12 +113,12 @@ pub(super) mod tests {
     #[test]
     fn an_older_copy_does_not() {
         let seen = history(&[(7, 0), (8, 100)]).reached(250).unwrap();
-        // From before the start that was seen, and started again since.
+        // A copy from before the observed start, with and without a later restart.
         assert!(!history(&[(7, 0)]).holds(seen));
         assert!(!history(&[(7, 0), (9, 100)]).holds(seen));
-        // From the middle of it.
+        // A copy taken during the observed run.
         assert!(!history(&[(7, 0), (8, 100), (9, 200)]).holds(seen));
-        // The disk that was copied, once the copy was started and seen.
+        // The original disk, after its copy was started and observed.
         let copy = history(&[(7, 0), (8, 100), (9, 250)]).reached(250).unwrap();
         assert!(!history(&[(7, 0), (8, 100)]).holds(copy));
         assert!(!History::default().holds(seen));
@@ -136,7 +140,7 @@ pub(super) mod tests {
         assert!(!history.holds(further));
     }
 
-    /// A disk, and everything that ever happened to it by names that are used once.
+    /// A model disk that records each event under a unique id.
     #[derive(Clone, Default)]
     struct Disk {
         history: History,
@@ -157,8 +161,8 @@ pub(super) mod tests {
     }
 
     proptest! {
-        /// Exactly the disks that lack something of what was seen are found out, whatever is written,
-        /// started, copied and put back.
+        /// A disk is rejected exactly if it lacks an observed event, for any sequence of writes, starts,
+        /// copies and restores.
         #[test]
         fn what_went_back_is_found_and_nothing_else(acts in prop::collection::vec(0..8_u8, 0..80)) {
             let mut disk = Disk::default();

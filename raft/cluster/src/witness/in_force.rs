@@ -1,4 +1,4 @@
-//! The feature level in force, as this node knows it, and what keeps it from rising.
+//! Tracks the active feature level, and the nodes that prevent raising it.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +16,8 @@ use crate::api::ReadError;
 use crate::api::StartError;
 
 impl Witness {
-    /// The level in force, as far as this node has applied the directory; also right after a start.
+    /// Returns the active feature level from this node's applied directory state. Also valid immediately
+    /// after startup.
     pub(crate) fn level(&self) -> u32 {
         let stored = directory::level(&self.ctx.directory_rows());
         stored.unwrap_or_else(|_| self.level.load(Ordering::Relaxed))
@@ -27,13 +28,13 @@ impl Witness {
         self.look_at_strangers();
     }
 
-    /// Refuses programs of the first level from the moment when they could do harm.
+    /// Starts rejecting level-1 peers once they could do harm: above the first level, or after a recovery.
     pub(super) fn look_at_strangers(&self) {
         let wants = self.level() > FIRST_LEVEL || self.era() != Era::default();
         self.wants_introductions.store(wants, Ordering::Relaxed);
     }
 
-    /// Of the others, those that are down or whose programs do not offer `level`.
+    /// Returns the peers that are down or do not support `level`.
     pub(crate) fn behind(&self, level: u32) -> Vec<NodeId> {
         let met = self.met.borrow();
         let offers = |node: &NodeId| {
@@ -45,7 +46,8 @@ impl Witness {
         behind.copied().collect()
     }
 
-    /// Returns the highest level that all nodes offer, or `None` before all have been met.
+    /// Returns the highest level that all nodes support, or `None` until all peers have introduced
+    /// themselves.
     pub(crate) fn level_offered_by_all(&self) -> Option<u32> {
         let met = self.met.borrow();
         if met.len() < self.others.len() {
@@ -56,7 +58,8 @@ impl Witness {
     }
 }
 
-/// Refuses data of a feature level above this program's, whose commands and rows it would skip or misread.
+/// Rejects a store with a higher feature level than this version supports, because this version would skip or
+/// misread its commands and rows.
 ///
 /// # Errors
 /// `NewerLevel`, or if the store cannot be read.

@@ -1,42 +1,43 @@
-//! Feature levels: what all nodes of a cluster can do. Pure.
+//! Feature levels: the features that all nodes of a cluster support. Pure.
 //!
-//! A replica that does not know a command skips it, and its state differs from then on. So a command, a
-//! row or a request that came later has the level that it came with, and only a node that proposes looks at
-//! the level in force, which the directory holds. It rises when all nodes offer a higher one, and never falls:
-//! from then on a node that does not offer it is refused.
+//! A replica skips a command that it does not know, and its state then diverges. So every command, row and
+//! request added after the first release has a minimum level. The directory stores the active level, and only
+//! the proposing node checks it. The level rises when all nodes support a higher one, and never falls. A node
+//! that does not support the active level is rejected.
 
 use accord_transport::Rejection;
 use bincode::Decode;
 use bincode::Encode;
 
-/// What the program of a node can do, from the lowest level that it still speaks.
+/// The range of feature levels that a node's version supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Levels {
     pub lowest: u32,
     pub highest: u32,
 }
 
-/// Programs from before there were levels; they do not say so.
+/// The levels assumed for versions that predate feature levels and do not report any.
 pub(crate) const FIRST: Levels = Levels {
     lowest: 1,
     highest: 1,
 };
 
-/// This program.
+/// The levels that this version supports.
 ///
-/// 2: nodes report to each other how far their disks are, and the directory has a level. 3: grants and bans.
-/// 4: placement avoids nodes that are down, slow or far.
+/// - Level 2: nodes exchange the high-water marks of their disks, and the directory stores a level.
+/// - Level 3: grants and bans.
+/// - Level 4: placement avoids nodes that are down, slow or distant.
 ///
-/// Some programs of level 3 do not check the stored level at start. So a higher level also raises the disk format,
-/// which they do check (`raft/consensus/src/applier.rs`).
+/// Some level-3 versions do not check the stored level at startup. So a higher level also raises the disk
+/// format version, which they do check (`raft/consensus/src/applier.rs`).
 pub(crate) const OURS: Levels = Levels {
     lowest: 1,
     highest: 4,
 };
 
-/// The level that grants and bans came with.
+/// The level that introduced grants and bans.
 pub(crate) const RULES_LEVEL: u32 = 3;
-/// The level that `CreateChannelAvoiding` came with.
+/// The level that introduced `CreateChannelAvoiding`.
 pub(crate) const PLACEMENT_LEVEL: u32 = 4;
 
 impl Levels {
@@ -45,10 +46,10 @@ impl Levels {
     }
 }
 
-/// Whether a node may take part while `level` is in force.
+/// Checks that a node supports the active `level`.
 ///
 /// # Errors
-/// A sentence for the operators of both nodes.
+/// A message for the operators of both nodes, if it does not.
 pub(crate) fn admit(node: u64, offered: Levels, level: u32) -> Result<(), Rejection> {
     if offered.offers(level) {
         return Ok(());
@@ -61,7 +62,7 @@ pub(crate) fn admit(node: u64, offered: Levels, level: u32) -> Result<(), Reject
     .into())
 }
 
-/// Returns the highest level that all offer.
+/// Returns the highest level that all nodes support.
 pub(crate) fn common(offered: impl IntoIterator<Item = Levels>) -> Option<u32> {
     offered.into_iter().map(|levels| levels.highest).min()
 }

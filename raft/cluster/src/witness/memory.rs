@@ -1,7 +1,8 @@
-//! What a node remembers of another one's disk. Pure.
+//! The high-water marks that this node remembers for a peer's disk. Pure.
 //!
-//! A mark is only given up for a later one when the disk itself has shown that it holds both: what other nodes report
-//! may come from nodes that met an old copy and could not know.
+//! The mark of an earlier start is dropped only after the peer itself has shown that its disk contains both
+//! that mark and the later one. A relayed mark is not enough: it may come from a node that unknowingly
+//! connected to an old copy.
 
 use accord_transport::Disk;
 use bincode::Decode;
@@ -10,8 +11,8 @@ use bincode::Encode;
 use super::history::History;
 use super::history::Reached;
 
-/// Starts that other nodes have reported and the disk has not yet shown: those of a node that cannot be reached from
-/// here and is restarted again and again.
+/// The maximum number of marks per disk. Relayed marks accumulate when a peer restarts repeatedly while this
+/// node cannot reach it.
 const MARKS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -20,18 +21,18 @@ pub(super) struct Memory {
     marks: Vec<Reached>,
 }
 
-/// What was new in a report.
+/// The change that a relayed report caused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum News {
     Nothing,
-    /// The disk has gone on.
+    /// The disk has synced more records.
     Records,
-    /// It was started, or replaced.
+    /// The peer restarted or replaced its disk.
     Start,
 }
 
 impl Memory {
-    /// After the disk itself has shown how far it is.
+    /// Creates a record of a disk with a single high-water mark.
     pub(super) fn new(disk: Disk, reached: Reached) -> Self {
         Self {
             disk,
@@ -43,12 +44,13 @@ impl Memory {
         self.marks.iter().copied()
     }
 
-    /// Whether a disk with this history holds all that is remembered of it. Another disk owes this one nothing.
+    /// Whether a disk with this history contains all remembered marks. A different disk always passes,
+    /// because the marks do not apply to it.
     pub(super) fn admits(&self, disk: Disk, history: &History) -> bool {
         disk != self.disk || self.marks().all(|mark| history.holds(mark))
     }
 
-    /// Merges another node's report.
+    /// Merges a mark reported by another node.
     pub(super) fn merge(&mut self, disk: Disk, reached: Reached) -> News {
         if disk.incarnation > self.disk.incarnation {
             *self = Self::new(disk, reached);

@@ -1,15 +1,16 @@
-//! Nodes are witnesses of each other's disks: a disk that went back to an earlier state is found out, by
-//! the others, before it can do harm (docs/adr/0027).
+//! Nodes act as witnesses of each other's disks, so that a disk that was rolled back to an earlier state is
+//! detected before it can do harm (docs/adr/0027).
 //!
-//! Whenever a link comes up, each end says first what its disk is ([`wire::Introduction`]): all starts on it, how far
-//! it is, and how far it has ever seen those of the others. While nodes run they go on reporting to each other how
-//! far they are. All of it is remembered on the disk, and passed on.
+//! When a link comes up, each end first sends a [`wire::Introduction`]: its disk's start history and
+//! high-water mark, and the marks that it knows for the other disks. Running nodes keep reporting their
+//! marks. Every node persists the marks that it receives, and relays them.
 //!
 //! Invariants:
-//! - No request goes from one node to another before both have judged each other's disk.
-//! - No replica is opened before every node that can be reached has done so ([`Witness::wait_for_introductions`]).
-//! - A new cluster begins only when all nodes of the configuration have said that they are new.
-//! - A node of another era gets no link, but its claim alone stops nobody.
+//! - Two nodes exchange no request until each has validated the other's disk.
+//! - No replica opens until every reachable peer has validated this node's disk
+//!   ([`Witness::wait_for_introductions`]).
+//! - A cluster bootstraps only when all configured nodes have reported that they are new.
+//! - A node from another era gets no link, but its claim alone does not stop any node.
 //!
 //! `history`, `era` and `levels` are pure.
 
@@ -65,69 +66,70 @@ use repairs::Repairs;
 use wire::Introduction;
 use wire::Seen;
 
-/// All starts on this disk.
+/// The start history of this disk.
 const HISTORY_FACT: &str = "starts";
 /// The era that this disk belongs to.
 const ERA_FACT: &str = "era";
-/// Nodes that came back with another disk in this era.
+/// The nodes that replaced their disk in this era.
 const REPLACED_FACT: &str = "nodes replaced in this era";
-/// Why this disk must not be used any more.
+/// The reason why this disk must never be used again.
 const VERDICT_FACT: &str = "disk is out of date";
-/// What a program says to a kind of request that it does not know; those of the first level say it to an
-/// introduction.
+/// The rejection text for an unknown request kind. Level-1 versions respond to an introduction with this
+/// text.
 pub(crate) const NO_SUCH_REQUEST: &str = "this node knows no such request";
-/// Large enough for the longest history.
+/// The decoding limit for a fact, large enough for the longest history.
 const FACT_BYTES_MAX: usize = 64 << 10;
 
-/// How long a node waits for the others' judgement after its start: one that is there answers within
-/// milliseconds, and one that starts together with it within its first dials. A node that restarts while
-/// another one is away for good is late by this much.
+/// The time that a starting node waits for its peers to validate its disk. A running peer responds within
+/// milliseconds, and a peer that is also starting responds within the first few dials. If a peer stays down,
+/// each restart is delayed by this much.
 const INTRODUCED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a node whose disk must not be used still answers what it is.
+/// The time for which a node with a rejected disk keeps responding to introductions before it exits.
 const EXIT_DELAY: Duration = Duration::from_millis(500);
 
-/// What another node said of itself since this one started.
+/// The details from a peer's latest introduction since this node started.
 #[derive(Clone, Copy, Debug)]
 struct Met {
     levels: Levels,
     has_directory: bool,
-    /// This node had another disk before, in the era of the other one.
+    /// This node had a different disk earlier in the peer's era.
     was_here: bool,
 }
 
-/// What replicas wait for before they open.
+/// The conditions that replicas wait for before they open.
 #[derive(Clone, Copy, Debug)]
 struct Gate {
-    /// The others have judged this node's disk, or have had the time to.
+    /// The peers have validated this node's disk, or the wait has timed out.
     has_waited: bool,
-    /// Differences are looked for that an open replica could overwrite.
+    /// A search for diverged histories is running. An open replica could overwrite the diverged entries.
     is_comparing: bool,
 }
 
-/// Why another node's link is refused.
+/// The reason for rejecting a link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Refusal {
-    /// The other one is at fault; both learn it from the same facts.
+    /// The peer is at fault. Both nodes reach that conclusion from the same data.
     Theirs(Rejection),
-    /// So it is, and its disk went back: it may have taken part since.
+    /// The peer's disk was rolled back, and may have participated in replication since.
     OutOfDate(Rejection),
-    /// This node must not go on: it ends itself.
+    /// This node's disk was rolled back, so this node exits.
     Ours(Rejection),
-    /// This node ends because the cluster is in another era. Its disk is sound, so it may start again.
+    /// This node exits because the cluster is in another era. Its disk is intact, so it may restart.
     Outvoted(Rejection),
 }
 
-/// How an introduction arrived.
+/// The kind of connection on which an introduction arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// From the address that the configuration has for the node.
+    /// An outgoing connection to the peer's configured address.
     Dialled,
-    /// From any process that has a copy of the node's data, such as a restore drill.
+    /// An incoming connection, which may come from any process with a copy of the peer's data, such as a
+    /// restore drill.
     Accepted,
 }
 
-/// What this node knows of its own disk and of the others'.
+/// Tracks this node's disk and its peers' disks, and validates each new link against them.
 pub(crate) struct Witness {
     pub(crate) ctx: Arc<Context>,
     recovery: Arc<Recovery>,
@@ -138,33 +140,33 @@ pub(crate) struct Witness {
     /// Whether this store had no directory when it was opened.
     is_new: bool,
     era: Mutex<Era>,
-    /// The eras that other nodes have last claimed at their configured addresses.
+    /// The era that each peer last claimed at its configured address.
     claims: Mutex<BTreeMap<NodeId, Era>>,
-    /// One of them is later than this node's.
+    /// A peer claims a later era than this node's.
     is_superseded: AtomicBool,
     pub(crate) repairs: Repairs,
-    /// Wakes the task that sends repairs to the nodes that lack them.
+    /// Wakes the task that sends repair records to the peers that lack them.
     repairs_changed: Notify,
-    /// The feature level in force, as last read from the directory.
+    /// The active feature level, as last read from the directory.
     level: AtomicU32,
-    /// Programs of the first level are refused: they cannot say what their disk is.
+    /// Whether level-1 peers are rejected. They cannot introduce their disks.
     wants_introductions: AtomicBool,
     seen: Mutex<BTreeMap<NodeId, Memory>>,
     replaced: Mutex<Vec<NodeId>>,
     met: watch::Sender<BTreeMap<NodeId, Met>>,
     gate: watch::Sender<Gate>,
-    /// Held while one node's disk is judged and remembered, which waits for this node's disk: of two copies
-    /// that come at once only one is admitted.
+    /// Held while a peer's disk is validated and recorded, including the fsync. If two copies of a disk
+    /// connect at once, only one is admitted.
     judging: Mutex<()>,
-    /// Something was learned that others may not know.
+    /// This node has learned of a start that its peers may not know about.
     has_news: AtomicBool,
-    /// Histories are compared, or have been, with those of nodes that may have met a disk which went back.
+    /// The search for diverged histories has started. It runs at most once per process.
     has_compared: AtomicBool,
-    /// This node ends, because its own disk must not be used.
+    /// This node is exiting because its disk must not be used.
     is_out_of_date: AtomicBool,
 }
 
-/// Why a store must not be opened as a node's.
+/// The reason why a node cannot start on a store.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BeginError {
     #[error("{0}")]
@@ -174,10 +176,10 @@ pub(crate) enum BeginError {
 }
 
 impl Witness {
-    /// Adds a start to the history of this disk, and waits until it is there.
+    /// Appends a start to this disk's history, and blocks until the fsync completes.
     ///
     /// # Errors
-    /// If others have found the disk out of date before, or it cannot be read or written.
+    /// If the disk was previously found to be out of date, or cannot be read or written.
     pub(crate) fn begin(
         ctx: &Arc<Context>,
         recovery: &Arc<Recovery>,
@@ -241,7 +243,8 @@ impl Witness {
         *lock(&self.era)
     }
 
-    /// Whether a later era has begun, and this node's era has no majority. A rejoin would discard what it acknowledges.
+    /// Whether a later era has begun and this node's era has no majority. Any write that this node
+    /// acknowledged would be discarded when it rejoins.
     pub(crate) fn is_left_behind(&self) -> bool {
         let up = || {
             self.others
@@ -252,22 +255,23 @@ impl Witness {
         self.is_superseded.load(Ordering::Relaxed) && 1 + up() < quorum(1 + self.others.len())
     }
 
-    /// Lists the current disk of this node and of every other node that is known.
+    /// Lists the current disks of this node and of every known peer.
     pub(crate) fn disks(&self) -> Vec<(NodeId, Disk)> {
         let seen = lock(&self.seen);
         let others = seen.iter().map(|(node, memory)| (*node, memory.disk));
         others.chain([(self.node, self.disk)]).collect()
     }
 
-    /// The one node that this one gets everything from, where an operator has decided so: nobody else has
-    /// anything that counts, and this node has never promised anything in this era.
+    /// Returns the source node of `accord recover`, if this node must copy all data from it. That is the case
+    /// if this node had no earlier disk in the current era, and so has no lost votes or acknowledgements.
     pub(crate) fn sole_source(&self) -> Option<NodeId> {
         let source = self.era().source()?;
         let met = self.met.borrow();
         met.get(&source).filter(|met| !met.was_here).map(|_| source)
     }
 
-    /// Resolves when every other node has judged this one's disk, or has had the time to.
+    /// Waits until every peer has validated this node's disk or the wait has timed out, and any search for
+    /// diverged histories has finished.
     pub(crate) async fn wait_for_introductions(&self) {
         let mut gate = self.gate.subscribe();
         // The sender lives as long as `self`.
@@ -276,18 +280,19 @@ impl Witness {
             .await;
     }
 
-    /// Whether this node may take part in beginning a cluster: its store is new, and all others say the
-    /// same of theirs.
+    /// Whether this node may bootstrap a cluster: its store is new, and every peer has reported a new store
+    /// too.
     pub(crate) fn may_bootstrap(&self) -> bool {
         let met = self.met.borrow();
         let is_new = |node| met.get(node).is_some_and(|met| !met.has_directory);
         self.is_new && self.others.iter().all(is_new)
     }
 
-    /// The nodes that a new node has yet to meet before the cluster can begin; none if it waits for nobody.
+    /// Returns the peers that must still connect before the cluster can bootstrap. The list is empty if this
+    /// node is not waiting to bootstrap.
     pub(crate) fn missing_for_bootstrap(&self) -> Vec<NodeId> {
         let met = self.met.borrow();
-        // Where there is a directory already, its leader brings it here.
+        // If a directory already exists, its leader replicates it to this node.
         if !self.is_new || met.values().any(|met| met.has_directory) {
             return Vec::new();
         }
@@ -295,7 +300,7 @@ impl Witness {
         missing.copied().collect()
     }
 
-    /// Whether a node may make requests. One that never introduced itself runs a program of the first level.
+    /// Whether a peer may send requests. A peer that never introduced itself is assumed to be at level 1.
     pub(crate) fn admits(&self, node: NodeId) -> bool {
         !self.wants_introductions.load(Ordering::Relaxed) || self.has_met(node)
     }
@@ -306,13 +311,13 @@ impl Witness {
             .is_some_and(|met| met.levels != levels::FIRST)
     }
 
-    /// What this node says of itself at the beginning of each link.
+    /// Encodes the introduction that this node sends on each new link.
     ///
     /// # Errors
     /// If the store cannot be read.
     pub(crate) fn introduce(&self) -> Result<Vec<u8>, storage::Error> {
         let store = &self.ctx.store;
-        // Before the rest is read: it must not claim more than is remembered later.
+        // Read this first: the count must not claim more than the state that is read below.
         let records = store.records_synced();
         let introduction = Introduction {
             levels: levels::OURS,
@@ -328,11 +333,10 @@ impl Witness {
         Ok(introduction.encode(&self.repairs.ids()))
     }
 
-    /// Judges what another node says of itself. Waits for this node's disk.
+    /// Validates a peer's introduction on an incoming connection. May block on an fsync.
     ///
     /// # Errors
-    /// A sentence, if there is to be no link to it. Where this node's own disk is at fault it ends the
-    /// process.
+    /// The reason for rejecting the link. If this node's own disk is at fault, the process also exits.
     pub(crate) fn meet(self: &Arc<Self>, node: NodeId, said: &[u8]) -> Result<(), Rejection> {
         self.meet_from(Origin::Accepted, node, said)
     }
@@ -369,11 +373,11 @@ impl Witness {
         Ok(())
     }
 
-    /// Takes the answer to this node's introduction: what the other one says of itself, or the refusal of a
-    /// program that knows no introductions.
+    /// Validates the response to this node's introduction. The response is either the peer's introduction, or
+    /// a rejection from a version that does not support introductions.
     ///
     /// # Errors
-    /// As [`Witness::meet`].
+    /// The same as [`Witness::meet`].
     pub(crate) fn answered(
         self: &Arc<Self>,
         node: NodeId,
@@ -390,7 +394,8 @@ impl Witness {
                     node,
                     Met {
                         levels: levels::FIRST,
-                        // If it has one, its leader brings it here, and both begin alike.
+                        // If the peer has a directory, its leader replicates it to this node. Both versions
+                        // bootstrap identically.
                         has_directory: false,
                         was_here: true,
                     },
@@ -401,10 +406,10 @@ impl Witness {
         }
     }
 
-    /// Takes what another node says of all disks.
+    /// Handles a peer's report of the high-water marks of all disks.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If the report is malformed, or shows that this node's disk was rolled back.
     pub(crate) fn receive_report(&self, said: &[u8]) -> Result<(), Rejection> {
         let said = wire::decode_seen(said).map_err(Rejection::of)?;
         let judged = self.learn(&said);
@@ -417,7 +422,7 @@ impl Witness {
         let known = lock(&self.seen).get(&node).cloned();
         let is_whole = |known: &Memory| known.admits(said.disk, &said.history);
         if !known.as_ref().is_none_or(is_whole) {
-            let how = "this node remembers more of it";
+            let how = "this node has seen a later state of it";
             return Err(Refusal::OutOfDate(out_of_date(node, how)));
         }
         self.learn(&said.seen)?;
@@ -434,7 +439,7 @@ impl Witness {
         });
         let seen = Memory::new(said.disk, reached);
         if !is_known {
-            // On the disk before the node can do anything by this link.
+            // Persist the mark before the peer can send any request on this link.
             self.ctx
                 .store
                 .set_fact(&seen_fact(node), &codec::encode(&seen))
@@ -480,9 +485,9 @@ impl Witness {
         }))
     }
 
-    /// Adopts the era that a node claims, or counts the claim and decides whether this node must stop.
+    /// Adopts the era that a peer claims, or counts the claim and decides whether this node must stop.
     fn weigh_claim(&self, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
-        // A node that lost its disk belongs to no era before it has the directory.
+        // A node that lost its disk belongs to no era until it has recovered the directory.
         if said.era > self.era() && self.recovery.concerns(DIRECTORY) {
             self.ctx
                 .store
@@ -491,7 +496,7 @@ impl Witness {
             *lock(&self.era) = said.era;
             self.repairs.forget_all();
             self.look_at_strangers();
-            // The nodes that were met so far are of the old era, and must not replicate to this one.
+            // The peers connected so far belong to the old era, and must not replicate to this node.
             self.met.send_modify(BTreeMap::clear);
             if let Some(links) = self.ctx.transport() {
                 links.reconnect();
@@ -513,13 +518,13 @@ impl Witness {
         }
     }
 
-    /// Remembers what is further than what was known. What it says of this node's own disk must be in it.
+    /// Merges reported high-water marks. Fails if this node's disk does not contain a mark reported for it.
     fn learn(&self, said: &[Seen]) -> Result<(), Refusal> {
         for reported in said {
             if reported.node == self.node {
                 let is_ours = reported.disk == self.disk;
                 if is_ours && !self.history.holds(reported.reached) {
-                    let why = out_of_date(self.node, "the others remember more of it");
+                    let why = out_of_date(self.node, "its peers have seen a later state of it");
                     return Err(Refusal::Ours(why));
                 }
                 continue;
@@ -548,7 +553,8 @@ impl Witness {
             let store = &self.ctx.store;
             store.note_fact(&seen_fact(reported.node), memory);
             if was_disk.is_some_and(|was| was != reported.disk) {
-                // Its old disk is refused from now on, though it was replaced while this node was away.
+                // Reject the peer's old disk from now on, even though this node did not witness the
+                // replacement.
                 store.note_fact(&disk_fact(reported.node), reported.disk.encode());
             }
             if news == News::Start {
@@ -558,7 +564,7 @@ impl Witness {
         Ok(())
     }
 
-    /// Ends the process if this node must not go on.
+    /// Converts a validation result to a rejection, and schedules the process exit if this node must stop.
     fn conclude(&self, judged: Result<(), Refusal>) -> Result<(), Rejection> {
         let (why, is_final) = match judged {
             Ok(()) => return Ok(()),
@@ -572,8 +578,8 @@ impl Witness {
         tracing::error!("{why}. This node stops");
         let store = &self.ctx.store;
         if is_final && let Err(error) = store.set_fact(VERDICT_FACT, why.to_string().as_bytes()) {
-            // The others refuse it as well at its next start.
-            tracing::error!(%error, "that could not be noted on the disk");
+            // Peers will still reject this disk at the next start.
+            tracing::error!(%error, "failed to mark the data directory as out of date");
         }
         self.ctx.stopping.send_replace(true);
         tokio::spawn(end_soon());
@@ -593,7 +599,7 @@ impl Witness {
         }
     }
 
-    /// How far all disks are, as far as this node knows.
+    /// Returns the known high-water marks of all disks, including this node's.
     fn all_seen(&self, records: u64) -> Vec<Seen> {
         let own = self.history.reached(records).map(|reached| Seen {
             node: self.node,
@@ -616,7 +622,7 @@ impl Witness {
     }
 }
 
-/// Begins a new era with the copy of `node` on this store, which no other process uses.
+/// Starts a new era with `node` as its source. No other process may be using the store.
 ///
 /// # Errors
 /// If the store cannot be written.
@@ -637,7 +643,8 @@ pub(crate) fn begin_era(
         since_ms: since_ms.max(previous.since_ms + 1),
         source: node,
     };
-    // Last: what was forgotten before it only asks for more caution.
+    // Write the era last. If the process crashes before that, the deletions above only make the node more
+    // cautious.
     store.set_fact(ERA_FACT, &codec::encode(&era))
 }
 
@@ -645,7 +652,7 @@ fn not_noted(error: storage::Error) -> Refusal {
     Refusal::Theirs(Rejection::of(error))
 }
 
-/// Ends the process when the other nodes have had the time to learn why.
+/// Exits the process after a delay that lets the peers learn the reason.
 async fn end_soon() {
     accord_runtime::pause(EXIT_DELAY).await;
     accord_runtime::end_process(storage::EXIT_CODE_FATAL);
@@ -654,35 +661,35 @@ async fn end_soon() {
 fn out_of_date(node: NodeId, how: &str) -> Rejection {
     Rejection::of(format_args!(
         "the data directory of node {node} is an older copy of itself, or is used by two processes: {how}. \
-         What was acknowledged since could be lost if it took part, so it is refused. If no other copy of it \
-         runs, stop node {node} and run `accord rejoin --config FILE --node {node}`: it gets its data from the \
-         others then"
+         The node is refused because it could lose acknowledged writes. If no other copy is running, stop \
+         node {node} and run `accord rejoin --config FILE --node {node}`. It then copies its data from its \
+         peers"
     ))
 }
 
 fn of_earlier_era(node: NodeId) -> Rejection {
     Rejection::of(format_args!(
-        "the cluster was recovered from another node's copy, and the data of node {node} is from before that: \
-         it is refused. To have it back, stop node {node} and run `accord rejoin --config FILE --node {node}`"
+        "the cluster was recovered from another node's copy, and the data of node {node} predates the recovery: \
+         it is refused. To restore the node, stop node {node} and run `accord rejoin --config FILE --node {node}`"
     ))
 }
 
 fn of_later_era(node: NodeId) -> Rejection {
     Rejection::of(format_args!(
-        "node {node} runs on data from a later `accord recover` than this node's. If that recovery is meant to \
-         count, stop this node and run `accord rejoin` for it; otherwise do so for node {node}"
+        "node {node} runs on data from a later `accord recover` than this node's. To keep that recovery, \
+         stop this node and run `accord rejoin` for it; otherwise do so for node {node}"
     ))
 }
 
 fn needless_recovery(node: NodeId) -> Rejection {
     Rejection::of(format_args!(
         "node {node} runs on data from `accord recover`, but a majority of the configured nodes still runs on the \
-         data from before. To test a backup, give it a configuration with addresses of its own. To make this copy \
-         count, stop the other nodes and run `accord rejoin` for them"
+         data from before. To test a backup, give it a configuration with separate addresses. To make this copy \
+         authoritative, stop the other nodes and run `accord rejoin` for them"
     ))
 }
 
-/// With which disk a node is known.
+/// Returns the name of the fact that stores a peer's disk identity.
 pub(crate) fn disk_fact(node: NodeId) -> String {
     format!("identity of node {node}")
 }

@@ -1,7 +1,8 @@
-//! The record of every `accord recover --channels` in the current era (docs/adr/0028).
+//! The records of every `accord recover --channels` in the current era (docs/adr/0028).
 //!
-//! Every node keeps all records, because they give the repaired channels their eras. A record never changes, so the
-//! nodes only need to send each other the ones that are missing. Each introduction lists those that the sender holds.
+//! Every node stores all records, because they determine the eras of the repaired channels. Records are
+//! immutable, so nodes only exchange the missing ones. Each introduction lists the records that its sender
+//! holds.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -21,13 +22,13 @@ use bytes::Bytes;
 
 use super::era::Era;
 
-/// Channels in one record, which must fit into one fact of the store.
+/// The maximum number of channels per record. A record must fit into one fact in the store.
 pub(crate) const CHANNELS_MAX: usize = 1_000;
-/// Records in one era; an introduction lists them all.
+/// The maximum number of records per era. An introduction lists them all.
 const RECORDS_MAX: usize = 4_096;
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
-/// Unique among repairs, and ordered by time.
+/// The unique id of a repair. Ids are ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct RepairId {
     pub(super) at_ms: u64,
@@ -40,24 +41,25 @@ pub(crate) struct RepairId {
 pub(crate) struct Repair {
     pub(super) id: RepairId,
     pub(super) era: Era,
-    /// The disks at that time. The decision does not cover a later loss.
+    /// The nodes' disks at the time of the decision. The repair does not cover a later disk loss.
     pub(super) disks: Vec<(NodeId, Disk)>,
-    /// Each channel's group, and the node to repair it from.
+    /// The group id and source node of each repaired channel.
     pub(super) sources: Vec<(u64, NodeId)>,
 }
 
 impl Repair {
     /// # Errors
-    /// If the bytes are no record.
+    /// If the record is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Repair, Malformed> {
         codec::decode::<_, RECORD_BYTES_MAX>(bytes)
     }
 }
 
-/// The records on this node, and which ones the other nodes hold.
+/// The repair records on this node, and the ids of those that each peer holds.
 pub(crate) struct Repairs {
     store: Store,
-    /// The number of facts written, of any era. Locked during a write, so that readers do not wait for the disk.
+    /// The number of records stored, in all eras. Writers hold this lock instead of `state`, so that readers
+    /// do not wait for an fsync.
     written: Mutex<u64>,
     state: Mutex<State>,
 }
@@ -67,7 +69,8 @@ struct State {
     records: BTreeMap<RepairId, Repair>,
     /// The latest repair of each channel, and its source.
     latest: BTreeMap<GroupId, (RepairId, NodeId)>,
-    /// Has no entry for a node that has not been met, or whose program knows no repairs.
+    /// The records that each peer holds. Omits peers that have not introduced themselves or do not support
+    /// repairs.
     held_by: BTreeMap<NodeId, BTreeSet<RepairId>>,
 }
 
@@ -93,7 +96,7 @@ impl Repairs {
         })
     }
 
-    /// Stores a record and waits for the disk. Returns the channels whose era it changes.
+    /// Stores a record and blocks until the fsync completes. Returns the channels whose era changed.
     ///
     /// # Errors
     /// If the store cannot be written, or there are too many records.
@@ -118,7 +121,7 @@ impl Repairs {
         *lock(&self.state) = State::default();
     }
 
-    /// Lists the records on this node, oldest first.
+    /// Lists the ids of the records on this node, oldest first.
     pub(super) fn ids(&self) -> Vec<RepairId> {
         lock(&self.state).records.keys().copied().collect()
     }
@@ -127,10 +130,11 @@ impl Repairs {
         lock(&self.state).latest.get(&group).map(|(id, _)| *id)
     }
 
-    /// Returns the source of a channel's latest repair, if `node` may act on it.
+    /// Returns the source of a channel's latest repair, if `node` may carry out the repair.
     ///
-    /// That needs the disks of `node` and of the source to be the recorded ones. It also needs all `others` to hold the
-    /// record: no sequence number is reused while any node still reports the channel's old era.
+    /// Two conditions must hold. First, `node` and the source still have the recorded disks. Second, all
+    /// `others` hold the record, so that no sequence number is reused while a node still reports the
+    /// channel's old era.
     pub(super) fn source(
         &self,
         group: GroupId,
@@ -146,7 +150,7 @@ impl Repairs {
         (is_same(node) && is_same(source) && is_everywhere).then_some(source)
     }
 
-    /// Notes the records that a node lists in its introduction.
+    /// Sets the records that a peer holds, as listed in its introduction.
     pub(super) fn set_held(&self, node: NodeId, ids: Option<Vec<RepairId>>) {
         let held_by = &mut lock(&self.state).held_by;
         match ids {
@@ -155,19 +159,19 @@ impl Repairs {
         };
     }
 
-    /// Notes that a node has stored a record.
+    /// Marks a record as stored by a peer.
     pub(super) fn note_held(&self, node: NodeId, id: RepairId) {
         if let Some(held) = lock(&self.state).held_by.get_mut(&node) {
             held.insert(id);
         }
     }
 
-    /// Whether a node has been met, and its program knows repairs.
+    /// Whether a peer has introduced itself and supports repairs.
     pub(crate) fn are_known_to(&self, node: NodeId) -> bool {
         lock(&self.state).held_by.contains_key(&node)
     }
 
-    /// Returns an encoded record that `node` lacks and can take.
+    /// Returns an encoded record that `node` lacks, if it supports repairs.
     pub(crate) fn missing_on(&self, node: NodeId) -> Option<(RepairId, Bytes)> {
         let state = lock(&self.state);
         let held = state.held_by.get(&node)?;
@@ -175,7 +179,7 @@ impl Repairs {
         Some((repair.id, codec::encode(repair).into()))
     }
 
-    /// Whether another node holds a record that has not arrived here.
+    /// Whether a peer holds a record that this node lacks.
     pub(crate) fn are_incomplete(&self) -> bool {
         let state = lock(&self.state);
         let mut elsewhere = state.held_by.values().flatten();

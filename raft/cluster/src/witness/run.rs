@@ -1,4 +1,4 @@
-//! What a node says of disks while it runs, and when the feature level rises.
+//! The task that reports disk high-water marks to peers and raises the feature level.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,15 +16,15 @@ use super::wire;
 use crate::groups::Groups;
 use crate::kind;
 
-/// How long sending a report may take. Nobody waits for it.
+/// The timeout for sending a report. The response is ignored.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
-/// How often the directory is asked for the level in force.
+/// The interval between reads of the active feature level from the directory.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How long all nodes have to offer a higher level before it comes into force: an upgrade can be taken back
-/// until then.
+/// The time for which all nodes must support a higher level before it is activated. An upgrade can be rolled
+/// back until then.
 const RISES_AFTER: Duration = Duration::from_secs(600);
 
-/// Reports to the other nodes how far this node's disk is whenever it has gone on, until the node stops.
+/// Runs until the node stops. Reports this node's high-water mark to its peers whenever the mark advances.
 pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
     let ctx = &witness.ctx;
     let started = Instant::now();
@@ -46,7 +46,7 @@ pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
         }
         tokio::time::sleep_until(ctx.next_beat(PING_EVERY)).await;
     }
-    // The tasks that wait learn that the node stops.
+    // Release the waiting tasks, so that they notice the shutdown.
     witness.gate.send_modify(|gate| gate.has_waited = true);
 }
 
@@ -55,13 +55,14 @@ fn report(witness: &Witness, records: u64) {
     for node in &witness.others {
         let peer = witness.ctx.peer(*node).filter(|peer| peer.is_up());
         if let Some(peer) = peer.filter(|_| witness.has_met(*node)) {
-            // A lost report is repeated with the next record.
+            // If a report is lost, the next synced record triggers another.
             drop(peer.call(kind::DISKS_SEEN, seen.clone(), REPORT_DEADLINE));
         }
     }
 }
 
-/// Notes the level in force, and has it rise once all nodes have offered a higher one for long enough.
+/// Refreshes the active level, and raises it once all nodes have supported a higher level for long enough.
+/// Returns the pending level and the time since which all nodes have supported it.
 fn look_at_level(
     witness: &Witness,
     groups: &Groups,
@@ -89,7 +90,7 @@ fn look_at_level(
     if leads && since.elapsed() >= RISES_AFTER {
         tracing::info!(
             level = next,
-            "all nodes offer a higher feature level: it comes into force"
+            "all nodes support a higher feature level: activating it"
         );
         raise_level(groups, next);
         return None;
@@ -97,7 +98,7 @@ fn look_at_level(
     Some((next, since))
 }
 
-/// Proposes it; what came of it shows in the next look.
+/// Proposes the new level without waiting for the result. The next check shows whether it was applied.
 fn raise_level(groups: &Groups, level: u32) {
     let command = EncodedCommand::new(&directory::Command::RaiseLevel { level });
     drop(groups.directory().lane().submit(command));

@@ -16,12 +16,12 @@ use super::repairs::Repair;
 use super::repairs::RepairId;
 use crate::kind;
 
-/// How long a node may take to store a record.
+/// The timeout for a peer to store a record.
 const SEND_DEADLINE: Duration = Duration::from_secs(10);
-/// The pause before a node is tried again that was down or did not answer.
+/// The delay before retrying a peer that was down or did not respond.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Sends every node the records that it lacks, one at a time, until this node stops.
+/// Sends each peer the records that it lacks, one at a time, until this node stops.
 pub(crate) async fn run(witness: Arc<Witness>) {
     let (ctx, repairs) = (&witness.ctx, &witness.repairs);
     let mut stopping = ctx.stopping.subscribe();
@@ -55,15 +55,15 @@ impl Witness {
         ChannelEra::new(self.era(), repair.map(|id| (id.at_ms, id.node)))
     }
 
-    /// Returns the node from which this node's lost replica of a channel is to be repaired, if an operator has
-    /// decided so.
+    /// Returns the node from which to repair this node's lost replica of a channel, if an operator has
+    /// requested a repair.
     pub(crate) fn repair_source(&self, group: GroupId) -> Option<NodeId> {
         self.repairs.latest(group)?;
         self.repairs
             .source(group, self.node, &self.others, &self.disks())
     }
 
-    /// Records the decision to repair each group from its source. Waits for the disk.
+    /// Records the decision to repair each group from its source. Blocks until the fsync completes.
     ///
     /// # Errors
     /// If the store cannot be written.
@@ -84,10 +84,10 @@ impl Witness {
         Ok(())
     }
 
-    /// Stores a record that another node has sent. Waits for the disk.
+    /// Stores a record received from a peer. Blocks until the fsync completes.
     ///
     /// # Errors
-    /// If it is malformed or of another era, or the store cannot be written.
+    /// If the record is malformed or belongs to another era, or the store cannot be written.
     pub(crate) fn receive_repair(&self, from: NodeId, bytes: &[u8]) -> Result<(), Rejection> {
         let repair = Repair::decode(bytes).map_err(Rejection::of)?;
         if repair.era != self.era() {
@@ -102,7 +102,7 @@ impl Witness {
         if !changed.is_empty() {
             tracing::warn!(
                 channels = changed.len(),
-                "an operator repairs channels that lost their majority: their eras change"
+                "repairing channels that lost their majority, as requested by an operator: their eras change"
             );
         }
         for group in changed {

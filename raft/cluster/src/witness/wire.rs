@@ -1,4 +1,4 @@
-//! What nodes report to each other of themselves and of others' disks, as bytes.
+//! The wire format of introductions and disk reports.
 
 use accord_transport::Disk;
 use accord_transport::NodeId;
@@ -13,10 +13,10 @@ use super::history::Reached;
 use super::levels::Levels;
 use super::repairs::RepairId;
 
-/// Large enough for the longest history and for what is remembered of as many nodes as a cluster can have.
+/// The decoding limit, large enough for the longest history and the marks of the largest possible cluster.
 const BYTES_MAX: usize = 256 << 10;
 
-/// How far a node's disk was at the latest report.
+/// A reported high-water mark of one node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Seen {
     pub(super) node: NodeId,
@@ -24,33 +24,34 @@ pub(super) struct Seen {
     pub(super) reached: Reached,
 }
 
-/// What each end of a new link says before it is used. Later programs may add to its end.
+/// The handshake message that each end sends on a new link. Later versions may append fields.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Introduction {
     pub(super) levels: Levels,
-    /// The feature level that the sender's directory has in force.
+    /// The active feature level in the sender's directory.
     pub(super) level: u32,
     pub(super) era: Era,
-    /// Whether the sender has a copy of the directory, be it old or new.
+    /// Whether the sender has a replica of the directory, current or stale.
     pub(super) has_directory: bool,
     pub(super) disk: Disk,
     pub(super) history: History,
     pub(super) records: u64,
     pub(super) seen: Vec<Seen>,
-    /// Nodes that came back with another disk since the sender's era began.
+    /// The nodes that have replaced their disk since the sender's era began.
     pub(super) replaced: Vec<NodeId>,
 }
 
 impl Introduction {
-    /// Encodes it, followed by the channel repairs that the sender holds.
+    /// Encodes the introduction, followed by the ids of the sender's channel repairs.
     pub(super) fn encode(&self, repairs: &[RepairId]) -> Vec<u8> {
         codec::encode(&(self, repairs))
     }
 
-    /// Decodes it, and the sender's channel repairs unless its program knows none.
+    /// Decodes an introduction and the ids of the sender's channel repairs. The ids are `None` if the sender
+    /// does not support repairs.
     ///
     /// # Errors
-    /// If the bytes do not begin with one.
+    /// If the bytes do not start with a valid introduction.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Introduction, Option<Vec<RepairId>>), Malformed> {
         match codec::decode_beginning::<_, BYTES_MAX>(bytes) {
             Ok((introduction, repairs)) => Ok((introduction, Some(repairs))),
@@ -64,7 +65,7 @@ pub(super) fn encode_seen(seen: &[Seen]) -> Vec<u8> {
 }
 
 /// # Errors
-/// If the bytes are no such list.
+/// If the bytes are malformed.
 pub(super) fn decode_seen(bytes: &[u8]) -> Result<Vec<Seen>, Malformed> {
     codec::decode::<_, BYTES_MAX>(bytes)
 }
