@@ -169,7 +169,7 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
 /// Logs the accuracy of a node's clock. `others` is the number of known peer clocks.
 fn log_accuracy(node: NodeId, accuracy: Accuracy, ahead_s: f64, others: usize) {
     if accuracy == Accuracy::Right {
-        tracing::info!("the clock of node {node} is correct again");
+        tracing::info!("the clock of node {node} is right again");
         return;
     }
     let direction = if ahead_s < 0.0 { "behind" } else { "ahead of" };
