@@ -62,8 +62,8 @@ pub(crate) async fn run(groups: Arc<Groups>) {
         let next = match table.next_ms() {
             _ if !read_all => Instant::now(),
             Some(next_ms) if !is_full => {
-                let left = Duration::from_millis(next_ms.saturating_sub(now_ms));
-                (Instant::now() + left).min(latest)
+                let remaining = Duration::from_millis(next_ms.saturating_sub(now_ms));
+                (Instant::now() + remaining).min(latest)
             }
             _ => latest,
         };

@@ -50,7 +50,7 @@ pub(crate) enum Role {
     /// This node follows a live leader on full Raft. `silent` is the time since the leader's last request.
     Follower { silent: Duration },
     /// The replica is on the fast path, so only actual use wakes it. `is_idle`: no operation is in flight,
-    /// and every attached follower knows the commit index.
+    /// and all entries known to be committed are applied.
     FastPath { is_idle: bool },
     /// No leader is known, or the last leader is down. `silent` is the time since that leader's last request,
     /// or since the group woke.
@@ -60,7 +60,7 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Stay,
-    /// Check whether the followers have caught up.
+    /// The leader must first check whether its followers have caught up.
     Ask,
     Close,
 }

@@ -27,7 +27,7 @@ pub(crate) async fn own(
     groups: Vec<GroupId>,
 ) -> Result<(Vec<GroupId>, Vec<PositionReport>), ReadError> {
     let (ctx, recovery) = (Arc::clone(ctx), Arc::clone(recovery));
-    let look = move || {
+    let read = move || {
         let reported = groups.iter().map(|group| {
             // Read the flag first, so that a replica reported as recovered has its position from after the
             // recovery.
@@ -41,8 +41,8 @@ pub(crate) async fn own(
         let reported: Result<Vec<_>, ReadError> = reported.collect();
         Ok((groups, reported?))
     };
-    let looked = accord_runtime::blocking(look).await;
-    looked.unwrap_or(Err(ReadError::Stopping))
+    let result = accord_runtime::blocking(read).await;
+    result.unwrap_or(Err(ReadError::Stopping))
 }
 
 /// Requests a peer's log positions, and returns them in the order of `groups`.

@@ -138,7 +138,7 @@ impl Hibernation {
         let replica = self.groups.directory().open_replica();
         let replica = replica.ok_or(ReadError::NoLeader)?;
         let this_node = self.ctx.node();
-        let look = move || {
+        let scan = move || {
             let mut held = Vec::new();
             for group in groups {
                 // A local task has already found this channel in the directory, and channels are never
@@ -152,8 +152,8 @@ impl Hibernation {
             }
             Ok(held)
         };
-        let looked = accord_runtime::blocking(look).await;
-        looked.unwrap_or(Err(ReadError::Stopping))
+        let scanned = accord_runtime::blocking(scan).await;
+        scanned.unwrap_or(Err(ReadError::Stopping))
     }
 
     /// Returns the groups whose log positions differ between this node and the peer.

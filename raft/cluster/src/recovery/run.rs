@@ -45,7 +45,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 const TRIES_MAX: usize = 4;
 /// The delay before retrying a step that depends on another node.
 const TRY_AGAIN: Duration = Duration::from_millis(200);
-/// The interval between progress logs.
+/// The interval between progress messages in the log.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 
 /// Recovers all groups. Returns early if the node stops or its store fails.
@@ -154,7 +154,7 @@ impl Rejoin {
     async fn groups_here(&self, replica: &Arc<Replica>) -> Result<Vec<GroupId>, ReadError> {
         let (recovery, replica) = (Arc::clone(&self.recovery), Arc::clone(replica));
         let this_node = self.ctx.node();
-        let look = move || {
+        let scan = move || {
             let mut here = Vec::new();
             for id in 1..recovery.spared_from() {
                 let found =
@@ -166,8 +166,8 @@ impl Rejoin {
             }
             Ok(here)
         };
-        let looked = accord_runtime::blocking(look).await;
-        looked.unwrap_or(Err(ReadError::Stopping))
+        let scanned = accord_runtime::blocking(scan).await;
+        scanned.unwrap_or(Err(ReadError::Stopping))
     }
 
     async fn recover(&self, id: GroupId) -> Result<(), ReadError> {

@@ -24,7 +24,7 @@ pub(super) const COMPLETE_FACT: &str = "rejoin complete";
 
 /// The value of `spared_from` until the directory has recovered.
 const NONE_SPARED: u64 = u64::MAX;
-/// The interval between logs about a blocked recovery, and the delay before the first of them.
+/// The interval between warnings about a blocked recovery, and the delay before the first of them.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 const SAY_AFTER: Duration = Duration::from_secs(1);
 
@@ -38,7 +38,7 @@ pub(crate) struct Recovery {
     is_out: AtomicBool,
     /// The number of groups known to be queued or recovering.
     groups_left: AtomicU64,
-    /// The earliest time for the next log about a blocked recovery.
+    /// The earliest time for the next warning about a blocked recovery.
     say_at: Mutex<Option<Instant>>,
 }
 
@@ -155,7 +155,7 @@ impl Recovery {
         self.is_out.swap(false, Ordering::AcqRel)
     }
 
-    /// Whether a log about a blocked recovery is due. All groups share this rate limit.
+    /// Whether a warning about a blocked recovery is due. All groups share this rate limit.
     pub(super) fn may_say(&self) -> bool {
         let mut say_at = lock(&self.say_at);
         let say_at = say_at.get_or_insert_with(|| Instant::now() + SAY_AFTER);

@@ -41,7 +41,7 @@ pub(crate) struct RepairId {
 pub(crate) struct Repair {
     pub(super) id: RepairId,
     pub(super) era: Era,
-    /// The nodes' disks at the time of the decision. The repair does not cover a later disk loss.
+    /// The nodes' disks when the repair was requested. The repair does not cover a later disk loss.
     pub(super) disks: Vec<(NodeId, Disk)>,
     /// The group id and source node of each repaired channel.
     pub(super) sources: Vec<(u64, NodeId)>,
