@@ -1,8 +1,7 @@
-//! Ends the process when the disk can no longer be trusted.
+//! Exits the process on a fatal storage error.
 //!
-//! A write that failed and bytes that do not read back are the same kind of
-//! news: what this node would answer from here on cannot be relied upon, while
-//! the other replicas can. So both end the process, once, with a reason.
+//! After a failed write or a read of corrupt data, this node's responses are unreliable, while the other
+//! replicas can still serve. Both cases therefore call the `on_fatal` handler, at most once, with the reason.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +15,7 @@ pub struct Alarm {
 
 struct Inner {
     on_fatal: Arc<dyn Fn(&str) + Send + Sync>,
-    /// While the store is being opened a flaw is an error that names the file.
+    /// False while the store is opening. Corruption found then is returned as an error that names the file.
     open: AtomicBool,
     sounded: AtomicBool,
 }
@@ -33,19 +32,19 @@ impl Alarm {
         }
     }
 
-    /// From now on unreadable data is fatal.
+    /// Makes read errors and corruption fatal from now on.
     pub fn store_is_open(&self) {
         self.inner.open.store(true, Ordering::Relaxed);
     }
 
-    /// Notifies the owner of the store, the first time.
+    /// Calls the `on_fatal` handler, unless it was already called.
     pub fn sound(&self, reason: &str) {
         if !self.inner.sounded.swap(true, Ordering::SeqCst) {
             (self.inner.on_fatal)(reason);
         }
     }
 
-    /// Sounds if `error` means that stored data is unreadable.
+    /// Raises the alarm if the store is open and `error` is a read error or corruption.
     pub fn check(&self, error: &Error) {
         let unreadable = matches!(error, Error::Read(_) | Error::Corrupt { .. });
         if unreadable && self.inner.open.load(Ordering::Relaxed) {

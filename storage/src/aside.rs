@@ -1,7 +1,9 @@
-//! Takes a node's store out of use, so that the node can begin with an empty one.
+//! Moves or deletes a node's store, so that the node can start with an empty one.
 //!
-//! Invariants: only files that a store writes are moved or deleted. Folders stay where they are, so symbolic links,
-//! mount points, owners and modes are kept. Only a store that is identified as this node's is deleted.
+//! Invariants:
+//! - Only files that a store creates are moved or deleted.
+//! - Directories stay in place, which preserves symbolic links, mount points, owners and modes.
+//! - A store is deleted only if its label identifies it as this node's.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,23 +15,23 @@ use crate::label::{self, Label};
 use crate::mark::{self, Found};
 use crate::store::{DATABASE, JOURNAL};
 
-/// What became of the files of a store.
+/// The result of [`set_aside`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Aside {
-    /// There were none.
+    /// The data directory contained no store.
     Nothing,
-    /// They are here now.
+    /// The files were moved to this directory.
     Moved(PathBuf),
     Deleted,
 }
 
-/// Begins the name of what was set aside.
+/// The name prefix of the directory that receives the moved files.
 const PREFIX: &str = "damaged-";
 
-/// Returns whether `dir` holds a store, whole or not, without opening or changing anything.
+/// Returns whether `dir` contains a store, intact or damaged. Does not open or modify the store.
 ///
 /// # Errors
-/// If the store's label names another cluster or node, or other files are where a store would be.
+/// Fails if the store's label names another cluster or node, or if unrelated files occupy the store's paths.
 pub fn check_data_dir(dir: &Path, cluster: &str, node: u64) -> Result<bool, OpenError> {
     let files = store_files(dir)?;
     let label = Label::read(dir);
@@ -67,12 +69,13 @@ pub fn check_data_dir(dir: &Path, cluster: &str, node: u64) -> Result<bool, Open
     }
 }
 
-/// Deletes the store in `dir`, or moves it to `<dir>.damaged-<stamp>`. Where that is on another file system or cannot
-/// be created, it moves to `<dir>/damaged-<stamp>`.
+/// Deletes the store in `dir`, or moves it to `<dir>.damaged-<stamp>`. If that path is on another file system
+/// or cannot be created, moves the store to `<dir>/damaged-<stamp>` instead. An interrupted call can be
+/// retried.
 ///
 /// # Errors
-/// As [`check_data_dir`]; [`OpenError::Locked`] while a process uses the store; [`OpenError::Unidentified`] for
-/// deleting one without a label; or what the system says. An interrupted call can be repeated.
+/// Returns the errors of [`check_data_dir`], [`OpenError::Locked`] if a process has the store open,
+/// [`OpenError::Unidentified`] if `delete` is set and the store has no label, or an I/O error.
 pub fn set_aside(
     dir: &Path,
     cluster: &str,
@@ -83,7 +86,7 @@ pub fn set_aside(
     if !check_data_dir(dir, cluster, node)? {
         return Ok(Aside::Nothing);
     }
-    // Held until the files are where no process looks for them.
+    // Hold the lock until all files are moved or deleted, so that no process opens a partial store.
     let _lock = edge::lock(dir)?;
     let name = format!("{PREFIX}{stamp}");
     let target = match delete {
@@ -113,7 +116,7 @@ pub fn set_aside(
     Ok(target.map_or(Aside::Deleted, Aside::Moved))
 }
 
-/// Creates the folder for the old files, with the mode of `dir`.
+/// Creates the destination directory, with the permissions of `dir`.
 fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
     let real = fs::canonicalize(dir)?;
     let mut beside = real.clone().into_os_string();
@@ -130,8 +133,9 @@ fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(target)
 }
 
-/// Returns whether files of `dir` can be renamed into the empty `folder`, and removes it if not. A hard link fails
-/// across mounts as a rename does; device numbers do not show bind mounts.
+/// Returns whether files in `dir` can be renamed into the empty `folder`, and removes `folder` if they
+/// cannot. Probes with a hard link, which fails across mounts just as a rename does. Comparing device numbers
+/// would miss bind mounts.
 fn keep_if_reachable(dir: &Path, folder: &Path) -> io::Result<bool> {
     let probe = folder.join(edge::LOCK);
     match fs::hard_link(dir.join(edge::LOCK), &probe) {
@@ -140,7 +144,8 @@ fn keep_if_reachable(dir: &Path, folder: &Path) -> io::Result<bool> {
     }
 }
 
-/// Moves a file. If its folder has a file system of its own, the file goes to the subfolder `fallback` there.
+/// Renames `from` to `to`. If they are on different file systems, moves the file into the subdirectory
+/// `fallback` of its current directory instead.
 fn move_file(from: &Path, to: &Path, fallback: &str) -> io::Result<()> {
     let rename = |to: &Path| {
         to.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -154,8 +159,8 @@ fn move_file(from: &Path, to: &Path, fallback: &str) -> io::Result<()> {
     }
 }
 
-/// Lists the files that have a store's names, relative to `dir`. Those that identify the store come last, so that what
-/// an interruption leaves is still recognized.
+/// Lists the store's files, relative to `dir`. The files that identify the store come last, so that a partly
+/// moved store is still recognized.
 fn store_files(dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
     let mut files = Vec::new();
     for folder in [DATABASE, JOURNAL] {
@@ -194,7 +199,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Lists a folder, which may be missing.
+/// Lists the file names in `folder`. A missing directory counts as empty.
 fn names_in(folder: &Path) -> Result<Vec<String>, OpenError> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -221,7 +226,7 @@ mod tests {
         Store::open(Options::new(dir, "test", 1)).unwrap()
     }
 
-    /// Returns the store's identity. The second opening writes tables.
+    /// Returns the store's identity. Reopening the store flushes it to SST files.
     fn filled(dir: &Path) -> [u8; 16] {
         drop(open(dir));
         open(dir).identity()
@@ -306,7 +311,7 @@ mod tests {
         fs::remove_file(dir.join(label::NAME)).unwrap();
         let refused = aside(dir, true);
         assert!(matches!(refused, Err(OpenError::Unidentified { .. })));
-        // Now it is any program's database.
+        // The remaining files could be any program's RocksDB database.
         fs::remove_file(dir.join(mark::NAME)).unwrap();
         fs::remove_dir_all(dir.join(JOURNAL)).unwrap();
         let refused = aside(dir, false);
@@ -314,7 +319,7 @@ mod tests {
         assert!(dir.join("db/CURRENT").exists());
     }
 
-    /// As under a parent folder that cannot be written: here a file has the name.
+    /// Simulates a read-only parent directory by creating a file at the destination path.
     #[test]
     fn files_move_into_a_subfolder_if_none_can_be_made_beside() {
         let base = tempfile::tempdir().unwrap();

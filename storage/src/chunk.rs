@@ -1,11 +1,12 @@
-//! The bytes of a snapshot on their way between nodes. Pure.
+//! The wire format of snapshots. This module does no I/O.
 //!
-//! A snapshot is a sequence of chunks. Each stands for itself: a version, its
-//! place in the sequence, a checksum, then whole items. The items of all
-//! chunks are, in this order: one `Begin`, the entries in order of index, the
-//! state rows and the index rows in order of key, one `End` with their counts.
-//! [`Progress`] follows that order on the receiving side and refuses anything
-//! else before a byte of it is stored.
+//! A snapshot is a sequence of self-contained chunks. Each chunk has a version, a sequence number, a checksum
+//! and a list of items. An item never spans two chunks. Across all chunks, the items are ordered as follows:
+//! one `Begin`, the log entries by index, the state rows by key, the index rows by key, and one `End` with
+//! the counts.
+//!
+//! On the receiver, [`Progress`] validates this order and rejects an invalid chunk before any of it is
+//! stored.
 
 use bytes::Bytes;
 
@@ -18,7 +19,7 @@ use crate::types::LogId;
 const VERSION: u8 = 1;
 /// Version, sequence number, checksum.
 const HEADER_BYTES: usize = 1 + 4 + 4;
-/// A chunk holds at least one item, however large.
+/// The maximum size of a chunk: the header plus one item of the maximum size.
 pub const CHUNK_BYTES_MAX: usize = ITEM_BYTES_MAX + HEADER_BYTES + 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
@@ -30,14 +31,14 @@ pub enum Item<'a> {
     End(Counts),
 }
 
-/// What a snapshot consists of.
+/// The first item of a snapshot, which describes the range that it covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Begin<'a> {
-    /// Term and index of the last entry that it covers.
+    /// The term and index of the last entry that the snapshot covers.
     pub applied: (u64, u64),
-    /// The index of the first entry that is sent.
+    /// The index of the first entry sent.
     pub first: u64,
-    /// Index rows above this key are sent.
+    /// The exclusive lower bound on the keys of the index rows sent.
     pub index_after: Option<&'a [u8]>,
 }
 
@@ -48,7 +49,7 @@ pub struct Counts {
     pub index: u64,
 }
 
-/// Puts a chunk together.
+/// Encodes items into one chunk.
 pub struct Builder {
     bytes: Vec<u8>,
     bytes_max: usize,
@@ -66,8 +67,8 @@ impl Builder {
         self.bytes.len() == HEADER_BYTES
     }
 
-    /// Adds `item` unless the chunk would grow beyond its bound; one that is
-    /// alone is always taken.
+    /// Adds `item` and returns true, or returns false if the chunk would exceed its size limit. The first
+    /// item is always added.
     pub fn add(&mut self, item: &Item<'_>) -> bool {
         let before = self.bytes.len();
         let was_empty = self.is_empty();
@@ -86,11 +87,11 @@ impl Builder {
     }
 }
 
-/// The sequence number and the items of a chunk.
+/// Validates a chunk's header and returns its sequence number and items.
 pub fn parse(chunk: &[u8]) -> Result<(u32, Vec<Item<'_>>), String> {
     if chunk.len() > CHUNK_BYTES_MAX {
         return Err(format!(
-            "{} bytes are more than {CHUNK_BYTES_MAX}",
+            "its size of {} bytes exceeds the limit of {CHUNK_BYTES_MAX}",
             chunk.len()
         ));
     }
@@ -113,8 +114,7 @@ pub fn parse(chunk: &[u8]) -> Result<(u32, Vec<Item<'_>>), String> {
     Ok((u32::from_le_bytes([a, b, c, d]), items))
 }
 
-/// `bytes` with the header that they need to be parsed: fuzzing gets behind the
-/// checksum with it.
+/// Returns a copy of `bytes` with a valid version and checksum, so that fuzzing reaches the item decoder.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn sealed(bytes: &[u8]) -> Vec<u8> {
     let mut chunk = bytes.to_vec();
@@ -126,7 +126,7 @@ pub fn sealed(bytes: &[u8]) -> Vec<u8> {
     chunk
 }
 
-/// Covers everything but itself.
+/// Computes the CRC-32 of the chunk, excluding the checksum field.
 fn checksum(chunk: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&chunk[..HEADER_BYTES - 4]);
@@ -134,7 +134,7 @@ fn checksum(chunk: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// How far the receiving side is.
+/// Validates the order and completeness of incoming chunks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
     next_sequence: u32,
@@ -154,7 +154,7 @@ pub struct Begun {
 }
 
 impl Begun {
-    /// What was staged under `generation` when the snapshot is complete.
+    /// Describes the data that the complete snapshot stages under `generation`.
     pub fn staged(&self, generation: u32) -> Staged {
         Staged {
             generation,
@@ -166,17 +166,17 @@ impl Begun {
 }
 
 impl Progress {
-    /// Takes the next chunk. After an error, drop the changed value and go on
-    /// with the one before.
+    /// Validates the next chunk and returns its items. An error may leave `self` partly updated, so call this
+    /// on a clone and discard the clone on failure.
     pub fn accept<'a>(&mut self, chunk: &'a [u8]) -> Result<Vec<Item<'a>>, String> {
         let (sequence, items) = parse(chunk)?;
         if sequence != self.next_sequence {
             return Err(format!(
-                "it is number {sequence}, but number {} is next",
+                "its sequence number is {sequence}, expected {}",
                 self.next_sequence
             ));
         }
-        self.next_sequence = sequence.checked_add(1).ok_or("there are too many")?;
+        self.next_sequence = sequence.checked_add(1).ok_or("too many chunks")?;
         for item in &items {
             self.follow(item)?;
         }
@@ -187,22 +187,22 @@ impl Progress {
         self.begun.as_ref()
     }
 
-    /// What the snapshot covers, once all of it has come.
+    /// Returns the range that the snapshot covers, or an error if `End` has not arrived.
     pub fn complete(&self) -> Result<&Begun, String> {
         self.begun
             .as_ref()
             .filter(|_| self.ended)
-            .ok_or_else(|| "its end is missing".into())
+            .ok_or_else(|| "the end marker is missing".into())
     }
 
     fn follow(&mut self, item: &Item<'_>) -> Result<(), String> {
         if self.ended {
-            return Err("something follows the end".into());
+            return Err("an item follows the end marker".into());
         }
         match (item, &self.begun) {
             (Item::Begin(begin), None) => self.begun = Some(begin_of(begin)?),
-            (Item::Begin(_), Some(_)) => return Err("it begins twice".into()),
-            (_, None) => return Err("its beginning is missing".into()),
+            (Item::Begin(_), Some(_)) => return Err("duplicate begin marker".into()),
+            (_, None) => return Err("the begin marker is missing".into()),
             (Item::Entry { index, record }, Some(begun)) => {
                 let expected = begun.first.checked_add(self.counts.entries);
                 if expected != Some(*index) || *index > begun.applied.index {
@@ -225,7 +225,7 @@ impl Progress {
                     .as_deref()
                     .is_some_and(|after| *key <= after)
                 {
-                    return Err("an index row is not above the promised key".into());
+                    return Err("an index row is outside the declared range".into());
                 }
                 ascend(&mut self.last_index, key)?;
                 self.counts.index += 1;
@@ -236,7 +236,7 @@ impl Progress {
                     || begun.first.checked_add(counts.entries) != promised
                     || (counts.entries > 0 && self.last_term != begun.applied.term)
                 {
-                    return Err("it is not whole".into());
+                    return Err("the snapshot is incomplete".into());
                 }
                 self.ended = true;
             }
@@ -249,15 +249,15 @@ fn begin_of(begin: &Begin<'_>) -> Result<Begun, String> {
     let (term, index) = begin.applied;
     let next = index
         .checked_add(1)
-        .ok_or("it ends at an impossible index")?;
+        .ok_or("the last index is out of range")?;
     if begin.first > next {
-        return Err("it begins behind its end".into());
+        return Err("the first index is after the last index".into());
     }
     if begin
         .index_after
         .is_some_and(|key| key.len() > KEY_BYTES_MAX)
     {
-        return Err("it promises too long a key".into());
+        return Err("the lower bound of the index rows is too long".into());
     }
     Ok(Begun {
         applied: LogId { term, index },

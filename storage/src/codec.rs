@@ -1,13 +1,11 @@
-//! The one place that names bincode.
+//! Encodes and decodes with bincode. No other module of this crate calls bincode.
 //!
-//! Every decode has a limit: without one, a few hostile bytes that announce a
-//! huge length make the process allocate until it dies. The settings are part
-//! of the disk format and of the snapshot format.
+//! Every decode has a size limit. Without it, a few malicious bytes that declare a huge length would make the
+//! process run out of memory. The bincode configuration is part of the disk format and the snapshot format.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 
-/// No record and no item of a snapshot is larger: twice the largest entry that
-/// the mailbox of a group makes would still fit many times.
+/// The maximum encoded size of a record or snapshot item. It is many times the size of the largest log entry.
 pub const ITEM_BYTES_MAX: usize = 64 << 20;
 
 pub use bincode::{BorrowDecode, Encode};
@@ -15,24 +13,24 @@ pub use bincode::{BorrowDecode, Encode};
 const CONFIG: Configuration<LittleEndian, Varint, Limit<ITEM_BYTES_MAX>> =
     bincode::config::standard().with_limit::<ITEM_BYTES_MAX>();
 
-/// Appends the encoding of `value`.
+/// Appends the encoding of `value` to `out`.
 pub fn encode<T: Encode>(value: &T, out: &mut Vec<u8>) {
     bincode::encode_into_std_write(value, out, CONFIG)
-        .expect("a Vec takes every byte, and our types have no value that cannot be encoded");
+        .expect("writing to a Vec cannot fail, and every value of our types can be encoded");
 }
 
-/// Decodes one value from the front of `bytes` and returns what follows it.
+/// Decodes one value from the start of `bytes`. Returns the value and the remaining bytes.
 pub fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), String> {
     let (value, used) = bincode::borrow_decode_from_slice(bytes, CONFIG)
         .map_err(|error| format!("it cannot be decoded: {error}"))?;
     Ok((value, bytes.get(used..).unwrap_or_default()))
 }
 
-/// Decodes one value that must use all of `bytes`.
+/// Decodes one value and rejects trailing bytes.
 pub fn decode_all<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, String> {
     match decode(bytes)? {
         (value, []) => Ok(value),
-        (_, rest) => Err(format!("{} bytes follow its end", rest.len())),
+        (_, rest) => Err(format!("it has {} trailing bytes", rest.len())),
     }
 }
 

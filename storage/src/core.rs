@@ -1,4 +1,4 @@
-//! What every handle of one store shares.
+//! The state shared by all handles to one store.
 
 use std::sync::Arc;
 #[cfg(test)]
@@ -19,38 +19,38 @@ use crate::stats::Counters;
 use crate::watchdog::Work;
 use crate::writer;
 
-/// The parts of an open store. Fields are dropped in their order: the lock on
-/// the directory is released only after RocksDB is closed.
+/// The components of an open store. Field order matters: fields are dropped in order, and the directory lock
+/// must be released after RocksDB is closed.
 pub struct Core {
     pub engine: Engine,
     pub mark: Mark,
-    /// The number of the last record that is known to be on the disk.
+    /// The sequence number of the last fsynced journal record.
     pub synced: AtomicU64,
     pub _lock: Lock,
     pub queue: Arc<Queue>,
     pub counters: Counters,
     pub groups: Registry,
     pub space: Latest,
-    /// Memory for the newest entries of all groups.
+    /// The memory budget for the caches of recent entries, shared by all groups.
     pub recent: Arc<Pool>,
     pub stop: Stop,
     pub alarm: Alarm,
-    /// What the writer is at.
+    /// The writer's current operation, which the watchdog monitors.
     pub work: Work,
-    /// Makes the next write fail, since a disk does not do so when asked.
+    /// Fault injection: makes writes fail while set.
     #[cfg(test)]
     pub fault: AtomicBool,
-    /// While it is locked writes hang.
+    /// Fault injection: makes writes hang while locked.
     #[cfg(test)]
     pub hang: Mutex<()>,
 }
 
 impl Core {
-    /// Ends the store: says so once, then refuses everything that waits.
+    /// Marks the store as failed, raises the alarm and fails all queued writes.
     pub fn fail(&self, reason: String) {
         tracing::error!(reason, "the store has failed");
-        // Before any caller gets an error: where this ends the process, no caller is answered anything that a dying
-        // node cannot know.
+        // Raise the alarm before any caller receives an error. If the alarm exits the process, no client is
+        // told that a write failed when its outcome is in fact unknown.
         self.alarm.sound(&reason);
         let (ops, _) = self.queue.fail(reason);
         writer::refuse(self, ops);

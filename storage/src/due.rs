@@ -1,11 +1,11 @@
-//! When groups have something to do: an index over all groups of the node, in the order of time.
+//! A node-wide index of groups, ordered by the time at which their next scheduled work is due.
 //!
-//! A group that sleeps keeps no timer. What it has to do next is in a row of its own, [`DUE_KEY`], which
-//! a snapshot carries with the others, and in this index, which is read from the front. What is to be
-//! done then is not known here.
+//! A hibernating group has no timer. Its due time is stored twice: in the row [`DUE_KEY`], which snapshots
+//! carry like any other row, and in this index, which is scanned from the earliest time. The store does not
+//! know what the scheduled work is.
 //!
-//! Invariant: a group is in the index once, at the time that its row holds, or neither has one. Both
-//! change with the rows that they follow from, in one batch.
+//! Invariant: a group either has a due row and exactly one index key with the same time, or has neither. Both
+//! are updated in the same batch as the rows from which the due time is derived.
 
 use crate::engine::{Family, Step};
 use crate::error::Error;
@@ -15,20 +15,21 @@ use crate::records;
 use crate::store::Store;
 use crate::types::{Done, GroupId, LogId, Table, Vote, Write};
 
-/// The row of [`Table::State`] in which the store keeps a group's due time. Callers' own keys must differ.
+/// The key of the [`Table::State`] row that holds a group's due time. Callers must not use it for their own
+/// rows.
 pub const DUE_KEY: &[u8] = b"\0due";
 
-/// How a group's due time changes with what is applied: Unix milliseconds.
+/// A change to a group's due time, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DueChange {
-    /// What it was by the rows before.
+    /// The due time before the entries are applied.
     pub was: Option<u64>,
-    /// What it is by the rows after.
+    /// The due time after the entries are applied.
     pub is: Option<u64>,
 }
 
 impl DueChange {
-    /// The change of the group's own row.
+    /// Returns the write that updates the group's due row, if the time changed.
     fn write(&self) -> Option<Write> {
         if self.was == self.is {
             return None;
@@ -44,7 +45,7 @@ impl DueChange {
         })
     }
 
-    /// The change of the index.
+    /// Returns the mutations that update the due index.
     pub fn steps(&self, group: GroupId) -> Vec<Step> {
         if self.was == self.is {
             return Vec::new();
@@ -65,11 +66,11 @@ impl DueChange {
 }
 
 impl Group {
-    /// As [`apply`](Self::apply), and moves the group in the index of due times, in the same batch. Nothing is
-    /// written before the wake-up is dropped, unless something else wakes the writer.
+    /// Like [`apply`](Self::apply), but also updates the due index in the same batch. The write stays queued
+    /// until the returned guard is dropped or another write wakes the writer.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply); there is no wake-up then.
+    /// Passes the errors of [`apply`](Self::apply) to `done`, and returns `None`.
     pub fn apply_with_due(
         &self,
         applied: LogId,
@@ -89,11 +90,11 @@ impl Group {
 }
 
 impl Store {
-    /// At most `limit` groups that are due until `until_ms`, this moment included, the first ones first;
-    /// with `after`, those that come after that one. As written.
+    /// Returns up to `limit` groups that are due at or before `until_ms`, earliest first. `after` is an
+    /// exclusive cursor for pagination. Queued writes are not visible.
     ///
     /// # Errors
-    /// When the index cannot be read.
+    /// Fails if the index cannot be read.
     pub fn due(
         &self,
         after: Option<(u64, GroupId)>,
@@ -119,11 +120,11 @@ impl Store {
         Ok(found)
     }
 
-    /// The vote of a group, without opening it: as saved if it is open already, otherwise as it lies on
-    /// the disk.
+    /// Returns a group's vote without opening the group. Includes a queued vote if the group is in memory,
+    /// and reads the database otherwise.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails if the hard state cannot be read.
     pub fn vote(&self, id: GroupId) -> Result<Option<Vote>, Error> {
         let core = self.core();
         core.queue.check()?;

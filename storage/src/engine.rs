@@ -1,10 +1,10 @@
-//! RocksDB as this store uses it: three column families, batches, reads, and a write-ahead log of our own
-//! before it.
+//! The RocksDB wrapper: three column families, write batches and reads, with the journal as write-ahead log.
 //!
-//! Nothing else in the repository calls RocksDB, and it calls nothing but [`sorting`](crate::sorting). It
-//! writes its tables by itself, those of all families at the same moment of the log: the row
-//! [`keys::JOURNAL`] in them says of which. What came after that is read from the
-//! [`journal`](crate::journal) when the database is opened. Every block that is read is checked.
+//! No other code calls RocksDB, except for the compaction filter in [`sorting`](crate::sorting). RocksDB's
+//! own write-ahead log is disabled. RocksDB flushes all column families atomically, and the row
+//! [`keys::JOURNAL`] holds the sequence number of the last journal record that the SST files include. Opening
+//! the database replays later records from the [`journal`](crate::journal). Every block read verifies its
+//! checksum.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,75 +26,78 @@ use crate::store::JOURNAL;
 
 pub use crate::step::{Family, Step};
 
-/// Files kept open; each costs a descriptor that sockets need too.
+/// The maximum number of files that RocksDB keeps open. They share the file descriptor limit with sockets.
 const OPEN_FILES_MAX: i32 = 512;
-/// RocksDB's info log: enough to explain the last starts.
+/// Limits on RocksDB's info log, large enough to diagnose the last few starts.
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 const INFO_LOG_FILES_MAX: usize = 4;
 const LOG_BUFFER_BYTES: usize = 32 << 20;
-/// Replicas write the same, and would all sort their tables at the same moments: then no majority is quick.
-/// So the buffers of up to so many nodes differ, by steps of their ids.
+/// Staggers the log memtable size by node id, across this many distinct sizes. Replicas write the same data,
+/// so with equal sizes they would all compact at the same time and no majority would be fast.
 const LOG_BUFFER_STEPS: u64 = 5;
 const LOG_BUFFER_STEP_BYTES: usize = 3 << 20;
 const ROWS_BUFFER_BYTES: usize = 16 << 20;
-/// Each batch leaves a row here, and when one buffer is full all of them are flushed: it must not be this.
+/// The memtable size of the default column family. Every batch writes a row to it, and one full memtable
+/// flushes all column families, so it must not be the first to fill up.
 const FACTS_BUFFER_BYTES: usize = 8 << 20;
 const BUFFERS_PER_FAMILY_MAX: i32 = 3;
 const BACKGROUND_JOBS_MAX: i32 = 2;
-/// Written-out files reach the disk in steps of this, not in one burst at the end. An fsync waits for what
-/// is on its way, so the steps are small.
+/// The interval, in bytes, at which RocksDB starts writeback of an SST file that it is writing. A journal
+/// fsync waits for writeback in progress, so small increments are better than one burst at the end.
 const BYTES_PER_SYNC: u64 = 128 << 10;
-/// Tables are written at this pace, those of flushes first. A full buffer would else be written as fast as processor
-/// and disk can, and a writer that waits for an fsync meanwhile waits for a tenth of a second. The pace is several
-/// times what a busy node has to write; sorting counts too.
+/// The rate limit for writing SST files, shared by flushes and compactions. Flushes have priority. An
+/// unthrottled flush saturates the CPU and the disk, and delays a concurrent fsync by about 100 ms. The limit
+/// is several times the write rate of a busy node.
 const TABLE_BYTES_PER_SECOND: i64 = 128 << 20;
-/// In steps of so many microseconds.
+/// The refill period of the rate limiter.
 const PACE_MICROS: i64 = 2_000;
-/// One in so many steps may prefer a compaction to a flush.
+/// The rate limiter serves compactions before flushes in one of this many refills.
 const PACE_FAIRNESS: i32 = 10;
-/// So many tables of a family may wait to be sorted before writes are slowed down, which is soon enough for
-/// them never to reach the number at which writes stop.
+/// The number of level-0 files in a column family at which RocksDB slows writes down. It is low enough that
+/// the count never reaches the limit at which writes stop.
 const UNSORTED_TABLES_SLOW: i32 = 48;
 const UNSORTED_TABLES_MAX: i32 = 256;
-/// New tables are sorted into a level of this size, all of it each time, as they hold something of every
-/// busy group. Further down only files that overlap are touched, and a single busy group's never do. With
-/// RocksDB's 256 MB all that one busy channel had ever said was written again every six seconds, as soon
-/// as others spoke as well.
+/// The target size of the base level. Level-0 files span the keys of all busy groups, so every level-0
+/// compaction rewrites the whole base level. Deeper compactions rewrite only overlapping files, and the files
+/// of a single busy group never overlap. With RocksDB's default of 256 MB, the whole history of one busy
+/// channel was rewritten every six seconds once other channels were active too.
 const FIRST_LEVEL_BYTES: u64 = 32 << 20;
-/// Of that level; files of each further one are larger by the factor, except those that are moved there as
-/// they are. One level needs several, or each would hold something of every busy group again.
+/// The target size of an SST file in the base level. It grows by the factor below with each deeper level, but
+/// trivially moved files keep their size. A level needs several files, or each file would again span all busy
+/// groups.
 const FILE_BYTES: u64 = 8 << 20;
 const FILE_BYTES_FACTOR: i32 = 2;
 const BLOCK_BYTES: usize = 16 << 10;
-/// Indexes and filters are cut into pieces of this, and only the tops are always at hand. In one
-/// piece those of a large file are most of a cache shard, and push each other out: with 100,000
-/// groups, two thirds of all processor time went into reading and checking them again and again.
+/// The partition size of index and filter blocks. Only the top-level index is pinned in the block cache.
+/// Unpartitioned, the index and filter of a large file fill most of a cache shard and evict each other: with
+/// 100,000 groups, rereading and checksumming them took two thirds of all CPU time.
 const METADATA_BLOCK_BYTES: usize = 4 << 10;
-/// In an index each key says only how it differs from the one before, but for one in so many, where a search
-/// begins. Keys of a group differ in their last bytes, and the index of every new table is put into the
-/// cache, where whole keys of one busy channel add up within minutes.
+/// The number of prefix-compressed keys between restart points in an index block. The keys of a group differ
+/// only in their last bytes. The index of every new SST file enters the block cache, where the uncompressed
+/// keys of one busy channel would add up within minutes.
 const INDEX_RESTART_INTERVAL: i32 = 16;
-/// With a table that is deleted, what the cache has of it goes too, as long as one in ten of the blocks
-/// looked for is there: RocksDB's measure for that, from 0 to 10,000.
+/// RocksDB's `uncache_aggressiveness`, from 0 to 10,000. With this value, RocksDB evicts a deleted SST file's
+/// blocks from the block cache for as long as one lookup in ten finds a block.
 const UNCACHE_AGGRESSIVENESS: u32 = 230;
-/// One miss in a hundred reads a block in vain.
+/// The Bloom filter size, which gives a false positive rate of about 1%.
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 
-/// Part of a write buffer that its own filter takes: ten bits for each of 150,000 rows. A group that is
-/// opened after a sleep has nothing there, and finding that out without it means a search for each row.
+/// The fraction of a memtable used for its Bloom filter: ten bits for each of 150,000 rows. A group that
+/// wakes from hibernation has no rows in the memtable, and without the filter each of its reads would search
+/// the memtable.
 const MEMTABLE_FILTER_RATIO: f64 = 0.012;
 
 const FAMILIES: [Family; 3] = [Family::Facts, Family::Log, Family::Rows];
 const LOG: &str = "log";
 const ROWS: &str = "rows";
 
-/// A consistent view of the moment it was taken.
+/// A RocksDB snapshot: a consistent point-in-time view of the database.
 pub type View<'a> = rocksdb::SnapshotWithThreadMode<'a, DB>;
 
-/// Changes that take effect together.
+/// A set of changes that are written atomically.
 pub type Batch = rocksdb::WriteBatch;
 
-/// A key and its value under a cursor.
+/// The key and value at an iterator's position.
 pub type Item<'a> = (&'a [u8], &'a [u8]);
 
 pub struct Engine {
@@ -102,20 +105,20 @@ pub struct Engine {
     journal: Journal,
     journal_bytes_max: u64,
     sorting: Sorting,
-    /// Up to where the tables will be once the flush that was asked for last is done.
+    /// The journal sequence number that the most recently requested flush will cover.
     flushing_to: AtomicU64,
-    /// Where the journal ended when this was opened.
+    /// The journal file that held the last record at startup, or the database directory if there was none.
     opened_at: PathBuf,
-    /// Whether anything had to be read from it.
+    /// Whether any journal records were replayed at startup.
     has_replayed: bool,
     alarm: Alarm,
 }
 
 impl Engine {
-    /// Opens the database in `dir`, which is made when missing, and brings it to where its journal ends.
+    /// Opens the database in `dir`, creating it if necessary, and replays the journal.
     ///
     /// # Errors
-    /// [`OpenError::Damaged`] if something in either cannot be read.
+    /// Returns [`OpenError::Damaged`] if the database or the journal is corrupt.
     pub fn open(dir: &Path, options: &Options, alarm: &Alarm) -> Result<Self, OpenError> {
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let sorting = Sorting::default();
@@ -157,18 +160,18 @@ impl Engine {
         })
     }
 
-    /// The file in which the last write was found when this was opened.
+    /// Returns the journal file that held the last record at startup, for error messages.
     pub fn opened_at(&self) -> &Path {
         &self.opened_at
     }
 
-    /// Writes into tables what had to be read from the journal, so that the next start need not do it
-    /// again. To be called when what was found is known to be all.
+    /// Flushes the replayed records, so that the next start need not replay them, and enables write
+    /// slowdowns. Call this only after verifying that no acknowledged write is missing.
     pub fn settle(&self) -> Result<(), String> {
         if self.has_replayed {
             self.flush(true)?;
         }
-        // Not sooner: that flush would wait for tables to be sorted.
+        // Lower the slowdown trigger only now. Otherwise the flush above could wait for compactions.
         let slow = UNSORTED_TABLES_SLOW.to_string();
         for family in FAMILIES {
             let slowed = [("level0_slowdown_writes_trigger", slow.as_str())];
@@ -178,8 +181,8 @@ impl Engine {
         self.tidy()
     }
 
-    /// Writes what was left in the journal's memory, frees what it need not keep, has the tables written if it
-    /// is too long, and sees whether those are sorted soon enough. To be called now and then.
+    /// Runs periodic maintenance: reports the compaction backlog, writes out buffered journal records,
+    /// recycles obsolete journal segments, and starts a flush if the journal is too large.
     pub fn tidy(&self) -> Result<(), String> {
         self.sorting.note_waiting(self.unsorted_tables());
         self.journal.write_rest().map_err(of_journal)?;
@@ -195,16 +198,16 @@ impl Engine {
         Ok(())
     }
 
-    /// Has all that is in memory written into tables, and waits for that if `wait` says so.
+    /// Flushes all memtables to SST files. Blocks until the flush completes if `wait` is set.
     fn flush(&self, wait: bool) -> Result<(), String> {
-        // The last batch may be in the journal and not in memory yet.
+        // The last batch may be in the journal but not yet in a memtable.
         let flushed_to = self.sequence().saturating_sub(1);
         self.flushing_to.store(flushed_to, Ordering::Relaxed);
         let mut options = FlushOptions::default();
         options.set_wait(wait);
         let families = FAMILIES.map(|family| self.family(family));
         match self.db.flush_cfs_opt(&families, &options) {
-            // Writes wait for flushes that are under way.
+            // Writes are stalled on flushes in progress. The next call retries.
             Err(error) if !wait && error.kind() == ErrorKind::TryAgain => {
                 self.flushing_to.store(0, Ordering::Relaxed);
                 Ok(())
@@ -213,7 +216,8 @@ impl Engine {
         }
     }
 
-    /// How many batches were ever written: it never goes back as long as nothing is lost.
+    /// Returns the sequence number of the last batch written to the journal. It decreases only if data is
+    /// lost.
     pub fn sequence(&self) -> u64 {
         self.journal.last()
     }
@@ -232,14 +236,13 @@ impl Engine {
         found.map_err(|error| self.alarm.read_error(error))
     }
 
-    /// False only if there is nothing at `key`. It is not looked for on the disk: true may mean that nothing in
-    /// memory rules it out.
+    /// Returns false only if `key` is definitely absent. Does no disk I/O, so false positives are possible.
     pub fn may_exist(&self, family: Family, key: &[u8]) -> bool {
         self.db.key_may_exist_cf(self.family(family), key)
     }
 
-    /// An iterator over the keys from `lower` to just before `upper`, which
-    /// must begin with the same group. It sees what was written before now.
+    /// Returns an iterator over the keys in `lower..upper`. Both bounds must have the same group prefix. The
+    /// iterator sees all writes completed before this call.
     pub fn iterate(&self, family: Family, lower: Vec<u8>, upper: Vec<u8>) -> Rows<'_> {
         let mut options = ReadOptions::default();
         let is_empty = lower >= upper;
@@ -255,7 +258,7 @@ impl Engine {
         self.db.snapshot()
     }
 
-    /// Reads `key` as of `view`.
+    /// Reads `key` from the snapshot `view`.
     pub fn get_at(
         &self,
         view: &View<'_>,
@@ -266,8 +269,8 @@ impl Engine {
         found.map_err(|error| self.alarm.read_error(error))
     }
 
-    /// Like [`iterate`](Self::iterate), as of `view` and for one long pass,
-    /// which shall not push what others use out of the cache.
+    /// Like [`iterate`](Self::iterate), but reads from the snapshot `view` and does not fill the block cache,
+    /// so that a long scan does not evict hot blocks.
     pub fn iterate_at<'a>(
         &self,
         view: &'a View<'_>,
@@ -286,7 +289,7 @@ impl Engine {
         }
     }
 
-    /// Adds `step` to `batch`. `scratch` is reused memory.
+    /// Adds `step` to `batch`. `scratch` is a reusable encoding buffer.
     pub fn add(&self, batch: &mut Batch, step: &Step, scratch: &mut Vec<u8>) {
         match step {
             Step::Put { family, key, value } => batch.put_cf(self.family(*family), key, value),
@@ -312,11 +315,12 @@ impl Engine {
         options.disable_wal(true);
         self.db
             .put_cf_opt(self.family(Family::Log), key, record, &options)
-            .expect("memory takes it");
+            .expect("a memtable write cannot fail");
     }
 
-    /// Adds `batch` to the write-ahead log; with `sync` it is on the disk when this returns, with all before
-    /// it. Only one thread at a time may call this, and it must [`publish`](Self::publish) the batch next.
+    /// Appends `batch` to the journal. If `sync` is set, this batch and all earlier ones are durable on
+    /// return. Only one thread may call this at a time, and it must [`publish`](Self::publish) the batch
+    /// next.
     pub fn log(&self, batch: &mut Batch, sync: bool) -> Result<(), String> {
         if !batch.is_empty() {
             let number = self.journal.last() + 1;
@@ -333,11 +337,11 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes a batch readable that was logged.
+    /// Inserts a journaled batch into the memtables, which makes it visible to reads. Blocks during a write
+    /// stall.
     ///
-    /// One that is not on the disk yet may be in tables sooner, but only together with everything before it,
-    /// so that a crash leaves a beginning of what was written in any case. This waits while tables cannot be
-    /// written as fast as they fill.
+    /// A batch may be flushed to SST files before its journal record is fsynced. Such a flush includes all
+    /// earlier batches, so a crash always leaves a prefix of the writes.
     pub fn publish(&self, batch: Batch) -> Result<(), String> {
         match batch.is_empty() {
             true => Ok(()),
@@ -345,7 +349,7 @@ impl Engine {
         }
     }
 
-    /// Writes a few steps at once and brings them to the disk.
+    /// Writes `steps` as one batch and fsyncs it.
     pub fn write_steps(&self, steps: &[Step]) -> Result<(), String> {
         let mut batch = Batch::default();
         let mut scratch = Vec::new();
@@ -356,35 +360,35 @@ impl Engine {
         self.publish(batch)
     }
 
-    /// Brings everything written so far to the disk.
+    /// Fsyncs the journal.
     pub fn sync(&self) -> Result<(), String> {
         self.log(&mut Batch::default(), true)
     }
 
-    /// Failed flushes and compactions since the database was opened.
+    /// Returns the number of failed flushes and compactions since the database was opened.
     pub fn background_errors(&self) -> u64 {
         self.figure(Family::Facts, rocksdb::properties::BACKGROUND_ERRORS)
     }
 
-    /// Tables that wait to be sorted, of the family that has most.
+    /// Returns the highest number of level-0 files in any column family.
     fn unsorted_tables(&self) -> u64 {
         let name = rocksdb::properties::num_files_at_level(0);
         let of = |family| self.figure(family, &name);
         FAMILIES.into_iter().map(of).max().unwrap_or_default()
     }
 
-    /// Bytes in memory of blocks that were read; all families share them.
+    /// Returns the memory usage of the block cache, which all column families share.
     pub fn cache_bytes(&self) -> u64 {
         self.figure(Family::Facts, rocksdb::properties::BLOCK_CACHE_USAGE)
     }
 
-    /// Bytes in memory of what is not in tables yet, or is still being read from there.
+    /// Returns the memory usage of all memtables, including flushed ones that readers still pin.
     pub fn memtable_bytes(&self) -> u64 {
         let of = |family| self.figure(family, rocksdb::properties::SIZE_ALL_MEM_TABLES);
         FAMILIES.into_iter().map(of).sum()
     }
 
-    /// What RocksDB says of itself; 0 if it does not.
+    /// Returns an integer property of RocksDB, or 0 if it is unavailable.
     fn figure(&self, family: Family, name: &rocksdb::properties::PropName) -> u64 {
         let figure = self.db.property_int_value_cf(self.family(family), name);
         figure.ok().flatten().unwrap_or(0)
@@ -406,7 +410,7 @@ fn of_journal(error: std::io::Error) -> String {
     format!("the journal: {error}")
 }
 
-/// Up to which record of the journal the tables hold everything.
+/// Returns the sequence number of the last journal record that was flushed to SST files.
 fn persisted(db: &DB) -> Result<u64, String> {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::Persisted);
@@ -415,7 +419,7 @@ fn persisted(db: &DB) -> Result<u64, String> {
         None => Ok(0),
         Some(number) => <[u8; 8]>::try_from(number)
             .map(u64::from_be_bytes)
-            .map_err(|_| "Corruption: the journal's number is none".into()),
+            .map_err(|_| "Corruption: invalid journal sequence number".into()),
     }
 }
 
@@ -426,7 +430,7 @@ fn write_to_memory(db: &DB, batch: Batch) -> Result<(), String> {
         .map_err(rocksdb::Error::into_string)
 }
 
-/// A cursor over a range of keys. It must be placed before it is read.
+/// An iterator over a key range. Seek before the first read.
 pub struct Rows<'a> {
     inner: DBRawIterator<'a>,
     is_empty: bool,
@@ -450,7 +454,7 @@ impl Rows<'_> {
         }
     }
 
-    /// The key and value under the cursor; none at the end of the range.
+    /// Returns the current key and value, or `None` at the end of the range.
     pub fn item(&self) -> Result<Option<Item<'_>>, Error> {
         if self.is_empty {
             return Ok(None);
@@ -466,14 +470,14 @@ impl Rows<'_> {
 }
 
 fn database_options(options: &Options) -> rocksdb::Options {
-    // What is in memory is in the journal too, so that ending need not wait for tables. The binding has no
-    // call of its own for it.
+    // The journal covers the memtables, so shutdown need not wait for a flush. The Rust binding has no
+    // setter for this option.
     let mut database = rocksdb::Options::default()
         .get_options_from_string("avoid_flush_during_shutdown=true")
-        .expect("RocksDB 11 knows the option");
+        .expect("RocksDB 11 supports this option");
     database.create_if_missing(true);
     database.create_missing_column_families(true);
-    // Without it the tables of one family could be ahead of those of another.
+    // Without atomic flushes, the SST files of one column family could be ahead of another's.
     database.set_atomic_flush(true);
     database.set_paranoid_checks(true);
     database.set_db_write_buffer_size(options.write_buffers_bytes);
@@ -487,13 +491,14 @@ fn database_options(options: &Options) -> rocksdb::Options {
     database.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     database.set_keep_log_file_num(INFO_LOG_FILES_MAX);
     database.set_stats_dump_period_sec(0);
-    // One thread writes, so nothing is lost, and hints are used for every write: `options_by_group`.
+    // There is only one writer thread, so this costs nothing. It lets every write use the insert hints that
+    // `options_by_group` enables.
     database.set_allow_concurrent_memtable_write(false);
     database
 }
 
 fn log_buffer_bytes(node: u64) -> usize {
-    let step = usize::try_from(node % LOG_BUFFER_STEPS).expect("it is small");
+    let step = usize::try_from(node % LOG_BUFFER_STEPS).expect("the remainder fits in a usize");
     LOG_BUFFER_BYTES - step * LOG_BUFFER_STEP_BYTES
 }
 
@@ -522,47 +527,49 @@ fn family_options(
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(buffer_bytes);
     options.set_max_write_buffer_number(BUFFERS_PER_FAMILY_MAX);
-    // Also what has just been written: the disk takes fewer bytes, and where one channel is busy its tables
-    // follow each other and need not be written again.
+    // Compress level 0 too. This reduces disk writes, and the files of a single busy channel do not overlap,
+    // so compaction can move them down without rewriting them.
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
     options.set_target_file_size_base(FILE_BYTES);
     options.set_target_file_size_multiplier(FILE_BYTES_FACTOR);
     sorting.pace(&mut options);
-    // Until the store has settled.
+    // `Engine::settle` lowers this trigger after recovery.
     options.set_level_zero_slowdown_writes_trigger(UNSORTED_TABLES_MAX);
     options.set_level_zero_stop_writes_trigger(UNSORTED_TABLES_MAX);
     options
 }
 
-/// For a family whose keys begin with a group.
+/// Returns the options for a column family whose keys start with a group id.
 ///
-/// The search for a key's place in a memtable begins where the last key of the same group was put, which
-/// is close by: without it that search is 15 % of what many busy groups cost. It takes about 250 bytes for each
-/// group in a memtable.
+/// Insert hints start each memtable search at the group's previous insert position, which is nearby. Without
+/// hints, that search is 15% of the cost of many busy groups. A hint takes about 250 bytes per group and
+/// memtable.
 fn options_by_group() -> rocksdb::Options {
     let mut options = options_from(&format!(
         "memtable_insert_with_hint_prefix_extractor=fixed:{}",
         keys::GROUP_BYTES
     ));
-    // A seek within a group then skips the files that do not hold it, and the memtables.
+    // Prefix Bloom filters let a seek skip the SST files and memtables that do not contain the group.
     options.set_prefix_extractor(SliceTransform::create_fixed_prefix(keys::GROUP_BYTES));
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_RATIO);
     options.set_memtable_whole_key_filtering(true);
     options
 }
 
-/// For any family, with what the binding has no calls for.
+/// Returns the base options for a column family, plus the option string `more`. The Rust binding has no
+/// setters for these options.
 fn options_from(more: &str) -> rocksdb::Options {
     rocksdb::Options::default()
         .get_options_from_string(format!(
             "uncache_aggressiveness={UNCACHE_AGGRESSIVENESS};{more}"
         ))
-        .expect("RocksDB 11 knows the options")
+        .expect("RocksDB 11 supports these options")
 }
 
 impl Alarm {
-    /// RocksDB fails a read only where the disk fails or a checksum does.
+    /// Converts a RocksDB read error and raises the alarm. A read fails only on an I/O error or a checksum
+    /// mismatch.
     fn read_error(&self, error: rocksdb::Error) -> Error {
         let error = Error::Read(error.into_string());
         self.check(&error);
@@ -570,7 +577,7 @@ impl Alarm {
     }
 }
 
-/// Distinguishes damage from other reasons, and finds out which file it is in.
+/// Classifies an error from opening RocksDB. For corruption, identifies the damaged file.
 fn explain(dir: &Path, detail: String) -> OpenError {
     let is_damage = detail.starts_with("Corruption")
         || detail.contains("No such file")
@@ -587,7 +594,7 @@ fn explain(dir: &Path, detail: String) -> OpenError {
     }
 }
 
-/// The last word of `text` that looks like a database file, without its folder.
+/// Returns the last RocksDB file name in `text`, without its directory.
 fn named_file(text: &str) -> Option<String> {
     text.split(|c: char| c.is_whitespace() || "'\"(),:;".contains(c))
         .filter_map(|word| word.rsplit('/').next())

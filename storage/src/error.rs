@@ -1,4 +1,4 @@
-//! What can go wrong, told apart by what the caller can do about it.
+//! Storage errors, classified by how the caller can respond.
 
 use std::path::PathBuf;
 
@@ -6,44 +6,44 @@ use thiserror::Error;
 
 use crate::types::GroupId;
 
-/// Why an operation on an open store failed.
+/// An error from an operation on an open store.
 ///
-/// It is `Clone` because one failed batch answers many callers.
+/// It implements `Clone` because one failed batch returns the same error to many callers.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
-    /// A write or an fsync failed. Nothing is known about what reached the
-    /// disk, so the store refuses everything from then on.
-    #[error("the store has failed and accepts nothing more: {0}")]
+    /// A write or an fsync failed. The state of the disk is unknown, so the store rejects all further
+    /// operations.
+    #[error("the store has failed and rejects all operations: {0}")]
     Failed(String),
     /// The store was closed before this call.
     #[error("the store is closed")]
     Closed,
-    /// RocksDB could not read.
+    /// A RocksDB read failed.
     #[error("reading the store failed: {0}")]
     Read(String),
-    /// Something is missing, or cannot be decoded, that must be there.
+    /// Required data is missing or cannot be decoded.
     #[error("group {group} is damaged at index {index}: {detail}")]
     Corrupt {
         group: GroupId,
-        /// The log index where it was noticed; 0 when it was not in the log.
+        /// The index of the affected log entry, or 0 if the corruption is outside the log.
         index: u64,
         detail: String,
     },
-    /// The group already has a handle. Two owners would undo each other.
+    /// The group already has a handle. Two owners would overwrite each other's changes.
     #[error("group {0} is already open")]
     GroupOpen(GroupId),
     /// A snapshot is already being installed in this group.
     #[error("group {0} is already installing a snapshot")]
     Installing(GroupId),
-    /// A piece of a snapshot is malformed, out of order or does not fit here.
-    #[error("a snapshot chunk was refused: {0}")]
+    /// A snapshot chunk is malformed, out of order, or would leave a gap in this replica.
+    #[error("a snapshot chunk was rejected: {0}")]
     Chunk(String),
-    /// The caller broke a rule of this interface. Nothing was changed.
+    /// The caller violated a precondition. Nothing was changed.
     #[error("misuse of the store: {0}")]
     Misuse(String),
 }
 
-/// Why a store could not be opened.
+/// An error from opening a store.
 #[derive(Debug, Error)]
 pub enum OpenError {
     #[error("{} is in use by another process (or an earlier store that is still open)", dir.display())]
@@ -65,10 +65,10 @@ pub enum OpenError {
         found: u64,
         wanted: u64,
     },
-    #[error("{} is not part of an Accord store, but lies where the store would be: check the data directory", file.display())]
+    #[error("{} is not part of an Accord store, but is in the store's location: check the data directory", file.display())]
     NotAStore { file: PathBuf },
     #[error(
-        "{} is too damaged to tell which node it belongs to, so it is not deleted. Leave --delete out to set it \
+        "{} was not deleted: it is too damaged to identify its node. Omit --delete to move it \
          aside", dir.display()
     )]
     Unidentified { dir: PathBuf },
@@ -79,9 +79,9 @@ pub enum OpenError {
         supported: u32,
     },
     #[error(
-        "{} is damaged: {detail}. Acknowledged messages may be missing from it, so it must not \
-         serve. While the other nodes run, `accord rejoin --config FILE --node ID` sets the directory \
-         aside and prepares an empty one; `accord serve` then brings it up to date from the other \
+        "{} is damaged: {detail}. Acknowledged messages may be missing from it, so this node must not \
+         serve. While the other nodes are running, run `accord rejoin --config FILE --node ID` to move the \
+         store aside and prepare an empty one. `accord serve` then restores the data from the other \
          replicas", file.display()
     )]
     Damaged {

@@ -1,45 +1,45 @@
-//! The first rows of a group's state table, which lie in one record with its vote and its place in the
-//! log. Pure.
+//! Inline rows: the rows of a group's state table that are stored inside its hard state record, with the vote
+//! and the applied position. This module does no I/O.
 //!
-//! A state machine changes a few small rows with nearly every entry: where it stands, and the sessions of
-//! those who write. As rows of their own each takes a search for its place in the memtable of every replica,
-//! and one more when a group is woken. Together they take one.
+//! A state machine updates a few small rows with nearly every entry, such as its counters and the writers'
+//! sessions. Stored under separate keys, each row would cost one memtable search per update on every replica,
+//! and one lookup when the group wakes. Stored inline, they cost one in total.
 //!
-//! Invariants: the rows are in the order of their keys, each key once; all of them come before the other
-//! rows of the table.
+//! Invariants: the rows are sorted by key, the keys are unique, and all of them sort before the other rows of
+//! the table.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::read::Row;
 
-/// Rows of [`Table::State`](crate::Table::State) whose keys begin with a byte up to this one are written
-/// again with every change of the group: they should be few and small.
+/// The highest first key byte of an inline row of [`Table::State`](crate::Table::State). Inline rows are
+/// rewritten with every change to the group, so keep them few and small.
 pub const FRONT_TAG_MAX: u8 = 2;
 
-/// No key of a row that belongs here is as high, and no other one is lower.
+/// The exclusive upper bound on the keys of inline rows.
 pub const END: &[u8] = &[FRONT_TAG_MAX + 1];
 
-/// Cheap to clone, and to change one row of.
+/// A group's inline rows. Cloning is cheap, and an update does not copy the unchanged rows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Front {
     rows: Arc<[Arc<Row>]>,
 }
 
-/// Whether the row of the state table with this key belongs here.
+/// Returns whether the state row with this key is stored inline.
 pub fn holds(key: &[u8]) -> bool {
     key < END
 }
 
 impl Front {
     /// # Errors
-    /// When the keys are not in order, or belong elsewhere.
+    /// Fails if the keys are not strictly ascending, or if a key is outside the inline range.
     pub fn new(rows: impl IntoIterator<Item = Row>) -> Result<Self, String> {
         let rows: Arc<[_]> = rows.into_iter().map(Arc::new).collect();
         let ascends = rows.windows(2).all(|pair| pair[0].0 < pair[1].0);
         match ascends && rows.last().is_none_or(|last| holds(&last.0)) {
             true => Ok(Self { rows }),
-            false => Err("its first rows are not in order".into()),
+            false => Err("its inline rows are not in order".into()),
         }
     }
 
@@ -70,7 +70,7 @@ impl Front {
         self.rows.get(start..end).unwrap_or_default()
     }
 
-    /// The rows after some were set, or deleted where there is no value.
+    /// Returns a copy with `changes` applied. A value of `None` deletes the row.
     pub fn with(&self, changes: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>) -> Self {
         let mut changes = changes.into_iter().peekable();
         if changes.peek().is_none() {

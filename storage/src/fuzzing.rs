@@ -1,6 +1,6 @@
-//! Entries for the fuzz targets: each takes any bytes, as they could come from
-//! a disk or a peer, and asserts more than that nothing panics. Compiled for
-//! tests, which feed them the kept corpus, and with the feature `fuzzing`.
+//! Entry points for the fuzz targets. Each takes arbitrary bytes, as a disk or a peer could supply them, and
+//! checks invariants as well as the absence of panics. Compiled with the `fuzzing` feature and for tests,
+//! which replay the saved corpus.
 
 use bytes::Bytes;
 
@@ -9,33 +9,33 @@ use crate::journal::record::{self, Record};
 use crate::types::GroupId;
 use crate::{keys, mark, records};
 
-/// A snapshot's chunk as it came, and as if its checksum were right.
+/// Fuzzes the snapshot chunk parser, with the raw input and with its checksum corrected.
 pub fn snapshot_chunk(bytes: &[u8]) {
     let _ = Progress::default().accept(bytes);
     let sealed = chunk::sealed(bytes);
     let Ok((_, items)) = chunk::parse(&sealed) else {
         return;
     };
-    assert!(items.len() <= bytes.len(), "items out of nothing");
+    assert!(items.len() <= bytes.len(), "more items than input bytes");
     let canonical = built(&items);
-    let (_, again) = chunk::parse(&canonical).expect("what was read can be written and read again");
+    let (_, again) = chunk::parse(&canonical).expect("re-encoded items can be parsed");
     assert_eq!(again, items);
     let mut progress = Progress::default();
     if progress.accept(&canonical).is_ok() && progress.complete().is_ok() {
         let more = Progress::clone(&progress).accept(&canonical);
-        assert!(more.is_err(), "a snapshot ends once");
+        assert!(more.is_err(), "a chunk was accepted after the end marker");
     }
 }
 
 fn built(items: &[Item<'_>]) -> Bytes {
     let mut builder = Builder::new(0, usize::MAX);
     for item in items {
-        assert!(builder.add(item), "there is no bound");
+        assert!(builder.add(item), "the chunk has no size limit");
     }
     builder.finish()
 }
 
-/// A value of the database; the first byte says of which kind.
+/// Fuzzes the record decoders. The first byte selects the record type.
 pub fn stored_record(bytes: &[u8]) {
     let Some((kind, record)) = bytes.split_first() else {
         return;
@@ -61,8 +61,8 @@ pub fn stored_record(bytes: &[u8]) {
     }
 }
 
-/// What was read, written and read again is the same, though the bytes read
-/// first need not be what is written: numbers may be longer than they must.
+/// Asserts that a decoded value survives an encode and decode round trip. Compares values instead of bytes,
+/// because the input may use non-canonical varints.
 fn settles<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
@@ -71,11 +71,11 @@ fn settles<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
     let Ok(value) = decode(bytes) else {
         return;
     };
-    let again = decode(&encode(&value)).expect("what was written can be read");
+    let again = decode(&encode(&value)).expect("an encoded value can be decoded");
     assert_eq!(again, value);
 }
 
-/// A key of the database.
+/// Fuzzes the key parsers.
 pub fn stored_key(key: &[u8]) {
     if let Some(index) = keys::entry_index(key) {
         let (group, rest) = key.split_first_chunk().expect("an entry's key is longer");
@@ -90,7 +90,7 @@ pub fn stored_key(key: &[u8]) {
     assert!(*keys::after(key) > *key);
 }
 
-/// What a file of the write-ahead log has behind its first record.
+/// Fuzzes the journal reader with a segment that holds one valid record followed by `bytes`.
 pub fn journal_file(bytes: &[u8]) {
     const KEY: u64 = 1;
     let first = Record {

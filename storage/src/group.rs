@@ -1,10 +1,9 @@
-//! One replicated group: its vote, its log, its rows.
+//! The storage of one Raft group: its vote, log and rows.
 //!
-//! What is *queued* and what is *written* differ for a moment after every
-//! write, and each reader needs one of the two. The raft log and the vote are
-//! read as queued: `Mem` changes under its lock together with the push into
-//! the queue, so memory and the order of writes always agree. Rows are read as
-//! written: `layout` changes only when a switch reaches the disk.
+//! A write is first *queued*, and is *written* once the writer thread has inserted it into RocksDB. Reads of
+//! the Raft log and the vote include queued writes: `Mem` is updated and the write is enqueued under the same
+//! lock, so the in-memory state always matches the write order. Reads of rows see only written data: `layout`
+//! changes only after a snapshot install is durable.
 
 use std::fmt;
 use std::sync::atomic::{Ordering, fence};
@@ -24,64 +23,63 @@ use crate::registry::Claim;
 use crate::tail::Tail;
 use crate::types::{Done, Entry, GroupId, LogId, LogState, Table, Vote, Write};
 
-/// No key of a row is longer.
+/// The maximum length of a row key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// Fewer entries are deleted one by one: every range deletion slows later
-/// reads down until it is compacted away.
+/// The maximum number of entries that a truncation deletes individually. Longer truncations use a range
+/// deletion, whose tombstone slows down reads until compaction removes it.
 const TRUNCATE_SINGLY_MAX: u64 = 64;
 
-/// A handle of one group. Clones share it; while one lives, the group cannot
-/// be opened again. Calls that write return at once and are written in the
-/// order of the calls; calls that read may wait for the disk.
+/// A handle to one group. The group cannot be opened again while any clone exists. Write methods return
+/// immediately and take effect in call order. Read methods may block on disk I/O.
 #[derive(Clone)]
 pub struct Group {
     handle: Arc<Handle>,
 }
 
-/// Gives the group free when the last clone is dropped.
+/// Releases the group in the registry when the last clone is dropped.
 struct Handle {
     shared: Arc<Shared>,
-    /// Dropped with it, which is what they wait for.
+    /// Senders that wake the callers of `Group::released` by being dropped with the handle.
     waiting: Mutex<Vec<oneshot::Sender<Never>>>,
 }
 
-/// What nobody sends.
+/// The message type of a channel that signals only by closing.
 enum Never {}
 
-/// What a group keeps in memory while it is open or has writes in the queue.
+/// The in-memory state of a group. It exists while the group is open or has queued writes.
 pub struct Shared {
     pub id: GroupId,
     pub core: Arc<Core>,
     pub mem: Mutex<Mem>,
-    /// As written. Held for reading while rows are read.
+    /// The layout of the written data. Readers of rows hold the read lock.
     pub layout: RwLock<Layout>,
-    /// Set when a write is done, so that nobody who reads sees what is queued.
+    /// Updated when a write completes, so that readers never see queued changes.
     written: Mutex<Written>,
     pub claim: Claim,
 }
 
-/// What the first rows say, and up to which entry, once they are written.
+/// The applied position and inline rows that are visible to reads.
 #[derive(Debug, Clone, Default)]
 pub struct Written {
     pub applied: Option<LogId>,
     pub front: Front,
 }
 
-/// The group as it will be when the queue is written.
+/// The state of the group including all queued writes.
 pub struct Mem {
     pub hard: HardState,
-    /// The last entry, or the purge mark when none is left above it.
+    /// The last log entry, or the purge mark if no entry follows it.
     pub last: Option<LogId>,
     pub tail: Tail,
     pub installing: bool,
 }
 
-/// One write of a group, planned under the lock of its memory.
+/// One write to a group, prepared while the group's `Mem` is locked.
 pub struct Change {
     pub steps: Vec<Step>,
     pub sync: bool,
     pub then: Then,
-    /// Entries that become the end of the log.
+    /// The entries that this write appends to the log.
     pub appended: Vec<Entry>,
 }
 
@@ -103,10 +101,10 @@ impl Change {
     }
 }
 
-/// Wakes the store's writer for what was queued, when it is dropped.
+/// A guard that wakes the writer thread when dropped.
 ///
-/// A thread that is woken may get the processor of the one that wakes it, at once. So a caller that has yet to notify
-/// others of a write keeps this until then, which must be soon.
+/// The woken thread may immediately preempt the thread that wakes it. A caller that still has to notify other
+/// tasks or peers of the write should hold the guard until it has done so, but only briefly.
 pub struct WriterWakeUp(Arc<Queue>);
 
 impl fmt::Debug for WriterWakeUp {
@@ -139,30 +137,28 @@ impl Group {
         self.shared().id
     }
 
-    /// Whether it never voted, has no log and has applied nothing.
+    /// Returns whether the group has no vote, no log and no applied entry.
     pub fn is_pristine(&self) -> bool {
         self.shared().mem().is_pristine()
     }
 
-    /// Gives a pristine group its first state, all of it or nothing: a vote, a
-    /// log of one entry, and the rows of that entry, which is applied thereby.
-    /// It is written without an fsync of its own: whatever is synced later is
-    /// ordered behind it. `done` is called when reads see it.
+    /// Atomically bootstraps a pristine group with a vote, one applied log entry and that entry's rows. Does
+    /// not fsync; the next fsync makes the write durable. Calls `done` once the write is visible to reads.
     ///
     /// # Errors
-    /// `done` gets [`Error::Misuse`] when the group holds anything, or a key is
-    /// longer than [`KEY_BYTES_MAX`].
+    /// Passes [`Error::Misuse`] to `done` if the group is not pristine or a key is longer than
+    /// [`KEY_BYTES_MAX`].
     pub fn found(&self, vote: Vote, entry: Entry, writes: Vec<Write>, done: Done) {
         let shared = self.shared();
         shared.change(done, |mem| {
             if !mem.is_pristine() {
                 return Err(Error::Misuse(format!(
-                    "group {} holds something and cannot be bootstrapped",
+                    "group {} is not empty and cannot be bootstrapped",
                     shared.id
                 )));
             }
             let applied = entry.log_id;
-            // Refused, if at all, before anything in memory is changed.
+            // Run the step that can fail before any other change to the in-memory state.
             let mut change = shared.plan_apply(mem, applied, writes)?;
             let log = shared.plan_append(mem, vec![entry])?;
             mem.hard.vote = Some(vote);
@@ -173,12 +169,12 @@ impl Group {
         });
     }
 
-    /// The vote that was saved last, perhaps not on the disk yet.
+    /// Returns the last saved vote, which may not be durable yet.
     pub fn vote(&self) -> Option<Vote> {
         self.shared().mem().hard.vote
     }
 
-    /// Saves `vote`; `done` is called when it is on the disk.
+    /// Saves `vote` and calls `done` once it is durable.
     pub fn save_vote(&self, vote: Vote, done: Done) {
         let id = self.id();
         self.shared().change(done, |mem| {
@@ -187,8 +183,8 @@ impl Group {
         });
     }
 
-    /// Notes that a quorum gave the saved vote to its node. It is written without
-    /// an fsync of its own: whatever is synced later is ordered behind it.
+    /// Marks the saved vote as committed, that is, granted by a quorum. Does not fsync; the next fsync makes
+    /// the write durable.
     pub fn confirm_vote(&self) {
         let id = self.id();
         let done: Done = Box::new(|_| {});
@@ -202,7 +198,8 @@ impl Group {
         });
     }
 
-    /// Raises the store's format, so that programs of format 4 refuse it. Ordered before the group's later writes.
+    /// Raises the store's format version, so that releases that support only format 4 refuse to open it. The
+    /// change is ordered before the group's later writes.
     pub fn raise_format(&self) {
         let raise = Step::Put {
             family: Family::Facts,
@@ -213,7 +210,7 @@ impl Group {
             .change(Box::new(drop), |_| Ok(Change::unsynced(vec![raise])));
     }
 
-    /// The ends of the log, what is queued included.
+    /// Returns the purge mark and the last log id, including queued writes.
     pub fn log_state(&self) -> LogState {
         let mem = self.shared().mem();
         LogState {
@@ -222,23 +219,23 @@ impl Group {
         }
     }
 
-    /// Appends `entries`, which must follow the last one without a gap and with
-    /// terms that never decrease; an empty log begins wherever they do. They
-    /// are readable when this returns; `done` is called when they are on the
-    /// disk.
+    /// Appends `entries` to the log. Their indexes must continue the log without a gap, and their terms must
+    /// not decrease. An empty log may start at any index. The entries are readable on return. Calls `done`
+    /// once they are durable.
     ///
     /// # Errors
-    /// `done` gets [`Error::Misuse`] when they do not follow.
+    /// Passes [`Error::Misuse`] to `done` if the entries do not continue the log.
     pub fn append(&self, entries: Vec<Entry>, done: Done) {
         let shared = self.shared();
         shared.change(done, |mem| shared.plan_append(mem, entries));
     }
 
-    /// As [`append`](Self::append), for a caller that must know at once whether they were taken: `done` is given back
-    /// with a refusal.
+    /// Like [`append`](Self::append), but returns a rejection to the caller, together with the uncalled
+    /// `done`.
     ///
     /// # Errors
-    /// [`Error::Misuse`] when they do not follow, or why nothing is accepted.
+    /// Returns [`Error::Misuse`] if the entries do not continue the log. Also fails if the store is closed or
+    /// has failed.
     pub fn try_append(
         &self,
         entries: Vec<Entry>,
@@ -248,21 +245,18 @@ impl Group {
         shared.try_change(done, |mem| shared.plan_append(mem, entries))
     }
 
-    /// Removes the entries after `last`, or all when it is none; purged ones
-    /// stay. `done` is called when that is written, without an fsync of its
-    /// own: whatever is synced later is ordered behind it.
+    /// Truncates the log after `last`, or removes all entries if `last` is `None`. Purged entries are kept.
+    /// Calls `done` once the truncation is written. Does not fsync; the next fsync makes the write durable.
     ///
     /// # Errors
-    /// `done` gets [`Error::Misuse`] when the log holds another entry in the
-    /// place of `last`.
+    /// Passes [`Error::Misuse`] to `done` if the cached entry at the index of `last` has a different term.
     pub fn truncate_after(&self, last: Option<LogId>, done: Done) {
         let shared = self.shared();
         shared.change(done, |mem| shared.plan_truncate(mem, last));
     }
 
-    /// Moves the purge mark: entries up to `upto` are no longer part of the raft
-    /// log. Their bodies stay for [`history`](Self::history). `done` is called
-    /// when that is written, without an fsync of its own.
+    /// Purges the Raft log up to and including `upto`. Only the purge mark moves: the entries remain readable
+    /// through [`history`](Self::history). Calls `done` once the mark is written. Does not fsync.
     pub fn purge(&self, upto: LogId, done: Done) {
         let id = self.id();
         self.shared().change(done, |mem| {
@@ -283,28 +277,27 @@ impl Group {
         });
     }
 
-    /// How far rows were applied, as written.
+    /// Returns the applied position that is visible to reads.
     pub fn applied(&self) -> Option<LogId> {
         self.shared().applied()
     }
 
-    /// Changes rows and moves the applied position to `applied`, atomically.
-    /// It is written without an fsync of its own, riding on whatever batch is
-    /// next: being behind the log in order, it can never be ahead of it on the
-    /// disk, and raft applies again what a crash took. `done` is called when
-    /// [`get`](Self::get), [`scan`](Self::scan) and [`applied`](Self::applied)
-    /// see it.
+    /// Atomically writes rows and advances the applied position to `applied`. Calls `done` once the change is
+    /// visible to [`get`](Self::get), [`scan`](Self::scan) and [`applied`](Self::applied).
+    ///
+    /// Does not fsync. The write is ordered after the log entries, so the applied position on disk is never
+    /// ahead of the log, and Raft reapplies any entries whose rows a crash loses.
     ///
     /// # Errors
-    /// `done` gets [`Error::Misuse`] when `applied` is not above the position
-    /// before, or a key is longer than [`KEY_BYTES_MAX`].
+    /// Passes [`Error::Misuse`] to `done` if `applied` does not advance the position, or a key is longer than
+    /// [`KEY_BYTES_MAX`].
     pub fn apply(&self, applied: LogId, writes: Vec<Write>, done: Done) {
         let shared = self.shared();
         shared.change(done, |mem| shared.plan_apply(mem, applied, writes));
     }
 
-    /// Gives this clone back, and resolves when the last one is gone: the group
-    /// can be opened again then.
+    /// Drops this clone. The returned future resolves once all clones are dropped and the group can be
+    /// reopened.
     pub fn released(self) -> impl Future<Output = ()> + Send + 'static {
         let (sender, receiver) = oneshot::channel();
         let waiting = self.handle.waiting.lock();
@@ -316,12 +309,11 @@ impl Group {
         }
     }
 
-    /// Resolves when everything that was queued for this group before this call
-    /// is done.
+    /// Returns a future that resolves once all of the group's currently queued writes have completed.
     pub fn drained(&self) -> impl Future<Output = ()> + Send + 'static {
         let waits = self.has_writes().then(|| {
             let (sender, receiver) = oneshot::channel::<Never>();
-            // Dropped behind all that was queued before.
+            // The queue is FIFO, so this empty write completes after all earlier ones.
             let done: Done = Box::new(move |_| drop(sender));
             let nothing = |_: &mut Mem| Ok(Change::unsynced(Vec::new()));
             self.shared().change(done, nothing);
@@ -334,10 +326,10 @@ impl Group {
         }
     }
 
-    /// Whether any of its writes may not be done yet: each holds its memory.
+    /// Returns whether the group may have pending writes. Each pending write holds a reference to `Shared`.
     fn has_writes(&self) -> bool {
         let holders = Arc::strong_count(self.shared());
-        // The count itself is read without an order.
+        // `Arc::strong_count` is a relaxed load.
         fence(Ordering::Acquire);
         holders > 1
     }
@@ -345,13 +337,13 @@ impl Group {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // Before the waiters are notified: fields are dropped after this.
+        // Fields are dropped after this call, so the group is released before the waiters wake.
         self.shared.core.groups.release(&self.shared);
     }
 }
 
 impl Shared {
-    /// Loads a group: one record, and the end of its log.
+    /// Loads a group's hard state and finds the end of its log.
     pub fn load(core: &Arc<Core>, claim: Claim) -> Result<Self, Error> {
         let id = claim.id();
         let hard = load_hard_state(core, id)?;
@@ -362,8 +354,8 @@ impl Shared {
         };
         debug_assert_eq!(Ok(last), end_of_log(core, id, &hard));
         if let Some(applied) = applied.filter(|applied| last.is_none_or(|last| last < *applied)) {
-            let end = last.map_or("nowhere".into(), |last| last.to_string());
-            let detail = format!("rows are applied up to {applied}, but the log ends {end}");
+            let end = last.map_or("is empty".into(), |last| format!("ends at {last}"));
+            let detail = format!("rows are applied up to {applied}, but the log {end}");
             return Err(Error::Corrupt {
                 group: id,
                 index: applied.index,
@@ -389,7 +381,7 @@ impl Shared {
     }
 
     pub fn mem(&self) -> MutexGuard<'_, Mem> {
-        // Plans change memory only after their last check.
+        // Poisoning is harmless: a write modifies `Mem` only after its last check.
         self.mem.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -397,12 +389,13 @@ impl Shared {
         self.written().applied
     }
 
-    /// What reads see of the first rows.
+    /// Returns the applied position and inline rows that are visible to reads.
     pub fn written(&self) -> MutexGuard<'_, Written> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was written in the same batch before a switch is reported after it, and is no news.
+    /// Makes `written` visible to reads, unless it is stale. It can be stale because a snapshot install is
+    /// published before the earlier writes of the same batch complete.
     pub fn set_written(&self, written: &Written) {
         let index = |written: &Written| written.applied.map(|id| id.index);
         let mut current = self.written();
@@ -415,13 +408,13 @@ impl Shared {
         self.layout.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets written entries leave memory.
+    /// Evicts written entries that exceed the limits of the entry cache.
     pub fn trim(&self) {
         let written = self.core.queue.written_ticket();
         self.mem().tail.trim(written);
     }
 
-    /// Plans a write and queues it under one lock. A refusal is passed to `done`.
+    /// Prepares a write with `plan` and enqueues it, both under the group's lock. Passes any error to `done`.
     pub fn change(
         self: &Arc<Self>,
         done: Done,
@@ -433,14 +426,14 @@ impl Shared {
         }
     }
 
-    /// Like [`change`](Self::change), but gives `done` back with a refusal.
+    /// Like [`change`](Self::change), but returns any error together with the uncalled `done`.
     pub fn try_change(
         self: &Arc<Self>,
         done: Done,
         plan: impl FnOnce(&mut Mem) -> Result<Change, Error>,
     ) -> Result<WriterWakeUp, (Error, Done)> {
         let mut mem = self.mem();
-        // Memory must not run ahead of a disk that is gone.
+        // Do not modify the in-memory state once the store has failed.
         if let Err(error) = self.core.queue.check() {
             return Err((error, done));
         }
@@ -510,7 +503,7 @@ impl Shared {
             && held.log_id != wanted
         {
             return Err(Error::Misuse(format!(
-                "the log of group {} holds {} where it shall end with {wanted}",
+                "the log of group {} contains {}, so it cannot be truncated to {wanted}",
                 self.id, held.log_id
             )));
         }
@@ -600,19 +593,20 @@ impl Shared {
 }
 
 impl Drop for Shared {
-    /// All that was queued is written, or never will be and the store takes nothing more.
+    /// Records whether the log is fully applied. By now all of the group's writes have completed, or the
+    /// store has failed.
     fn drop(&mut self) {
         let last = self.mem().last;
         self.claim.leave(last.is_some() && last == self.applied());
     }
 }
 
-/// What a group knows of itself, by the disk.
+/// Reads a group's hard state from the database. Returns the default for a new group.
 pub fn load_hard_state(core: &Core, id: GroupId) -> Result<HardState, Error> {
-    let found = core
+    let record = core
         .engine
         .get_pinned(Family::Rows, &keys::hard_state(id))?;
-    let state = found.map(|bytes| records::decode_hard_state(&bytes));
+    let state = record.map(|bytes| records::decode_hard_state(&bytes));
     let state = state.transpose().map_err(|detail| Error::Corrupt {
         group: id,
         index: 0,
@@ -634,7 +628,7 @@ impl Mem {
         }
     }
 
-    /// What reads will see when all that is queued now is written.
+    /// Returns the state that reads will see once all currently queued writes complete.
     pub fn to_be_written(&self) -> Written {
         Written {
             applied: self.hard.applied,
@@ -657,8 +651,8 @@ impl Write {
     }
 }
 
-/// The later of two positions by index alone: an entry that raft has purged
-/// counts, whatever term the caller names.
+/// Selects the later of two log ids by index alone. On a tie the argument wins, so the purge mark overrides
+/// the term that the caller passed.
 trait MaxByIndex {
     fn max_by_index(self, other: Self) -> Self;
 }
@@ -673,16 +667,14 @@ impl MaxByIndex for Option<LogId> {
     }
 }
 
-/// The last entry on the disk, or the purge mark when none is left above it. `state` must have been read
-/// before this is called: of a group that is being written to, the applied mark must not be later than the
-/// log.
+/// Returns the last stored log id, or the purge mark if no entry follows it. Read `state` before this call,
+/// so that concurrent writes cannot put its applied position ahead of the result.
 pub fn end_of_log(core: &Core, id: GroupId, state: &HardState) -> Result<Option<LogId>, Error> {
     let last = last_entry(core, id, &state.meta, state.applied)?;
     Ok(last.max(state.meta.purged))
 }
 
-/// The entry with the highest index that is on the disk, if it is above the
-/// purge mark.
+/// Returns the last stored log id, if it is above the purge mark.
 fn last_entry(
     core: &Core,
     id: GroupId,
@@ -691,7 +683,7 @@ fn last_entry(
 ) -> Result<Option<LogId>, Error> {
     let segment = meta.layout.last_segment();
     let above = |last: &LogId| meta.purged.is_none_or(|purged| last.index > purged.index);
-    // A log that was purged beyond what is applied begins anew somewhere behind it.
+    // A log that was purged beyond the applied position resumes after a gap, so `ends_with` does not apply.
     let is_purged = |applied: &LogId| {
         meta.purged
             .is_some_and(|purged| purged.index > applied.index)
@@ -718,10 +710,11 @@ fn last_entry(
     Ok(Some(LogId { term, index }).filter(above))
 }
 
-/// Whether the log ends with the entry that was applied last, as it does where nothing is under way. A log
-/// has no holes, and what is not there is known by filters, without a look at the entries: this costs a
-/// fraction of a search from the end. The entry that was applied is there unless the disk has lost it, which
-/// this notices only if a filter in memory says so.
+/// Returns whether the log ends at the applied entry, as it does in an idle group.
+///
+/// The log has no gaps, so it suffices to check that the next entry is absent. Bloom filters usually answer
+/// that without reading a data block, at a fraction of the cost of a reverse seek. The applied entry itself
+/// is only checked against in-memory filters, so this function may not detect that the disk has lost it.
 fn ends_with(core: &Core, id: GroupId, generation: u32, applied: LogId) -> Result<bool, Error> {
     let entry = |index| keys::entry(id, generation, index);
     let Some(next) = applied.index.checked_add(1) else {

@@ -1,4 +1,4 @@
-//! A set of groups that takes little memory for each.
+//! A compact set of group ids.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use crate::types::GroupId;
 
 const WORD_BITS: u64 = 64;
 
-/// One bit for each group: they are numbered in turn, so the words are full.
+/// A sparse bitmap with one bit per group. Group ids are assigned sequentially, so the words are densely
+/// filled.
 #[derive(Debug, Default)]
 pub struct GroupSet {
     words: BTreeMap<u64, u64>,
@@ -18,7 +19,7 @@ impl GroupSet {
         *word |= 1 << (group.0 % WORD_BITS);
     }
 
-    /// Whether it was there.
+    /// Removes `group` and returns whether it was present.
     pub fn remove(&mut self, group: GroupId) -> bool {
         let place = group.0 / WORD_BITS;
         let Some(word) = self.words.get_mut(&place) else {

@@ -1,9 +1,8 @@
-//! Receiving a snapshot: staged beside what is served, then switched to.
+//! Installs a snapshot: stages it alongside the live data, then switches to it atomically.
 //!
-//! Chunks go under a generation that nothing refers to yet. The generation is
-//! recorded before its first row, so that a crash leaves rows that are known
-//! to be garbage; the next install of the group deletes them. `finish` switches
-//! in one synced batch, together with the deletion of what was replaced.
+//! Chunks are written under a new generation that no reader uses yet. The generation is recorded before its
+//! first row, so that the group's next install can delete the rows that a crash leaves behind. `finish`
+//! switches to the snapshot and deletes the replaced data in one fsynced batch.
 
 use std::sync::Arc;
 
@@ -20,22 +19,22 @@ use crate::read::Row;
 use crate::records;
 use crate::types::{Done, GroupId, LogId, Table};
 
-/// A snapshot that is being received. Dropping it discards what came so far.
+/// A snapshot install in progress. Dropping it discards the staged data.
 pub struct Install {
     shared: Arc<Shared>,
     generation: u32,
     progress: Progress,
-    /// What came of the first rows, which are written with the switch.
+    /// The inline rows received so far. They are written by the final switch.
     front: Vec<Row>,
     finished: bool,
 }
 
 impl Group {
-    /// Begins to receive a snapshot that was made for what [`have`](Self::have)
-    /// answered. The group goes on meanwhile.
+    /// Starts installing a snapshot that the sender built from the result of [`have`](Self::have). The group
+    /// remains usable during the install.
     ///
     /// # Errors
-    /// [`Error::Installing`] when another install of the group is under way.
+    /// Returns [`Error::Installing`] if the group already has an install in progress.
     pub fn install(&self) -> Result<Install, Error> {
         let shared = self.shared();
         let mut generation = 0;
@@ -47,7 +46,7 @@ impl Group {
                 generation = mem.hard.meta.layout.next_generation;
                 let next = generation.checked_add(1);
                 mem.hard.meta.layout.next_generation = next.ok_or_else(|| {
-                    Error::Misuse(format!("group {} has used up its generations", shared.id))
+                    Error::Misuse(format!("group {} has run out of generations", shared.id))
                 })?;
                 let mut steps = mem
                     .hard
@@ -71,12 +70,11 @@ impl Group {
 }
 
 impl Install {
-    /// Stages the next chunk, unsynced; `done` is called when it is written.
+    /// Stages the next chunk without an fsync. Calls `done` once the chunk is written.
     ///
     /// # Errors
-    /// `done` gets [`Error::Chunk`] when it is malformed, out of order or does
-    /// not fit this replica. Nothing of it is staged then, and the right chunk
-    /// may follow.
+    /// Passes [`Error::Chunk`] to `done` if the chunk is malformed, out of order, or would leave a gap in
+    /// this replica. A rejected chunk stages nothing, and the install can continue with the correct chunk.
     pub fn chunk(&mut self, chunk: &[u8], done: Done) {
         match self.stage(chunk) {
             Ok((steps, progress, front)) => {
@@ -88,22 +86,23 @@ impl Install {
         }
     }
 
-    /// The position that the snapshot covers, once all of it is here.
+    /// Returns the last log id that the snapshot covers, or `None` until all chunks have arrived.
     pub fn covers(&self) -> Option<LogId> {
         self.progress.complete().ok().map(|begun| begun.applied)
     }
 
-    /// Switches to the snapshot, which must cover exactly up to `applied`.
-    /// `done` is called when that is on the disk. From this call on the log
-    /// state is that of the snapshot: purged up to `applied`, followed by the
-    /// entries that were already held above it if the log agrees there. Rows
-    /// change when `done` is called, and the group's place among due times, which is
-    /// at `due_before` by the rows that are replaced. If the group has applied as much by other
-    /// means, the snapshot is discarded, which is no error.
+    /// Switches to the snapshot, which must end exactly at `applied`. Calls `done` once the switch is
+    /// durable.
+    ///
+    /// The log state changes immediately: the log is purged up to `applied`, and later entries are kept only
+    /// if the local entry at that index has the same term. The rows and the due index change by the time
+    /// `done` is called. `due_before` is the due time in the rows being replaced.
+    ///
+    /// If the group has already applied that index, discards the snapshot and reports success.
     ///
     /// # Errors
-    /// `done` gets [`Error::Chunk`] when chunks are missing or `applied` is
-    /// another position; the snapshot is discarded then.
+    /// Discards the snapshot and passes [`Error::Chunk`] to `done` if chunks are missing or the snapshot does
+    /// not end at `applied`.
     pub fn finish(mut self, applied: LogId, due_before: Option<u64>, done: Done) {
         let shared = self.shared.clone();
         let front = std::mem::take(&mut self.front);
@@ -137,7 +136,8 @@ impl Install {
         self.finished = finished;
     }
 
-    /// Checks a chunk and turns it into rows of the staged generation, and some of the first rows.
+    /// Validates a chunk. Returns the mutations that stage it, the updated validator and the chunk's inline
+    /// rows.
     fn stage(&self, chunk: &[u8]) -> Result<(Vec<Step>, Progress, Vec<Row>), Error> {
         let mut progress = self.progress.clone();
         let items = progress.accept(chunk).map_err(Error::Chunk)?;
@@ -160,7 +160,7 @@ impl Install {
             Item::State { key, value } if *key == DUE_KEY => Some(records::decode_due(value)),
             _ => None,
         });
-        // Refused now, and not when the snapshot is to be switched to.
+        // Reject an invalid due row now instead of in `finish`.
         due.transpose().map_err(Error::Chunk)?;
         let steps = items
             .iter()
@@ -182,18 +182,19 @@ impl Install {
         Ok((steps, progress, front))
     }
 
-    /// A snapshot for another replica would leave holes here.
+    /// Rejects a snapshot that would leave a gap in the log or the index table, such as one built for another
+    /// replica.
     fn check_fit(&self, begun: &Begun) -> Result<(), Error> {
         let applied = self.shared.applied();
         let joins = applied.is_none_or(|held| begun.first <= held.index.saturating_add(1));
         if !joins {
-            let detail = format!("entries before {} are missing here", begun.first);
+            let detail = format!("this replica lacks entries before {}", begun.first);
             return Err(Error::Chunk(detail));
         }
         if let Some(key) = &begun.index_after
             && self.shared.get(Table::Index, key)?.is_none()
         {
-            return Err(Error::Chunk("index rows before it are missing here".into()));
+            return Err(Error::Chunk("this replica lacks earlier index rows".into()));
         }
         Ok(())
     }
@@ -250,7 +251,7 @@ impl Drop for Install {
 }
 
 impl Shared {
-    /// The term of the entry at `index` of the raft log, as queued.
+    /// Returns the term of the log entry at `index`, including queued entries.
     fn term_at(&self, mem: &Mem, index: u64) -> Result<Option<u64>, Error> {
         if mem.last.is_none_or(|last| last.index < index) {
             return Ok(None);
@@ -261,7 +262,7 @@ impl Shared {
         let Some(generation) = mem.hard.meta.layout.log_generation(index) else {
             return Ok(None);
         };
-        // Not in the tail, so it is written.
+        // An entry that is not cached has already been written.
         let key = keys::entry(self.id, generation, index);
         self.core
             .engine
@@ -276,7 +277,7 @@ impl Shared {
     }
 }
 
-/// Deletes everything under a generation that was only staged.
+/// Returns the mutations that delete all data staged under `generation`.
 fn discard(id: GroupId, generation: u32) -> Vec<Step> {
     let log = Garbage::Log {
         generation,

@@ -1,35 +1,34 @@
-//! Every key of the disk format.
+//! All keys of the disk format.
 //!
-//! Numbers are big-endian, so that the order of the bytes is the order of the
-//! numbers and everything of one group lies together. Each key of `log` and
-//! `rows` begins with the group: the first [`GROUP_BYTES`] are the prefix that
-//! RocksDB's filters and iterators are built for.
+//! Integers are big-endian, so byte order equals numeric order and each group's keys are contiguous. Every
+//! key in the `log` and `rows` column families starts with the group id. These first [`GROUP_BYTES`] bytes
+//! are the prefix for RocksDB's Bloom filters and iterators.
 //!
 //! | family    | key                                         | value                     |
 //! |-----------|---------------------------------------------|---------------------------|
-//! | `default` | `format`, `cluster`, `node`, `identity`     | facts of the directory    |
-//! | `default` | `due/` due_ms u64, group u64                | a version: see [`crate::due`] |
-//! | `default` | `fact/` name                                | a fact set by the node    |
-//! | `default` | `journal`                                   | number u64 of the last record of the write-ahead log that the tables and memtables hold |
-//! | `log`     | group u64, generation u32, index u64        | [`crate::records`] entry  |
-//! | `rows`    | group u64, 1                                | hard state, with the first rows of `Table::State`: see [`crate::front`] |
-//! | `rows`    | group u64, 16, state generation u32, bytes  | another row of `Table::State` |
+//! | `default` | `format`, `cluster`, `node`, `identity`     | metadata of the store     |
+//! | `default` | `due/` due_ms u64, group u64                | a version byte: see [`crate::due`] |
+//! | `default` | `fact/` name                                | a fact: metadata set by the node |
+//! | `default` | `journal`                                   | sequence number u64 of the last journal record in the database |
+//! | `log`     | group u64, generation u32, index u64        | a log entry: see [`crate::records`] |
+//! | `rows`    | group u64, 1                                | the hard state, with the inline rows of `Table::State`: see [`crate::front`] |
+//! | `rows`    | group u64, 16, state generation u32, bytes  | any other row of `Table::State` |
 //! | `rows`    | group u64, 17, index generation u32, bytes  | a row of `Table::Index`   |
 
 use crate::types::{GroupId, Table};
 
-/// The version of everything on this page, written when a directory is made.
-/// 2 has the acknowledged mark beside the database, 3 a write-ahead log of our own, 4 one record for all
-/// that a group must know of itself.
+/// The disk format version of a new store. Version 2 added the acknowledged mark, version 3 the journal, and
+/// version 4 the single hard state record per group.
 pub const FORMAT: u32 = 4;
-/// The same layout, with contents that programs of format 4 would misread. See `Group::raise_format`.
+/// The format version of a store that has the layout of format 4, but contents that older releases would
+/// misread. See `Group::raise_format`.
 pub const RAISED_FORMAT: u32 = 5;
 
 pub const FORMAT_FACT: &[u8] = b"format";
 pub const CLUSTER_FACT: &[u8] = b"cluster";
 pub const NODE_FACT: &[u8] = b"node";
 pub const IDENTITY_FACT: &[u8] = b"identity";
-/// Part of every batch, so that it shows up to where the database holds what was written.
+/// The key under which every batch stores its journal sequence number. Recovery replays the records after it.
 #[cfg_attr(
     feature = "sim",
     expect(dead_code, reason = "a simulated disk has no log")
@@ -38,7 +37,7 @@ pub const JOURNAL: &[u8] = b"journal";
 const FACT_PREFIX: &[u8] = b"fact/";
 const DUE_PREFIX: &[u8; 4] = b"due/";
 
-/// Length of the group at the front of keys of `log` and `rows`.
+/// The length of the group id prefix in the `log` and `rows` column families.
 pub const GROUP_BYTES: usize = 8;
 const ENTRY_BYTES: usize = GROUP_BYTES + 4 + 8;
 const DUE_BYTES: usize = 4 + 8 + 8;
@@ -60,7 +59,7 @@ pub fn due(due_ms: u64, group: GroupId) -> [u8; DUE_BYTES] {
     key
 }
 
-/// The time and the group of a key made by [`due`]; none for any other bytes.
+/// Parses a key built by [`due`] into its time and group. Returns `None` for a malformed key.
 pub fn parse_due(key: &[u8]) -> Option<(u64, GroupId)> {
     let rest = key.strip_prefix(DUE_PREFIX)?;
     let (due_ms, group) = rest.split_first_chunk()?;
@@ -76,13 +75,13 @@ pub fn entry(group: GroupId, generation: u32, index: u64) -> [u8; ENTRY_BYTES] {
     key
 }
 
-/// The log index of a key made by [`entry`]; none for any other bytes.
+/// Returns the log index in a key built by [`entry`], or `None` if the key has the wrong length.
 pub fn entry_index(key: &[u8]) -> Option<u64> {
     let index: &[u8; 8] = key.last_chunk()?;
     (key.len() == ENTRY_BYTES).then(|| u64::from_be_bytes(*index))
 }
 
-/// The first key after all entries of a generation.
+/// Returns the exclusive upper bound on the entry keys of a generation.
 pub fn generation_end(group: GroupId, generation: u32) -> Vec<u8> {
     successor(&entry(group, generation, 0)[..12])
 }
@@ -105,17 +104,17 @@ pub fn row(group: GroupId, table: Table, generation: u32, key: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// The first key after all rows of a table's generation.
+/// Returns the exclusive upper bound on the row keys of a table's generation.
 pub fn rows_end(group: GroupId, table: Table, generation: u32) -> Vec<u8> {
     successor(&row(group, table, generation, &[]))
 }
 
-/// The caller's part of a key made by [`row`]; none for any other bytes.
+/// Strips the prefix from a key built by [`row`]. Returns `None` if the key is too short.
 pub fn row_key(key: &[u8]) -> Option<&[u8]> {
     key.get(ROW_PREFIX_BYTES..)
 }
 
-/// The smallest key above `key`.
+/// Returns the smallest key greater than `key`.
 pub fn after(key: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -123,9 +122,9 @@ pub fn after(key: &[u8]) -> Vec<u8> {
     next
 }
 
-/// The smallest key above all keys that begin with `prefix`. Group and kind
-/// bring every prefix below all ones, except for the last log generation of
-/// group `u64::MAX`, which no directory will ever number.
+/// Returns the smallest key greater than all keys that start with `prefix`. A prefix of only `0xff` bytes has
+/// no such key. That occurs only for the last log generation of group `u64::MAX`, an id that is never
+/// assigned.
 fn successor(prefix: &[u8]) -> Vec<u8> {
     let mut next = prefix.to_vec();
     while let Some(last) = next.pop() {
@@ -188,7 +187,7 @@ mod tests {
             let key = |(due_ms, group)| due(due_ms, GroupId(group));
             prop_assert_eq!(key(a).cmp(&key(b)), a.cmp(&b));
             prop_assert_eq!(parse_due(&key(a)), Some((a.0, GroupId(a.1))));
-            // Facts of the node lie elsewhere.
+            // The node's facts are outside the due index.
             prop_assert!(key(a).as_slice() < FACT_PREFIX);
         }
 

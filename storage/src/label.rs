@@ -1,13 +1,13 @@
-//! The label: a small text file that names the cluster and the node of a store.
+//! The label: a small text file that names the cluster and node to which a store belongs.
 //!
-//! The database holds the same facts, and they decide when a store is opened. The label identifies a store that is too
-//! damaged to open. Stores that only earlier programs have opened have none.
+//! The database holds the same values and is authoritative when the store is opened. The label identifies a
+//! store that is too damaged to open. A store that only older releases have opened has no label.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// The file, below the node's directory.
+/// The label's file name in the data directory.
 pub const NAME: &str = "accord-store";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,15 +17,15 @@ pub struct Label {
 }
 
 impl Label {
-    /// Reads the label in `dir`; `None` if it is missing or damaged.
+    /// Reads the label in `dir`. Returns `None` if it is missing or corrupt.
     pub fn read(dir: &Path) -> Option<Label> {
         Label::decode(&fs::read_to_string(dir.join(NAME)).ok()?)
     }
 
-    /// Writes the label unless it is there already.
+    /// Writes and fsyncs the label, unless an identical label exists.
     ///
     /// # Errors
-    /// When the disk does not take it.
+    /// Fails on an I/O error.
     #[cfg_attr(
         feature = "sim",
         expect(dead_code, reason = "a simulated disk has no files")

@@ -1,19 +1,23 @@
-//! Where the parts of one group lie. Pure.
+//! Maps a group's log indexes and row keys to generations. This module does no I/O.
 //!
-//! Rows and entries are kept under *generations*, so that a snapshot can be
-//! staged beside what is being served and switched to at once. A log is a list
-//! of segments: segment `i` holds the entries from its first index to just
-//! before the first index of segment `i + 1`. The index table is cut the same
-//! way by keys: segment `i` holds the keys above its `after` up to and
-//! including the `after` of segment `i + 1`.
+//! Every key of a row or log entry includes a *generation* number. A snapshot is staged under a new
+//! generation alongside the live data, and one layout update then switches to it atomically.
 //!
-//! Invariants: both lists are never empty and strictly ascending; the first
-//! index segment begins before all keys; everything above the purge mark lies
-//! in the last log segment; no generation is used again.
+//! The log is a list of segments, each stored under one generation. Segment `i` holds the entries from its
+//! `first` index up to, but excluding, the `first` index of segment `i + 1`. The index table is partitioned
+//! by key in the same way: segment `i` holds the keys greater than its `after`, up to and including the
+//! `after` of segment `i + 1`.
+//!
+//! Invariants:
+//! - Both lists are non-empty and strictly ascending.
+//! - The first index segment has no lower bound.
+//! - All entries above the purge mark are in the last log segment.
+//! - A generation is never reused.
 
 use std::ops::Range;
 
-/// A longer list asks for a full snapshot next time, which leaves one segment.
+/// The number of segments above which a replica requests a full snapshot, which resets the list to one
+/// segment.
 pub const SEGMENTS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +28,7 @@ pub struct Segment {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexSegment {
-    /// Keys up to and including this one lie in earlier segments.
+    /// The exclusive lower bound on the segment's keys.
     pub after: Option<Vec<u8>>,
     pub generation: u32,
 }
@@ -34,32 +38,32 @@ pub struct Layout {
     pub log: Vec<Segment>,
     pub index: Vec<IndexSegment>,
     pub state_generation: u32,
-    /// The next generation to hand out; all below may have been used.
+    /// The next generation to allocate. Any lower one may have been used.
     pub next_generation: u32,
 }
 
-/// What the rows staged under one generation will become.
+/// The range of snapshot data staged under one generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Staged {
     pub generation: u32,
-    /// The first log index that was staged.
+    /// The first staged log index.
     pub first: u64,
-    /// The last log index that was staged.
+    /// The last staged log index.
     pub last: u64,
-    /// Index rows above this key were staged.
+    /// The exclusive lower bound on the keys of the staged index rows.
     pub index_after: Option<Vec<u8>>,
 }
 
-/// Rows that no segment refers to any more.
+/// A range of data that the layout no longer references.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Garbage {
-    /// Entries of `generation` from `first` to just before `end`, or to its end.
+    /// The entries of `generation` in `first..end`, or in `first..` if `end` is `None`.
     Log {
         generation: u32,
         first: u64,
         end: Option<u64>,
     },
-    /// Index rows of `generation` above `after`.
+    /// The index rows of `generation` with keys greater than `after`.
     Index {
         generation: u32,
         after: Option<Vec<u8>>,
@@ -86,29 +90,29 @@ impl Default for Layout {
 }
 
 impl Layout {
-    /// The first index that the log ever held here.
+    /// Returns the first index of the local log, including purged entries.
     pub fn first(&self) -> u64 {
         self.log.first().map_or(0, |segment| segment.first)
     }
 
-    /// The segment that appends go to.
+    /// Returns the segment that receives appends.
     pub fn last_segment(&self) -> &Segment {
         self.log.last().expect("the list is never empty")
     }
 
-    /// The generation that holds entry `index`, if the log reaches so far back.
+    /// Returns the generation of entry `index`, or `None` if `index` precedes the first segment.
     pub fn log_generation(&self, index: u64) -> Option<u32> {
         Some(self.log_run(index)?.0)
     }
 
-    /// The generation of entry `index` and the end of its segment, exclusive.
+    /// Returns the generation of entry `index` and the exclusive end of its segment.
     pub fn log_run(&self, index: u64) -> Option<(u32, u64)> {
         let after = self.log.partition_point(|segment| segment.first <= index);
         let end = self.log.get(after).map_or(u64::MAX, |next| next.first);
         Some((self.log.get(after.checked_sub(1)?)?.generation, end))
     }
 
-    /// The generation that holds index row `key`.
+    /// Returns the generation of the index row `key`.
     pub fn index_generation(&self, key: &[u8]) -> u32 {
         let after = self
             .index
@@ -116,24 +120,24 @@ impl Layout {
         self.index[after.saturating_sub(1)].generation
     }
 
-    /// The key up to which, inclusively, index segment `position` reaches.
+    /// Returns the inclusive upper bound of the index segment at `position`, or `None` for the last segment.
     pub fn index_end(&self, position: usize) -> Option<&[u8]> {
         self.index.get(position + 1)?.after.as_deref()
     }
 
-    /// Whether the next snapshot should be full, to leave one segment.
+    /// Returns whether there are so many segments that the replica should request a full snapshot.
     pub fn is_fragmented(&self) -> bool {
         self.log.len() > SEGMENTS_MAX || self.index.len() > SEGMENTS_MAX
     }
 
-    /// An empty log that was never purged begins wherever its first entry is.
+    /// Makes the log start at `first`. The log must be empty and never purged.
     pub fn restart_log(&mut self, first: u64) {
         let generation = self.last_segment().generation;
         self.log = vec![Segment { first, generation }];
     }
 
-    /// The layout after `staged` became part of it, and what it leaves behind.
-    /// With `keep_tail`, the entries above `staged.last` stay part of the log.
+    /// Returns the layout after installing `staged`, and the data that becomes garbage. If `keep_tail` is
+    /// set, the entries after `staged.last` remain in the log.
     pub fn install(&self, staged: &Staged, keep_tail: bool) -> (Layout, Vec<Garbage>) {
         let mut garbage = Vec::new();
         let kept_from = keep_tail.then(|| staged.last.saturating_add(1));
@@ -209,7 +213,7 @@ impl Layout {
     }
 }
 
-/// The part of `wanted` that a log between a purge mark and its end holds.
+/// Returns the intersection of `wanted` and `first..end`.
 pub fn held(wanted: Range<u64>, first: u64, end: u64) -> Range<u64> {
     let start = wanted.start.max(first);
     start..wanted.end.min(end).max(start)
@@ -294,14 +298,14 @@ mod tests {
         assert!(reversed.is_empty());
     }
 
-    /// A step of a group's life: what it applied, what came, what was kept.
+    /// One step of a group's history: the entries applied, the snapshot received and the entries kept.
     fn steps() -> impl Strategy<Value = Vec<(u64, u64, bool, bool)>> {
         prop::collection::vec((0..10u64, 1..10u64, any::<bool>(), any::<bool>()), 0..80)
     }
 
     proptest! {
-        /// Follows every entry and index row by the generation that holds it,
-        /// and checks that garbage and what is referred to never overlap.
+        /// Tracks the generation of every entry and index row,
+        /// and checks that garbage never overlaps live data.
         #[test]
         fn installs_keep_every_entry_where_the_layout_says(steps in steps()) {
             let mut layout = Layout::default();

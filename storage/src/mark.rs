@@ -1,19 +1,19 @@
-//! How much this store has acknowledged, kept in a file of its own.
+//! The acknowledged mark: a separate file that holds the sequence number of the last fsynced journal record.
 //!
-//! A write-ahead log that was cut off between two records looks whole, and one that was cut within its last record
-//! looks like the trace of a crash. So the number that the log had reached at the last completed fsync is kept beside
-//! it: a database that opens with a lower one has lost acknowledged writes.
+//! A journal that was truncated between two records looks intact, and one truncated inside its last record
+//! looks like a torn write after a crash. The mark detects both cases: a store that recovers to a lower
+//! sequence number has lost acknowledged writes.
 //!
-//! Invariants: the mark is written only after the fsync of what it counts, so it never claims more than was on the
-//! disk; it is written before those writes are acknowledged. It is brought to the disk by the watcher, about once a
-//! second: a power loss may leave an older mark, which claims less.
+//! Invariant: the mark is updated after the journal fsync and before the writes are acknowledged, so it is
+//! never ahead of the durable data. The maintenance thread fsyncs the mark about once a second. A power
+//! failure may leave an older mark, which only weakens the check.
 //!
-//! Two slots are written in turn, each with its own checksum, so that one that
-//! is torn leaves the other. They lie in different sectors.
+//! Updates alternate between two checksummed slots in different sectors, so a torn write leaves one slot
+//! valid.
 //!
-//! It is written through a mapping: a system call would change the file's time,
-//! and ext4 without a journal writes that together with those of its neighbours,
-//! the write-ahead log among them, before the next fsync of any of them is done.
+//! Updates go through a memory mapping, because a `write` system call would change the file's modification
+//! time. On ext4 without a file system journal, the next fsync of any file with a neighbouring inode, such as
+//! a journal segment, would then have to write that inode block too.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,43 +22,43 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use memmap2::MmapRaw;
 
-/// The file, below the node's directory.
+/// The mark's file name in the data directory.
 pub const NAME: &str = "acknowledged";
 
-/// Sequence number u64, CRC-32 u32 over [`DOMAIN`] and it; both big-endian.
+/// The size of a slot: a u64 sequence number, then a CRC-32 of [`DOMAIN`] and that number. Both are
+/// big-endian.
 const SLOT_BYTES: usize = 12;
-/// Slots begin this far apart: a disk writes a sector wholly or not at all, and
-/// no sector is larger.
+/// The distance between the slots. Sector writes are atomic, and no sector is larger than this.
 const SLOT_SPACING: usize = 4096;
 const FILE_BYTES: usize = SLOT_SPACING + SLOT_BYTES;
-/// Makes a checksum of other bytes, zeros above all, no checksum of a slot.
+/// A checksum prefix that keeps unrelated bytes, especially zeros, from passing as a valid slot.
 const DOMAIN: &[u8] = b"accord acknowledged 1";
 
-/// The mark of an open store. One thread writes it, another syncs it.
+/// The mark of an open store. The writer thread updates it, and the maintenance thread fsyncs it.
 pub struct Mark {
     file: File,
     map: MmapRaw,
-    /// Times it was written: the lowest bit says which slot is next.
+    /// The number of updates so far. Its lowest bit selects the next slot.
     turns: AtomicU64,
-    /// As many of them were on the disk when it was last synced.
+    /// The number of updates covered by the last fsync.
     synced: AtomicU64,
 }
 
-/// What the file in a directory says.
+/// The result of reading the mark file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// There is none.
+    /// The file does not exist.
     Missing,
-    /// It holds no slot that was ever written.
+    /// The file contains no valid slot.
     Unreadable,
-    /// Everything up to this sequence number was acknowledged.
+    /// All writes up to this sequence number were acknowledged.
     Upto(u64),
 }
 
 /// Reads the mark in `dir`.
 ///
 /// # Errors
-/// When there is a file that cannot be read.
+/// Fails on any I/O error other than a missing file.
 pub fn find(dir: &Path) -> io::Result<Found> {
     match fs::read(dir.join(NAME)) {
         Ok(bytes) => Ok(decode(&bytes).map_or(Found::Unreadable, Found::Upto)),
@@ -67,11 +67,11 @@ pub fn find(dir: &Path) -> io::Result<Found> {
     }
 }
 
-/// Makes the mark of a new store: nothing is acknowledged. It and its name are
-/// on the disk when this returns, so that a store with data always has one.
+/// Creates the mark of a new store, with sequence number 0. Fsyncs the file and its directory, so that a
+/// store with data always has a mark.
 ///
 /// # Errors
-/// When the disk does not take it.
+/// Fails on an I/O error.
 pub fn create(dir: &Path) -> io::Result<()> {
     let mut bytes = [0; FILE_BYTES];
     bytes[..SLOT_BYTES].copy_from_slice(&encode(0));
@@ -81,17 +81,18 @@ pub fn create(dir: &Path) -> io::Result<()> {
 }
 
 impl Mark {
-    /// Opens the mark in `dir` at `sequence`, which is on the disk and not below
-    /// what it says.
+    /// Opens the mark in `dir` and sets it to `sequence`, which must be durable and at least the stored
+    /// value.
     ///
     /// # Errors
-    /// When the disk does not take it.
+    /// Fails on an I/O error.
     pub fn open(dir: &Path, sequence: u64) -> io::Result<Self> {
         let file = File::options()
             .read(true)
             .write(true)
             .open(dir.join(NAME))?;
-        // A store beyond the end would end the process; so does one to a page that cannot be read.
+        // Writing to the mapping past the end of the file would raise SIGBUS, as does writing to an
+        // unreadable page.
         file.set_len(FILE_BYTES as u64)?;
         let mark = Self {
             map: MmapRaw::map_raw(&file)?,
@@ -99,19 +100,18 @@ impl Mark {
             turns: AtomicU64::new(0),
             synced: AtomicU64::new(0),
         };
-        // Both, so that the next write may begin with either.
+        // Initialize both slots, so that the next update can overwrite either one.
         mark.write(sequence);
         mark.write(sequence);
         mark.sync()?;
         Ok(mark)
     }
 
-    /// Says that everything up to `sequence` is on the disk. Only one thread at
-    /// a time may call it. What it says outlives the process at once, and the
-    /// machine after [`sync`](Self::sync).
+    /// Records that all writes up to `sequence` are durable. Only one thread may call this at a time. The
+    /// update survives a process crash immediately, and a power failure after [`sync`](Self::sync).
     #[expect(
         unsafe_code,
-        reason = "no slice may stand for memory that the kernel reads at any time"
+        reason = "a mutable slice must not alias memory that the kernel may read at any time"
     )]
     pub fn write(&self, sequence: u64) {
         let turn = self.turns.load(Ordering::Relaxed);
@@ -119,8 +119,8 @@ impl Mark {
             0 => 0,
             _ => SLOT_SPACING,
         };
-        // SAFETY: The mapping is `FILE_BYTES` long, which both slots lie within, and lives as long as `self`. Bytes
-        // have no alignment, and nothing else in this process looks at them.
+        // SAFETY: The mapping is `FILE_BYTES` long, contains both slots, and lives as long as `self`. A byte
+        // array needs no alignment, and nothing else in this process accesses the mapping.
         unsafe {
             let slot = self.map.as_mut_ptr().add(at).cast::<[u8; SLOT_BYTES]>();
             slot.write_volatile(encode(sequence));
@@ -128,10 +128,10 @@ impl Mark {
         self.turns.store(turn + 1, Ordering::Release);
     }
 
-    /// Brings the mark to the disk if it was written since the last time.
+    /// Fsyncs the mark if it changed since the last fsync.
     ///
     /// # Errors
-    /// When the disk does not take it; a second try may falsely succeed.
+    /// Fails on an I/O error. Do not retry: a second fsync may falsely report success.
     pub fn sync(&self) -> io::Result<()> {
         let turns = self.turns.load(Ordering::Acquire);
         if self.synced.load(Ordering::Relaxed) != turns {
@@ -149,7 +149,7 @@ pub fn encode(sequence: u64) -> [u8; SLOT_BYTES] {
     slot
 }
 
-/// The higher of the slots that are whole.
+/// Returns the highest sequence number among the valid slots.
 pub fn decode(bytes: &[u8]) -> Option<u64> {
     let slots = [Some(bytes), bytes.get(SLOT_SPACING..)];
     slots.into_iter().flatten().filter_map(decode_slot).max()
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn golden() {
-        // The checksum is from another program (Python's zlib).
+        // The expected checksum was computed independently, with Python's zlib.
         assert_eq!(encode(0x0102), [0, 0, 0, 0, 0, 0, 1, 2, 168, 178, 200, 111]);
     }
 

@@ -1,4 +1,4 @@
-//! How a store is opened.
+//! Store options and their defaults.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,49 +6,51 @@ use std::sync::Arc;
 
 use crate::edge;
 
-/// Memory for blocks read from disk, indexes and filters included.
+/// The default size of the block cache, which includes index and filter blocks.
 pub const BLOCK_CACHE_BYTES: usize = 64 << 20;
-/// Rows and entries that are not in tables yet, all families together.
+/// The default limit on the total size of the memtables of all column families.
 pub const WRITE_BUFFERS_BYTES: usize = 96 << 20;
-/// The newest entries of all groups that are open: what a hundred busy ones keep.
+/// The default memory budget for recent entries, enough for about a hundred busy groups.
 pub const RECENT_BYTES_MAX: usize = 64 << 20;
-/// Enough for minutes of writing between flushes, and replayed in about a second.
+/// The default journal size limit. It allows minutes of writes between flushes, and replays in about a
+/// second.
 pub const WAL_BYTES_MAX: u64 = 128 << 20;
-/// RocksDB must be able to flush and compact after the node stops accepting.
+/// The default free space threshold. RocksDB needs room to flush and compact after the node stops accepting
+/// writes.
 pub const FREE_BYTES_MIN: u64 = 1 << 30;
-/// Above this the disk is slower than the callers, who should hold back.
+/// The default write queue size above which callers should throttle, because the disk is not keeping up.
 pub const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// How the process ends when the disk fails: EX_SOFTWARE of sysexits.h.
+/// The exit code after a fatal storage error: `EX_SOFTWARE` in `sysexits.h`.
 pub const EXIT_CODE_FATAL: i32 = 70;
 
-/// How a store is opened.
+/// Options for opening a store.
 #[derive(Clone)]
 pub struct Options {
-    /// The directory of this node, created when missing.
+    /// The node's data directory. It is created if it does not exist.
     pub dir: PathBuf,
-    /// Must match the name the directory was made with.
+    /// The cluster name. It must match the name with which the store was created.
     pub cluster: String,
-    /// Must match the node id the directory was made with.
+    /// The node id. It must match the id with which the store was created.
     pub node: u64,
-    /// Memory for the block cache, shared by everything.
+    /// The size of the block cache, which all column families share.
     pub block_cache_bytes: usize,
-    /// Tables are written when so much waits for that in memory.
+    /// The total memtable size that triggers a flush.
     pub write_buffers_bytes: usize,
-    /// Memory for what is newest of each group, for all together.
+    /// The memory budget for the caches of recent entries, shared by all groups.
     pub recent_bytes_max: usize,
-    /// Flushes are forced when the write-ahead log grows past this.
+    /// The journal size that triggers a flush.
     pub wal_bytes_max: u64,
-    /// [`Store::space`](crate::Store::space) goes by this.
+    /// The free space threshold for [`Store::space`](crate::Store::space).
     pub free_bytes_min: u64,
-    /// [`Store::pressure`](crate::Store::pressure) is true above this.
+    /// The write queue size above which [`Store::pressure`](crate::Store::pressure) returns true.
     pub queue_bytes_max: usize,
-    /// Called at most once, when a write or an fsync fails, or stored data does
-    /// not read back. What is on disk is then unknown, so the default ends the process with [`EXIT_CODE_FATAL`].
+    /// Called at most once, when a write or an fsync fails or stored data is corrupt. The state of the disk
+    /// is then unknown, so the default handler exits the process with [`EXIT_CODE_FATAL`].
     pub on_fatal: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 impl Options {
-    /// The defaults for node `node` of `cluster` in `dir`.
+    /// Returns the default options for node `node` of `cluster`, with its data in `dir`.
     pub fn new(dir: impl Into<PathBuf>, cluster: impl Into<String>, node: u64) -> Self {
         Self {
             dir: dir.into(),
@@ -61,14 +63,14 @@ impl Options {
             free_bytes_min: FREE_BYTES_MIN,
             queue_bytes_max: QUEUE_BYTES_MAX,
             on_fatal: Arc::new(|reason| {
-                tracing::error!(reason, "the store failed; the process ends");
+                tracing::error!(reason, "the store failed; exiting");
                 edge::end_process(reason);
             }),
         }
     }
 
-    /// As [`Options::new`], for a command that looks at a store: what is unreadable is an error to it, and not the
-    /// end of its process.
+    /// Like [`Options::new`], but for commands that inspect a store: corruption returns an error instead of
+    /// exiting the process.
     pub fn to_look(dir: impl Into<PathBuf>, cluster: impl Into<String>, node: u64) -> Self {
         Self {
             on_fatal: Arc::new(|_| ()),

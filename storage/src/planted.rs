@@ -1,8 +1,8 @@
-//! Bugs planted on purpose, to show that the fault tests catch them. Compiled
-//! only with the feature `planted-bugs`, which no build for use has.
+//! Deliberate bugs that verify that the fault tests can fail. Compiled only with the `planted-bugs` feature,
+//! which production builds never enable.
 //!
-//! Each function is asked at the one place where its bug would be; all answer
-//! no until [`plant`] was called.
+//! Each hook is called at the one place where its bug belongs. All hooks are inactive until a bug is enabled,
+//! for example by [`plant`].
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -10,21 +10,20 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use crate::chunk::Item;
 use crate::types::GroupId;
 
-/// The bugs of this crate.
+/// The names of this crate's planted bugs.
 const ACK_BEFORE_FSYNC: &str = "ack_before_fsync";
 const APPLIED_BEFORE_LOG: &str = "applied_before_log";
 pub const NAMES: [&str; 2] = [ACK_BEFORE_FSYNC, APPLIED_BEFORE_LOG];
 
-/// Before the name of a vital task that is to panic as soon as it runs.
+/// The prefix of a bug name that makes the named vital task panic when it starts.
 const PANIC_IN: &str = "panic_in:";
 
-/// Which of [`NAMES`] is planted, counted from 1; 0 for none.
+/// The 1-based position in [`NAMES`] of the enabled bug, or 0 for none.
 static PLANTED: AtomicU8 = AtomicU8::new(0);
 static FORGOTTEN: OnceLock<fn(GroupId, &[u8]) -> bool> = OnceLock::new();
 static PANICS: OnceLock<String> = OnceLock::new();
 
-/// Plants the bug `name`, for the whole process. False when this crate has none
-/// of that name.
+/// Enables the bug `name` for the whole process. Returns false if this crate has no such bug.
 pub fn plant(name: &str) -> bool {
     if let Some(task) = name.strip_prefix(PANIC_IN) {
         PANICS.get_or_init(|| task.to_owned());
@@ -37,13 +36,13 @@ pub fn plant(name: &str) -> bool {
     found.is_some()
 }
 
-/// Leaves the state rows out of every snapshot that is installed whose keys
-/// `forgotten` names: the bug is raft's, the place is here.
+/// Makes every snapshot install drop the state rows for which `forgotten` returns true. The bug belongs to
+/// the Raft layer, but its hook has to be in this crate.
 pub fn forget_when_installing(forgotten: fn(GroupId, &[u8]) -> bool) {
     FORGOTTEN.get_or_init(|| forgotten);
 }
 
-/// Panics if that is planted in the vital task `name`.
+/// Panics if a panic is planted in the vital task `name`.
 pub(crate) fn panic_in(name: &str) {
     assert!(
         PANICS.get().is_none_or(|task| task != name),
@@ -51,18 +50,18 @@ pub(crate) fn panic_in(name: &str) {
     );
 }
 
-/// No write is brought to the disk before it is acknowledged.
+/// Returns whether writes are acknowledged without an fsync.
 pub(crate) fn ack_before_fsync() -> bool {
     is_planted(ACK_BEFORE_FSYNC)
 }
 
-/// Rows and applied marks are brought to the disk, and the log entries that
-/// they come from are not: they stay in memory until RocksDB flushes.
+/// Returns whether log entries bypass the journal. Rows and applied positions then become durable, while
+/// their entries stay in the memtable until RocksDB flushes it.
 pub(crate) fn applied_before_log() -> bool {
     is_planted(APPLIED_BEFORE_LOG)
 }
 
-/// The items of a snapshot that are installed.
+/// Removes the state rows that the planted bug drops from a snapshot.
 pub(crate) fn without_forgotten(group: GroupId, mut items: Vec<Item<'_>>) -> Vec<Item<'_>> {
     items.retain(|item| match (item, FORGOTTEN.get()) {
         (Item::State { key, .. }, Some(forgotten)) => !forgotten(group, key),

@@ -1,20 +1,20 @@
-//! The memory of many small caches, bounded for all of them together.
+//! A memory budget shared by many small caches.
 //!
-//! A node keeps what is newest of each group that is open: little of one, and of a thousand busy ones more than there
-//! is memory. While all of them together keep less than they may, each has its own bound. Beyond that, each one that
-//! grows gives away its oldest, down to a minimum that it cannot do without.
+//! A node caches the recent data of each open group. One cache is small, but a thousand busy ones could
+//! exhaust memory. While the total is within the budget, only each cache's own limit applies. Above the
+//! budget, a cache that grows evicts its oldest items, down to a guaranteed minimum size.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// See the module.
+/// The limit on, and the current total of, the memory used by a set of caches.
 #[derive(Debug)]
 pub struct Pool {
     bytes_max: usize,
     bytes: AtomicUsize,
 }
 
-/// What one cache keeps. Given back when dropped.
+/// The memory that one cache has charged to the shared budget. Dropping it releases the charge.
 #[derive(Debug)]
 pub struct Kept {
     pool: Arc<Pool>,
@@ -30,13 +30,13 @@ impl Pool {
         })
     }
 
-    /// What all of them keep.
+    /// Returns the total memory used by all caches.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether that is more than they may.
+    /// Returns whether the total exceeds the budget.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.bytes() > self.bytes_max
@@ -44,7 +44,7 @@ impl Pool {
 }
 
 impl Kept {
-    /// Of a cache that is empty.
+    /// Creates an empty reservation in `pool`.
     #[must_use]
     pub fn of(pool: &Arc<Pool>) -> Self {
         Self {
@@ -72,15 +72,15 @@ impl Kept {
         self.remove(self.bytes);
     }
 
-    /// Whether the oldest has to go, where this cache alone may keep `bytes_max`, and `bytes_min` however
-    /// much the others keep.
+    /// Returns whether the cache must evict: it exceeds `bytes_max`, or it exceeds `bytes_min` while the
+    /// shared budget is exceeded.
     #[must_use]
     pub fn is_too_much(&self, bytes_max: usize, bytes_min: usize) -> bool {
         self.bytes > bytes_max || self.bytes > bytes_min && self.pool.is_full()
     }
 }
 
-/// Of a cache that is alone.
+/// Creates a reservation in a private, unlimited budget.
 impl Default for Kept {
     fn default() -> Self {
         Self::of(&Pool::new(usize::MAX))

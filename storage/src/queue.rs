@@ -1,10 +1,12 @@
-//! The one queue of writes, first in, first out, over all groups.
+//! The FIFO write queue that all groups share.
 //!
-//! Invariants: tickets count the writes in the order in which they take
-//! effect; every write that was accepted is answered exactly once; after a
-//! failure or a close nothing is accepted. A push never blocks, since callers
-//! are async tasks: the bound is [`Queue::pressure`], which asks producers to
-//! hold back.
+//! Invariants:
+//! - Tickets number the writes in the order in which they take effect.
+//! - Every accepted write is completed exactly once.
+//! - A failed or closed queue accepts no writes.
+//!
+//! A push never blocks, because the callers are async tasks. Instead, producers bound the queue by throttling
+//! while [`Queue::pressure`] returns true.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -19,41 +21,40 @@ use crate::group::{Shared, Written};
 use crate::layout::Layout;
 use crate::types::Done;
 
-/// A batch is cut at half of what makes producers hold back, within these bounds: RocksDB holds it in memory
-/// twice while it writes, and a small one costs an fsync as a large one does.
+/// Bounds on the batch size limit, which is otherwise half the throttling threshold. RocksDB holds two copies
+/// of a batch in memory while writing it, but a small batch costs the same fsync as a large one.
 const BATCH_BYTES_MIN: usize = 1 << 20;
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// So many times more than what makes producers hold back may wait of what leaders
-/// elsewhere send, who do not see this queue: 128 MiB by default, the windows of
-/// more leaders than are busy at a time, in memory that a node has.
+/// The hard limit on the queue size, as a multiple of the throttling threshold. Remote leaders cannot see
+/// this queue, so their entries are rejected above the limit. The default of 128 MiB fits in a node's memory,
+/// and covers the flow control windows of more leaders than are busy at once.
 const BACK_PRESSURE_TIMES: usize = 4;
-/// What an operation costs besides its steps, about.
+/// The approximate memory overhead of a write, excluding its mutations.
 const OP_BYTES: usize = 128;
 
-/// One write: its steps take effect together.
+/// One atomic write.
 pub struct Op {
-    /// Kept alive until the write is done: see [`crate::registry`].
+    /// Keeps the group's in-memory state alive until the write completes. See [`crate::registry`].
     pub group: Option<Arc<Shared>>,
     pub steps: Vec<Step>,
-    /// Whether it must be on the disk when `done` is called.
+    /// Whether the write must be fsynced before `done` is called.
     pub sync: bool,
-    /// What the group in memory learns once it is written.
     pub then: Then,
     pub done: Done,
 }
 
-/// What a group in memory learns when its write is done.
+/// The update to a group's in-memory state after its write completes.
 pub enum Then {
     Nothing,
-    /// Entries were written and may leave memory.
+    /// Entries were appended and can now be evicted from the entry cache.
     Appended,
-    /// Rows were written.
+    /// Entries were applied, and this state becomes visible to reads.
     Applied(Written),
-    /// Reads go by another layout from now on.
+    /// A snapshot was installed, and reads switch to this layout and state.
     Switched(Layout, Written),
 }
 
-/// What the writer does next: a run of operations in their order.
+/// The dequeued writes that form the writer's next batch, in queue order.
 pub struct Taken {
     pub ops: Vec<Op>,
     bytes: usize,
@@ -63,7 +64,7 @@ pub struct Taken {
 pub struct Queue {
     waiting: Mutex<Waiting>,
     arrived: Arrived,
-    /// All tickets up to this one are written.
+    /// The ticket of the last completed write.
     written: AtomicU64,
     length: AtomicUsize,
     bytes: AtomicUsize,
@@ -77,12 +78,13 @@ struct Waiting {
     ops: VecDeque<Op>,
     taken: u64,
     closing: bool,
-    /// The writer waits to be woken.
+    /// Whether the writer is waiting for a wake-up.
     asleep: bool,
 }
 
 impl Waiting {
-    /// Takes a run of operations that make one batch of `bytes_max`, if one operation alone is not larger.
+    /// Dequeues writes until the batch reaches `bytes_max`, ends with a snapshot install, or empties the
+    /// queue.
     fn cut(&mut self, bytes_max: usize) -> Taken {
         let mut taken = Taken {
             ops: Vec::with_capacity(self.ops.len()),
@@ -91,8 +93,8 @@ impl Waiting {
         };
         while let Some(op) = self.ops.pop_front() {
             taken.bytes += bytes_of(&op);
-            // A switch locks its group's readers out while it is written, so
-            // nothing that could be large or of the same group follows it.
+            // A snapshot install blocks the group's readers while it is written. End the batch there, so
+            // that no large write and no write of the same group follows it.
             let is_last = matches!(op.then, Then::Switched(..)) || taken.bytes >= bytes_max;
             taken.ops.push(op);
             self.taken += 1;
@@ -119,7 +121,8 @@ impl Queue {
         }
     }
 
-    /// Adds `op` and returns its ticket, or gives its `done` back. [`Queue::ring`] wakes the writer for it.
+    /// Enqueues `op` and returns its ticket. If the queue is closed or has failed, returns the error and the
+    /// uncalled `done`. Call [`Queue::ring`] afterwards to wake the writer.
     pub fn push(&self, op: Op) -> Result<u64, (Error, Done)> {
         let mut waiting = self.lock();
         if let Err(error) = self.check() {
@@ -134,7 +137,7 @@ impl Queue {
         Ok(waiting.taken + waiting.ops.len() as u64)
     }
 
-    /// Wakes the writer if it sleeps while something waits.
+    /// Wakes the writer if it is idle and writes are queued.
     pub fn ring(&self) {
         let mut waiting = self.lock();
         if waiting.asleep && !waiting.ops.is_empty() {
@@ -144,8 +147,8 @@ impl Queue {
         }
     }
 
-    /// Everything that waits, up to the bound of a batch; blocks while nothing
-    /// does. None once the queue is closed and empty, or has failed.
+    /// Dequeues the next batch, blocking while the queue is empty. Returns `None` once the queue has failed,
+    /// or is closed and empty.
     #[cfg(not(feature = "sim"))]
     pub fn take(&self) -> Option<Taken> {
         let mut waiting = self.lock();
@@ -163,7 +166,7 @@ impl Queue {
         Some(waiting.cut(self.batch_bytes_max()))
     }
 
-    /// As `take`, for a writer that is a task.
+    /// The async equivalent of `take`, for the simulation, where the writer is a task.
     #[cfg(feature = "sim")]
     pub async fn next(&self) -> Option<Taken> {
         loop {
@@ -182,7 +185,8 @@ impl Queue {
         }
     }
 
-    /// Notifies all waiters that `taken` is written. Its operations are not answered here.
+    /// Marks `taken` as written, and wakes throttled producers if the queue is now within its threshold. Does
+    /// not call the `done` callbacks.
     pub fn written(&self, taken: &Taken) {
         self.written.store(taken.last_ticket, Ordering::Release);
         self.length.fetch_sub(taken.ops.len(), Ordering::Relaxed);
@@ -192,13 +196,13 @@ impl Queue {
         }
     }
 
-    /// The ticket up to which everything is written.
+    /// Returns the ticket of the last completed write.
     pub fn written_ticket(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Refuses everything from now on. Returns what waited, to be answered, and
-    /// whether this was the first failure.
+    /// Rejects all further writes. Returns the queued writes, which the caller must fail, and whether this is
+    /// the first failure.
     pub fn fail(&self, reason: String) -> (Vec<Op>, bool) {
         let mut waiting = self.lock();
         let is_first = self.failed.set(reason).is_ok();
@@ -209,14 +213,14 @@ impl Queue {
         (ops, is_first)
     }
 
-    /// Accepts nothing more. What waits is still written.
+    /// Rejects all further writes. Writes that are already queued still complete.
     pub fn close(&self) {
         self.lock().closing = true;
         self.arrived.notify_one();
         self.relieved.notify_waiters();
     }
 
-    /// An error once the store has failed.
+    /// Returns an error if the store has failed.
     pub fn check(&self) -> Result<(), Error> {
         match self.failed.get() {
             None => Ok(()),
@@ -232,17 +236,17 @@ impl Queue {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether more waits than the disk keeps up with.
+    /// Returns whether the queue exceeds the throttling threshold.
     pub fn pressure(&self) -> bool {
         self.bytes() > self.bytes_max
     }
 
-    /// Whether so much waits that further writes must be refused.
+    /// Returns whether the queue exceeds the hard limit, above which callers must reject further writes.
     pub fn has_back_pressure(&self) -> bool {
         self.bytes() > self.bytes_max.saturating_mul(BACK_PRESSURE_TIMES)
     }
 
-    /// Resolves when there is no pressure, or nothing is accepted any more.
+    /// Waits until the queue is within the throttling threshold, is closed, or has failed.
     pub async fn ready(&self) {
         loop {
             let relieved = self.relieved.notified();
@@ -258,7 +262,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // Nothing under this lock can leave it half changed.
+        // Poisoning is harmless: no critical section can leave a partial update.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -298,7 +302,7 @@ mod tests {
         while !queue.lock().asleep {
             std::thread::yield_now();
         }
-        // Nothing waits, so there is nothing to wake it for.
+        // The queue is empty, so the writer is not woken.
         queue.ring();
         assert!(queue.lock().asleep);
         assert_eq!((push(&queue, 1), push(&queue, 1)), (Ok(1), Ok(2)));

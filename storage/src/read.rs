@@ -1,4 +1,4 @@
-//! Reading a group: its log, its history, its rows.
+//! Reads a group's log entries and rows.
 
 use std::ops::{Bound, Range};
 use std::sync::PoisonError;
@@ -15,16 +15,16 @@ use crate::records;
 use crate::tail::Budget;
 use crate::types::{Entry, Have, Order, Table};
 
-/// A row as it is returned: its key and its value.
+/// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
 impl Group {
-    /// The entries of `range` that are in the raft log, from the first of them,
-    /// until their payloads would exceed `bytes_max`; at least one if there is
-    /// one. Recent entries come from memory.
+    /// Returns the unpurged log entries in `range`, in order, with at most `bytes_max` bytes of payload in
+    /// total. The first entry is returned regardless of its size. Recent entries are served from the entry
+    /// cache.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] when an entry is missing between others.
+    /// Returns [`Error::Corrupt`] if the log has a gap.
     pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
@@ -38,9 +38,8 @@ impl Group {
             if tail_first == held.start {
                 return Ok(from_tail);
             }
-            // Made under the lock, the iterator sees exactly the disk that goes
-            // with this memory: what is not in the tail is written, and no
-            // deletion that is queued later can reach the iterator any more.
+            // Create the iterator under the lock, so that it is consistent with the cache. Every uncached
+            // entry is already written, and the iterator cannot see deletions that are queued later.
             let disk = held.start..held.end.min(tail_first);
             (shared.log_rows(&mem, disk), from_tail)
         };
@@ -63,28 +62,27 @@ impl Group {
         Ok(found)
     }
 
-    /// The entry at `index`, purged or not; none when it was never held here or
-    /// lies behind the end of the log. Above the applied position it may still
-    /// be replaced.
+    /// Returns the entry at `index`, even if it is purged. Returns `None` if this replica never stored it or
+    /// `index` is past the end of the log. An entry above the applied position may still be overwritten.
     pub fn history(&self, index: u64) -> Result<Option<Entry>, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
         shared.history(index)
     }
 
-    /// Reports that what is stored contradicts itself at `index` (0 when it is not
-    /// in the log), which ends the process as any other damage does.
+    /// Reports corruption that the caller detected at log `index`, or outside the log if `index` is 0. Like
+    /// any corruption, this is fatal to the process.
     pub fn damaged(&self, index: u64, detail: impl Into<String>) -> Error {
         self.shared().corrupt(index, detail.into())
     }
 
-    /// The value of a row, as written.
+    /// Returns the value of a row. Queued writes are not visible.
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         self.shared().get(table, key)
     }
 
-    /// At most `limit` rows between two bounds, as written, in key order or
-    /// from the end.
+    /// Returns up to `limit` rows between `from` and `to`, in the given key order. Queued writes are not
+    /// visible.
     pub fn scan(
         &self,
         table: Table,
@@ -96,8 +94,8 @@ impl Group {
         let shared = self.shared();
         shared.core.queue.check()?;
         let (first, mut parts) = {
-            // The iterators see the disk of this moment, so the layout may
-            // switch as soon as they are made.
+            // Each iterator reads from an implicit snapshot, so the layout lock is needed only while
+            // creating them.
             let layout = shared.layout.read().unwrap_or_else(PoisonError::into_inner);
             let first = match table {
                 Table::State => shared.first_rows(from, to),
@@ -140,8 +138,8 @@ impl Group {
         Ok(found)
     }
 
-    /// What this replica has, for a sender of a snapshot to leave out. Nothing,
-    /// when so many snapshots left their segments that a full one is due.
+    /// Describes the data that this replica already has, which a snapshot sender can omit. If the layout is
+    /// fragmented, reports no data in order to get a full snapshot.
     pub fn have(&self) -> Result<Have, Error> {
         let shared = self.shared();
         let is_fragmented = shared
@@ -149,8 +147,8 @@ impl Group {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .is_fragmented();
-        // Read before the rows: an index row that is applied meanwhile is
-        // then more than was promised, never less.
+        // Read the applied position before the rows. A concurrent apply can then only add index rows beyond
+        // that position, and never leaves one missing.
         let Some(applied) = shared.applied().filter(|_| !is_fragmented) else {
             return Ok(Have::default());
         };
@@ -164,7 +162,7 @@ impl Group {
 }
 
 impl Mem {
-    /// The part of `range` that the raft log holds, if any.
+    /// Returns the part of `range` that is in the unpurged log, if any.
     fn held(&self, range: Range<u64>) -> Option<Range<u64>> {
         let first = self
             .hard
@@ -193,14 +191,14 @@ impl Shared {
         self.core.engine.get(Family::Rows, &key)
     }
 
-    /// Those of the rows that lie in the hard state.
+    /// Returns the inline rows between `from` and `to`.
     fn first_rows(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Vec<Row> {
         let written = self.written();
         let rows = written.front.range(from, to).iter();
         rows.map(|row| (**row).clone()).collect()
     }
 
-    /// A cursor over entries of the raft log, which lie in the last segment.
+    /// Returns an iterator over unpurged log entries, which are all in the last segment.
     fn log_rows(&self, mem: &Mem, range: Range<u64>) -> (Rows<'_>, Range<u64>) {
         let generation = mem.hard.meta.layout.last_segment().generation;
         let key = |index| keys::entry(self.id, generation, index).to_vec();
@@ -211,7 +209,7 @@ impl Shared {
         (rows, range)
     }
 
-    /// The entry under the cursor, which must be the one at `index`.
+    /// Decodes the entry at the iterator's position, and checks that its index is `index`.
     fn entry_under(&self, rows: &Rows<'_>, index: u64) -> Result<Entry, Error> {
         match rows.item()? {
             Some((key, record)) if keys::entry_index(key) == Some(index) => {
@@ -235,7 +233,7 @@ impl Shared {
         error
     }
 
-    /// Cursors that together cover a range of a table, in key order.
+    /// Returns the iterators that together cover a key range of `table`, in key order.
     fn parts(
         &self,
         layout: &Layout,
@@ -248,7 +246,7 @@ impl Shared {
             (lower < upper).then(|| self.core.engine.iterate(Family::Rows, lower, upper))
         };
         if table == Table::State {
-            // The first ones lie in the hard state.
+            // Skip the inline rows, which are stored in the hard state.
             let from = later(from, Bound::Included(front::END));
             return part(layout.state_generation, from, to)
                 .into_iter()
@@ -267,7 +265,7 @@ impl Shared {
             .collect()
     }
 
-    /// The first key of a range of rows and the first one after it.
+    /// Converts row key bounds to a half-open range of database keys.
     fn bounds(
         &self,
         table: Table,
@@ -290,7 +288,7 @@ impl Shared {
     }
 }
 
-/// The lower bound that admits less.
+/// Returns the tighter of two lower bounds.
 fn later<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other,
@@ -301,7 +299,7 @@ fn later<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
     }
 }
 
-/// The upper bound that admits less.
+/// Returns the tighter of two upper bounds.
 fn earlier<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other,
@@ -313,7 +311,7 @@ fn earlier<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
 }
 
 impl Shared {
-    /// See [`Group::history`].
+    /// Implements [`Group::history`].
     pub fn history(&self, index: u64) -> Result<Option<Entry>, Error> {
         {
             let mem = self.mem();
@@ -344,7 +342,7 @@ mod tests {
     use crate::store::Store;
     use crate::types::{GroupId, LogId};
 
-    /// The process goes on after damage was found.
+    /// Corruption does not exit the test process.
     fn lasting(dir: &std::path::Path) -> Options {
         Options {
             on_fatal: std::sync::Arc::new(|_| ()),

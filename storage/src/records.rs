@@ -1,6 +1,6 @@
-//! Every value of the disk format, each with a version byte in front.
+//! The record encodings of the disk format. Each record starts with a version byte.
 //!
-//! Decoding never panics: bytes that came from a disk get an error.
+//! Decoding never panics: invalid bytes return an error.
 
 use bytes::Bytes;
 
@@ -12,36 +12,36 @@ use crate::types::{Entry, LogId, Vote};
 const ENTRY_VERSION: u8 = 1;
 const ENTRY_HEADER_BYTES: usize = 1 + 8;
 const HARD_STATE_VERSION: u8 = 1;
-/// That of a channel on three nodes, about.
+/// The approximate size of the hard state of a channel with three replicas.
 const HARD_STATE_BYTES: usize = 256;
-/// Of a due time in a row, and of its place in the index, whose key says all.
+/// The version of a due row. It is also the entire value of a due index record, whose key holds the data.
 pub const DUE_VERSION: u8 = 1;
 
-/// All that a group keeps besides its entries and its other rows, in one record. It is written with every
-/// change of any of it.
+/// A group's metadata and inline rows. They are stored as one record, which is rewritten when any field
+/// changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HardState {
     pub vote: Option<Vote>,
-    /// How far rows are applied.
+    /// The last applied log entry.
     pub applied: Option<LogId>,
     pub meta: Meta,
     pub front: Front,
 }
 
-/// Where the parts of a group lie.
+/// The location and extent of a group's stored data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Meta {
     pub layout: Layout,
     pub purged: Option<LogId>,
-    /// A generation that an unfinished install may have written under.
+    /// The generation of an unfinished snapshot install, which may have staged data.
     pub staged: Option<u32>,
 }
 
 #[derive(Encode, BorrowDecode)]
 struct HardStateV1<'a> {
-    /// Term, node, whether it is committed.
+    /// The term, the node and the committed flag.
     vote: Option<(u64, u64, bool)>,
-    /// Term and index, here and below.
+    /// The term and index, as in `purged`.
     applied: Option<(u64, u64)>,
     purged: Option<(u64, u64)>,
     staged: Option<u32>,
@@ -52,8 +52,8 @@ struct HardStateV1<'a> {
     front: Vec<(&'a [u8], &'a [u8])>,
 }
 
-/// Replaces `out` by the record of an entry: the version, the term as eight
-/// little-endian bytes, the payload as it is. The index is in the key.
+/// Encodes a log entry into `out`, replacing its contents: the version, the term as eight little-endian
+/// bytes, and the raw payload. The index is stored in the key.
 pub fn encode_entry(term: u64, payload: &[u8], out: &mut Vec<u8>) {
     out.clear();
     out.reserve(ENTRY_HEADER_BYTES + payload.len());
@@ -62,7 +62,7 @@ pub fn encode_entry(term: u64, payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
-/// The entry at `index` from its record. The payload shares `record`'s memory.
+/// Decodes the log entry at `index`. The payload is a zero-copy slice of `record`.
 pub fn decode_entry(index: u64, record: Bytes) -> Result<Entry, String> {
     let term = entry_term(&record)?;
     Ok(Entry {
@@ -71,10 +71,10 @@ pub fn decode_entry(index: u64, record: Bytes) -> Result<Entry, String> {
     })
 }
 
-/// The term of an entry from its record.
+/// Decodes only the term of a log entry.
 pub fn entry_term(record: &[u8]) -> Result<u64, String> {
     let rest = versioned(record, ENTRY_VERSION)?;
-    let term: &[u8; 8] = rest.first_chunk().ok_or("an entry ends within its term")?;
+    let term: &[u8; 8] = rest.first_chunk().ok_or("the entry header is truncated")?;
     Ok(u64::from_le_bytes(*term))
 }
 
@@ -149,7 +149,7 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, String> {
     })
 }
 
-/// The record of when a group is due, Unix milliseconds.
+/// Encodes a group's due time, given in Unix milliseconds.
 pub fn encode_due(due_ms: u64) -> Vec<u8> {
     encode(DUE_VERSION, &due_ms)
 }
@@ -238,7 +238,7 @@ mod tests {
                 2, 4, // generations
                 2, 0, 0, 251, 44, 1, 2, // log: (0, 0), (300, 2)
                 2, 0, 0, 1, 1, 9, 2, // index: (none, 0), ([9], 2)
-                1, 1, 1, 2, 7, 8, // first rows: 01 is 0708
+                1, 1, 1, 2, 7, 8, // inline rows: 01 is 0708
             ]
         );
     }

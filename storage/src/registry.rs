@@ -1,9 +1,8 @@
-//! Which groups are open.
+//! Tracks which groups are open.
 //!
-//! Invariant: a group's memory is loaded only when every write of an earlier
-//! memory of it has been written, so it can never be behind the queue. Each
-//! queued write keeps its group's memory alive; a group that is opened again
-//! meanwhile gets that memory back, whatever the disk says by then.
+//! Invariant: a group is loaded from the database only when it has no queued writes, so its in-memory state
+//! is never stale. Each queued write keeps that state alive, and reopening the group in the meantime reuses
+//! it instead of reading the database.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +23,8 @@ pub struct Registry {
 struct Slots {
     by_group: BTreeMap<u64, Slot>,
     tokens: u64,
-    /// Groups that this process has closed with all of their logs applied: when they are opened again, the
-    /// end of the log need not be looked for.
+    /// The groups that this process closed with their logs fully applied. Reopening one skips the search for
+    /// the end of its log.
     even: GroupSet,
 }
 
@@ -38,11 +37,11 @@ struct Slot {
 enum SlotState {
     Loading,
     Open(Weak<Shared>),
-    /// No handle is left, but writes may be.
+    /// All handles are dropped, but writes may still be queued.
     Released(Weak<Shared>),
 }
 
-/// The right to be the memory of a group. Dropped together with it.
+/// Exclusive ownership of a group's registry slot. It is dropped with the group's in-memory state.
 pub struct Claim {
     id: GroupId,
     token: u64,
@@ -84,14 +83,14 @@ impl Registry {
         Ok(Group::new(shared))
     }
 
-    /// The last handle of `shared` is gone.
+    /// Records that the last handle to `shared` was dropped.
     pub fn release(&self, shared: &Arc<Shared>) {
         shared
             .claim
             .set(SlotState::Released(Arc::downgrade(shared)));
     }
 
-    /// The memory of a group, if it is open or has writes in the queue.
+    /// Returns a group's in-memory state, if the group is open or has queued writes.
     pub fn memory(&self, id: GroupId) -> Option<Arc<Shared>> {
         match &lock(&self.slots).by_group.get(&id.0)?.state {
             SlotState::Loading => None,
@@ -99,7 +98,7 @@ impl Registry {
         }
     }
 
-    /// How many groups have a handle.
+    /// Returns the number of open groups.
     pub fn open_count(&self) -> usize {
         lock(&self.slots)
             .by_group
@@ -114,12 +113,12 @@ impl Claim {
         self.id
     }
 
-    /// Whether the log ended with what was applied when the group was closed last.
+    /// Returns whether the log was fully applied when the group was last closed.
     pub fn was_even(&self) -> bool {
         self.was_even
     }
 
-    /// Says so for the next time.
+    /// Records whether the log is fully applied, for the next time the group is opened.
     pub fn leave(&self, is_even: bool) {
         self.is_even.store(is_even, Ordering::Relaxed);
     }
@@ -148,6 +147,6 @@ impl Drop for Claim {
 }
 
 fn lock(slots: &Mutex<Slots>) -> MutexGuard<'_, Slots> {
-    // Nothing under this lock can leave it half changed.
+    // Poisoning is harmless: no critical section can leave a partial update.
     slots.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Sending a snapshot: a view of one moment, cut into chunks for one receiver.
+//! Builds an outgoing snapshot: a point-in-time view of a group, split into chunks for one receiver.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::records;
 use crate::types::{GroupId, Have, LogId, Table};
 
 self_cell!(
-    /// The view together with the store that it is a view of.
+    /// A database snapshot together with the store that it borrows from.
     struct Held {
         owner: Arc<Core>,
         #[covariant]
@@ -25,8 +25,8 @@ self_cell!(
     }
 );
 
-/// A consistent view of one group. It stays valid while writes go on, and keeps
-/// the store's files open and its garbage on the disk until it is dropped.
+/// A consistent view of one group, unaffected by later writes. Until it is dropped, it keeps the store's
+/// files open and prevents compaction from reclaiming the data that it sees.
 #[derive(Clone)]
 pub struct Snapshot {
     inner: Arc<Inner>,
@@ -41,13 +41,13 @@ struct Inner {
 }
 
 impl Group {
-    /// A consistent view of what is in the tables now. An entry gets there a little after it is on the
-    /// disk, and before anything that is applied after it was appended.
+    /// Takes a consistent snapshot of the group's written data. An appended entry becomes visible to
+    /// snapshots shortly after its fsync, and no later than any apply that was queued after it.
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
         let held = Held::new(shared.core.clone(), |core| core.engine.view());
-        // Read from the view itself, so that nothing can come in between.
+        // Read the hard state through the view, so that it is consistent with the rows.
         let read = |key: &[u8]| {
             let core = held.borrow_owner();
             core.engine
@@ -80,15 +80,14 @@ impl Group {
 }
 
 impl Snapshot {
-    /// The position of the rows in this view. None means that there is nothing
-    /// to send.
+    /// Returns the snapshot's applied position, or `None` if there is nothing to send.
     pub fn applied(&self) -> Option<LogId> {
         self.inner.applied
     }
 
-    /// What the owner of `have` is missing, in chunks of at most
-    /// `chunk_bytes_max` bytes, or of one item that is larger. Each step reads
-    /// from the disk. After an error there is nothing more.
+    /// Returns an iterator over chunks with the data that `have` does not cover. A chunk exceeds
+    /// `chunk_bytes_max` only if it holds a single larger item. Each iteration reads from the disk, and the
+    /// iterator ends after an error.
     pub fn chunks(&self, have: Have, chunk_bytes_max: usize) -> Chunks {
         let inner = self.inner.clone();
         let phase = match inner.applied {
@@ -110,7 +109,7 @@ impl Snapshot {
     }
 }
 
-/// The chunks of one snapshot for one receiver.
+/// An iterator over the chunks of one snapshot for one receiver.
 pub struct Chunks {
     inner: Arc<Inner>,
     first: u64,
@@ -121,13 +120,13 @@ pub struct Chunks {
     counts: Counts,
 }
 
-/// What comes next. Keys are those of the family, not the caller's.
+/// The next part of the snapshot to send. Keys are full database keys, including the prefix.
 enum Phase {
     Begin,
     Entries {
         next: u64,
     },
-    /// The first rows of the state table, from this place on.
+    /// The inline rows, starting at position `next`.
     Front {
         next: usize,
     },
@@ -160,15 +159,15 @@ impl Iterator for Chunks {
                 }
             }
         }
-        // A sequence this long would be petabytes; the receiver refuses it.
+        // Saturation would take petabytes of data, and the receiver would reject the repeated number.
         self.sequence = self.sequence.saturating_add(1);
         Some(Ok(chunk.finish()))
     }
 }
 
 impl Chunks {
-    /// Fills `chunk` from the current phase. False when it is full or nothing
-    /// is left.
+    /// Adds items from the current phase to `chunk`. Returns false if the chunk is full or the snapshot is
+    /// complete.
     fn advance(&mut self, applied: LogId, chunk: &mut Builder) -> Result<bool, Error> {
         match &mut self.phase {
             Phase::Begin => {
@@ -247,8 +246,8 @@ impl Chunks {
 }
 
 impl Inner {
-    /// Adds entries from `next` on, of one segment at most. Returns how many,
-    /// and whether the chunk is full.
+    /// Adds entries from `next` up to `last` or the end of the segment. Returns the number added and whether
+    /// the chunk is full.
     fn entries(&self, next: u64, last: u64, chunk: &mut Builder) -> Result<(u64, bool), Error> {
         let missing = |index| Error::Corrupt {
             group: self.id,
@@ -277,8 +276,7 @@ impl Inner {
         Ok((end - next, false))
     }
 
-    /// Adds the rows from `from` to just before `end`. Returns how many, and
-    /// the key that did not fit any more.
+    /// Adds the rows in `from..end`. Returns the number added and the first key that did not fit, if any.
     fn rows(
         &self,
         table: Table,
@@ -306,8 +304,8 @@ impl Inner {
         Ok((sent, None))
     }
 
-    /// The keys of an index segment above `after`: the first, and the first
-    /// behind them.
+    /// Returns the half-open range of database keys for the rows of an index segment that are greater than
+    /// `after`.
     fn index_part(&self, position: usize, after: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
         let segment = &self.layout.index[position];
         let row = |key| keys::row(self.id, Table::Index, segment.generation, key);

@@ -1,12 +1,13 @@
-//! RocksDB's sorting of tables (compaction) pauses between its steps, so that it delays no request for long.
+//! Throttles RocksDB compactions with short pauses, to limit their effect on request latency.
 //!
-//! Left alone it takes a processor for half a second, on each node, every few seconds in which a busy channel and
-//! quiet ones share the tables. Requests then wait behind the compaction, and under a quota of processor time all
-//! threads wait for the next allowance. On a node with one core, the pauses cut the p99 of quiet channels beside a
-//! busy one from 9.1 to 7.0 ms. A lower rate for writing tables is no help: it would hold for flushes too, and writes
-//! wait for those.
+//! When a busy channel and quiet channels share SST files, an unthrottled compaction occupies a CPU for half
+//! a second every few seconds on each node. Requests queue behind it, and under a CPU quota all threads stall
+//! until the next period. On a single-core node, the pauses cut the p99 latency of quiet channels next to a
+//! busy one from 9.1 to 7.0 ms. A lower I/O rate limit would not help: it also throttles flushes, which
+//! writes wait for.
 //!
-//! There is no setting for this, but RocksDB shows each row that it sorts to a filter, on the thread that sorts.
+//! RocksDB has no option for this. The pauses happen in a compaction filter, which RocksDB calls for every
+//! row on the compaction thread.
 
 use std::ffi::CStr;
 use std::sync::Arc;
@@ -18,18 +19,20 @@ use rocksdb::CompactionDecision;
 use rocksdb::compaction_filter::CompactionFilter;
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 
-/// Keys and values that are sorted without a pause: half a millisecond's work.
+/// The bytes of keys and values compacted between two pauses: about half a millisecond of work.
 const STEP_BYTES: usize = 128 << 10;
-/// A pause is so many times as long as the step before it took, so sorting has a quarter of a processor.
+/// The ratio of pause time to work time, which limits a compaction to a quarter of one CPU.
 const PAUSE_FACTOR: u32 = 3;
-/// A step takes long where the processor or the disk is wanted by others; the pause after it need not.
+/// The maximum pause. Contention for the CPU or the disk lengthens the work time, but should not lengthen the
+/// pause.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// With so many tables of a family still to be sorted there are no pauses. RocksDB begins at four.
+/// The number of level-0 files in a column family at which throttling is suspended. RocksDB starts compacting
+/// at four.
 const WAITING_TABLES_MAX: u64 = 8;
 
 const NAME: &CStr = c"accord.rests";
 
-/// For all families of a database.
+/// The compaction throttle, shared by all column families of a database.
 #[derive(Clone, Debug, Default)]
 pub struct Sorting {
     is_behind: Arc<AtomicBool>,
@@ -38,11 +41,12 @@ pub struct Sorting {
 impl Sorting {
     pub fn pace(&self, options: &mut rocksdb::Options) {
         options.set_compaction_filter_factory(self.clone());
-        // Where there is a filter, RocksDB would show it every table again after 30 days.
+        // With a compaction filter set, RocksDB would by default recompact every SST file after 30 days.
         options.set_periodic_compaction_seconds(0);
     }
 
-    /// To be called now and then with how many tables wait, of the family that has most.
+    /// Updates the compaction backlog. Call this periodically with the highest number of level-0 files in any
+    /// column family.
     pub fn note_waiting(&self, tables: u64) {
         self.is_behind
             .store(tables >= WAITING_TABLES_MAX, Ordering::Relaxed);
@@ -72,10 +76,10 @@ impl CompactionFilterFactory for Sorting {
     }
 }
 
-/// One compaction. It keeps every row.
+/// The filter that throttles one compaction. It keeps every row.
 pub struct Steps {
     sorting: Sorting,
-    /// In this step, which began then.
+    /// The bytes compacted since the last pause.
     bytes: usize,
     began: Instant,
 }
@@ -85,7 +89,7 @@ impl Steps {
         let pause = self.sorting.pause_after(self.began.elapsed());
         #[expect(
             clippy::disallowed_methods,
-            reason = "the thread is RocksDB's, and time is what it waits for"
+            reason = "sleeping on RocksDB's compaction thread is the throttle"
         )]
         thread::sleep(pause);
         self.bytes = 0;
@@ -124,7 +128,7 @@ mod tests {
         assert_eq!(sorting.pause_after(step), step * PAUSE_FACTOR);
     }
 
-    /// Several steps' worth, half of it written twice.
+    /// Writes enough data for several pauses, and overwrites half of it.
     #[test]
     fn every_row_is_kept() {
         const ROWS: u32 = 4_000;

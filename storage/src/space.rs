@@ -1,9 +1,8 @@
-//! Watches the disk from a thread of its own, off the path of every write, brings the
-//! acknowledged mark to it, and tends the write-ahead log.
+//! The maintenance thread. It monitors free disk space, fsyncs the acknowledged mark and maintains the
+//! journal, all off the write path.
 //!
-//! A full disk is worse than a refusal: RocksDB may not open again on one. So the node must stop accepting while
-//! there is still disk space to flush and compact. A file system without free inodes is as full as one without free
-//! blocks.
+//! RocksDB may fail to reopen on a full disk, so the node must reject writes while there is still room to
+//! flush and compact. A file system without free inodes counts as full.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -14,21 +13,21 @@ use crate::core::Core;
 use crate::store::JOURNAL;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Walking the directory costs a system call per file, so it is done rarely.
+/// The number of checks between two measurements of disk usage, which cost one system call per file.
 const MEASURE_EVERY_CHECKS: u64 = 10;
-/// Free inodes that count as much as all of `free_bytes_min`: flushes and compactions make new files
-/// before they remove old ones, a few dozen at a time.
+/// The free inode threshold, equivalent to `free_bytes_min` for blocks. Flushes and compactions create up to
+/// a few dozen files before they delete the old ones.
 const FREE_FILES_MIN: u64 = 1_024;
 
-/// How much of the disk is free, in steps. Each leaves more to what the store writes by itself than the
-/// one before.
+/// The level of free disk space. At each lower level the node writes less, to leave room for flushes and
+/// compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
-    /// Less than an eighth of what is asked for.
+    /// Less than an eighth of `free_bytes_min` is free.
     Full,
-    /// Less than half of it.
+    /// Less than half of `free_bytes_min` is free.
     Scarce,
-    /// Less than all of it.
+    /// Less than `free_bytes_min` is free.
     Short,
     #[default]
     Ample,
@@ -37,8 +36,9 @@ pub enum Space {
 impl Space {
     const ALL: [Space; 4] = [Space::Full, Space::Scarce, Space::Short, Space::Ample];
 
-    /// What `free` of `free_min` comes to. It takes a quarter more to leave a step than to fall to it: what is free
-    /// goes up and down with every compaction, and the decisions that depend on the step must not.
+    /// Returns the level for `free`, given the threshold `free_min` and the previous level. Rising to a level
+    /// takes 25% more than its bound. This hysteresis keeps the level from flapping, because free space
+    /// fluctuates with every compaction.
     fn of(free: u64, free_min: u64, before: Space) -> Space {
         let is_reached = |space: &Space| {
             let bound = match space {
@@ -55,7 +55,7 @@ impl Space {
     }
 }
 
-/// What was found at the last check.
+/// The free space level at the last check.
 #[derive(Debug)]
 pub struct Latest(AtomicU8);
 
@@ -76,7 +76,7 @@ impl Latest {
     }
 }
 
-/// Ends the watches at once, without waiting for their next check.
+/// A shutdown signal that wakes the maintenance and watchdog threads immediately.
 #[derive(Debug, Default)]
 pub struct Stop {
     stopped: Mutex<bool>,
@@ -89,7 +89,7 @@ impl Stop {
         self.changed.notify_all();
     }
 
-    /// Waits for the next check; true when there shall be none.
+    /// Waits for the shutdown signal for up to `time`. Returns whether it was signalled.
     pub fn wait(&self, time: Duration) -> bool {
         let stopped = self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
         let (stopped, _) = self
@@ -100,7 +100,7 @@ impl Stop {
     }
 }
 
-/// Checks until the store is stopped.
+/// Runs the maintenance loop until the store is closed or a check fails.
 pub fn run(core: &Core, dir: &Path, free_bytes_min: u64) {
     for round in 1u64.. {
         if core.stop.wait(CHECK_EVERY) {
@@ -111,7 +111,7 @@ pub fn run(core: &Core, dir: &Path, free_bytes_min: u64) {
             measure(core, dir);
         }
         if core.engine.background_errors() > 0 {
-            core.fail("RocksDB could not write in the background; its LOG says why".into());
+            core.fail("a RocksDB flush or compaction failed; see db/LOG for the cause".into());
             return;
         }
         if let Err(error) = core.mark.sync() {
@@ -120,20 +120,20 @@ pub fn run(core: &Core, dir: &Path, free_bytes_min: u64) {
             ));
             return;
         }
-        // Last, because it may wait for tables that are being written.
+        // Run this last, because it may block on a flush.
         if let Err(error) = core.engine.tidy() {
-            core.fail(format!("the write-ahead log cannot be tended: {error}"));
+            core.fail(format!("write-ahead log maintenance failed: {error}"));
             return;
         }
     }
 }
 
-/// Looks how much is free, as of now.
+/// Measures the free disk space and updates the level.
 pub fn check(core: &Core, dir: &Path, free_bytes_min: u64) {
     let disk = match rustix::fs::statvfs(dir) {
         Ok(disk) => disk,
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "free space is unknown");
+            tracing::warn!(%error, dir = %dir.display(), "cannot measure free disk space");
             return;
         }
     };
@@ -141,7 +141,7 @@ pub fn check(core: &Core, dir: &Path, free_bytes_min: u64) {
     core.counters.free_bytes.store(free, Ordering::Relaxed);
     let before = core.space.get();
     let files = match disk.f_files {
-        // A file system that makes inodes as it needs them.
+        // The file system allocates inodes dynamically.
         0 => Space::Ample,
         _ => Space::of(disk.f_favail, FREE_FILES_MIN, before),
     };
@@ -149,11 +149,17 @@ pub fn check(core: &Core, dir: &Path, free_bytes_min: u64) {
     core.space.set(space);
     if space != before {
         let free_files = disk.f_favail;
-        tracing::warn!(free, free_bytes_min, free_files, ?space, "disk space");
+        tracing::warn!(
+            free,
+            free_bytes_min,
+            free_files,
+            ?space,
+            "disk space level changed"
+        );
     }
 }
 
-/// Sums up the sizes of the store's files. `dir` is the database's.
+/// Updates the disk usage counters. `dir` is the RocksDB directory.
 pub fn measure(core: &Core, dir: &Path) {
     let wal = bytes_in(&dir.with_file_name(JOURNAL));
     let all = bytes_in(dir) + wal;
@@ -163,7 +169,7 @@ pub fn measure(core: &Core, dir: &Path) {
 
 fn bytes_in(dir: &Path) -> u64 {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    // A file may vanish between the listing and the look at it.
+    // A file may be deleted between the listing and the `stat` call.
     let sizes = files.map(|file| file.metadata().map_or(0, |file| file.len()));
     sizes.sum()
 }

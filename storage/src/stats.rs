@@ -1,68 +1,68 @@
-//! Counters of a store, kept by atomics and read as one [`Stats`].
+//! The store's atomic counters, and [`Stats`], a snapshot of them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Buckets double from 16 µs, so the last but one ends above half a second.
+/// The number of latency buckets. Bounds double from 16 µs, so the highest finite bound is about 262 ms.
 pub const LATENCY_BUCKETS: usize = 16;
 const FIRST_BUCKET_MICROS: u64 = 16;
 
-/// A reading of the counters. Counts are since the store was opened.
+/// A snapshot of the store's metrics. Counters start at zero when the store is opened.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stats {
     /// Batches written to RocksDB.
     pub batches: u64,
-    /// Batches among them that were synced.
+    /// Batches that were fsynced.
     pub fsyncs: u64,
     /// Log entries written.
     pub entries: u64,
-    /// Bytes handed to RocksDB in those batches.
+    /// The total size of the written batches.
     pub bytes_written: u64,
-    /// Writes that wait or are being written.
+    /// Writes that are queued or in progress.
     pub queue_length: usize,
-    /// Bytes of those writes.
+    /// The total size of the writes that are queued or in progress.
     pub queue_bytes: usize,
-    /// How long synced batches took, from the call to its return.
+    /// The time to write and fsync a batch.
     pub fsync_latency: LatencyHistogram,
-    /// Bytes of the write-ahead log files, at most ten seconds old.
+    /// The size of the journal, measured every ten seconds.
     pub wal_bytes: u64,
-    /// Bytes of all files of the store, at most ten seconds old.
+    /// The size of the database and the journal, measured every ten seconds.
     pub disk_bytes: u64,
-    /// Free bytes of the file system, at most a second old.
+    /// The free space of the file system, measured every second.
     pub free_bytes: u64,
-    /// Groups that have a handle.
+    /// The number of open groups.
     pub groups_open: usize,
-    /// Memory of blocks that were read from the disk, about the block cache's size at most.
+    /// The memory usage of the block cache. It may slightly exceed the configured size.
     pub cache_bytes: u64,
-    /// Memory of rows that are not in tables yet.
+    /// The memory usage of the memtables.
     pub memtable_bytes: u64,
 }
 
-/// The counters that show how fast the disk is.
+/// The counters from which a node estimates its disk latency.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WriteProgress {
     /// Batches written.
     pub batches: u64,
-    /// Batches among them that were synced.
+    /// Batches that were fsynced.
     pub syncs: u64,
-    /// The time that those took, in microseconds.
+    /// The total time to write and fsync those batches, in microseconds.
     pub sync_us: u64,
-    /// Writes wait or are being written.
+    /// Whether any write is queued or in progress.
     pub is_busy: bool,
 }
 
-/// Counts of latencies in buckets whose bounds double.
+/// A latency histogram with exponential buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LatencyHistogram {
-    /// `counts[i]` took less than [`upper_micros`](Self::upper_micros) of `i`
-    /// and no less than that of `i - 1`. The last bucket has no upper bound.
+    /// The number of samples per bucket, not cumulative. Bucket `i` has the exclusive upper bound
+    /// [`upper_micros`](Self::upper_micros) of `i`. The last bucket is unbounded.
     pub counts: [u64; LATENCY_BUCKETS],
     /// Sum of all latencies in microseconds.
     pub sum_micros: u64,
 }
 
 impl LatencyHistogram {
-    /// The upper bound of a bucket in microseconds; none for the last.
+    /// Returns a bucket's upper bound in microseconds, or `None` for the last bucket.
     pub fn upper_micros(bucket: usize) -> Option<u64> {
         (bucket + 1 < LATENCY_BUCKETS).then(|| FIRST_BUCKET_MICROS << bucket)
     }
@@ -90,14 +90,14 @@ impl Counters {
         self.latency_sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// Adds the simulated time of the sync that is recorded next.
+    /// Adds the simulated latency of the next recorded fsync.
     #[cfg(feature = "sim")]
     pub fn add_sync_time(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.latency_sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// What was counted; the queue and the groups count themselves.
+    /// Reads the counters. The caller fills in the gauges of the queue, the registry and the engine.
     pub fn read(&self) -> Stats {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {

@@ -1,4 +1,4 @@
-//! What a write is made of: changes of one key or of a range, each in one family.
+//! The mutations that make up a write. Each changes one key or key range in one column family.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ pub enum Family {
     Rows,
 }
 
-/// One change of the disk.
+/// One mutation of the database.
 #[derive(Debug)]
 pub enum Step {
     Put {
@@ -18,8 +18,8 @@ pub enum Step {
         key: Vec<u8>,
         value: Vec<u8>,
     },
-    /// An entry; its record is put together only when the batch is, so that a
-    /// waiting entry is held once.
+    /// Puts a log entry. It is encoded only when the batch is built, so that a queued entry's payload is not
+    /// copied.
     Entry {
         key: [u8; 20],
         term: u64,
@@ -29,7 +29,7 @@ pub enum Step {
         family: Family,
         key: Vec<u8>,
     },
-    /// Deletes the keys from `from` to just before `to`.
+    /// Deletes the keys in `from..to`.
     DeleteRange {
         family: Family,
         from: Vec<u8>,
@@ -38,7 +38,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// About how many bytes it keeps in memory while it waits.
+    /// Returns the approximate memory usage of this mutation while it is queued.
     pub fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {

@@ -1,4 +1,4 @@
-//! Opening and closing the store of one node.
+//! Opens and closes a node's store, and provides the operations that need no open group.
 
 #[cfg(test)]
 use std::sync::Mutex;
@@ -27,16 +27,16 @@ use crate::stats::{Counters, Stats, WriteProgress};
 use crate::types::{GroupId, ReplicaPosition, Table};
 use crate::watchdog::Work;
 
-/// Where RocksDB keeps its files, below the node's directory.
+/// The RocksDB subdirectory of the data directory.
 pub const DATABASE: &str = "db";
-/// Where the write-ahead log is, beside it.
+/// The journal subdirectory of the data directory.
 pub const JOURNAL: &str = "journal";
-/// Facts are small: names, addresses, fingerprints.
+/// The maximum size of a fact: a small item of node metadata, such as a name, address or fingerprint.
 const FACT_BYTES_MAX: usize = 64 << 10;
 
-/// The store of one node. Clones share it. When the last one is dropped, or
-/// [`close`](Self::close) is called, what waits is written and its threads end;
-/// the directory is free again when no group and no snapshot is held either.
+/// A cloneable handle to a node's store. Dropping the last clone or calling [`close`](Self::close) drains the
+/// write queue and stops the background threads. The data directory is unlocked once all groups and snapshots
+/// are dropped too.
 #[derive(Clone)]
 pub struct Store {
     handle: Arc<Handle>,
@@ -50,9 +50,8 @@ struct Handle {
 }
 
 impl Store {
-    /// Opens the store in `options.dir`, which is made when missing. Reads what
-    /// was written since the last flush, so it may take a second; the time does
-    /// not grow with history.
+    /// Opens the store in `options.dir`, creating it if necessary. Replays the journal since the last flush,
+    /// which can take a second. That time does not depend on the total amount of data.
     pub fn open(options: Options) -> Result<Store, OpenError> {
         let dir = &options.dir;
         let io = |source| OpenError::Io {
@@ -75,8 +74,8 @@ impl Store {
             node: options.node,
         };
         edge::write_label(dir, &label);
-        // What a crash left behind unsynced was read again, but is acknowledged
-        // only when later writes are.
+        // Unsynced records that survived a crash were replayed, but the mark covers them only after the next
+        // fsync.
         let acknowledged = match found {
             Found::Upto(acknowledged) if before > 0 => acknowledged,
             _ => engine.sequence(),
@@ -111,35 +110,35 @@ impl Store {
         Ok(Store { handle })
     }
 
-    /// Random, made when the directory was: distinguishes an emptied disk from the old.
+    /// Returns the random id generated when the store was created. It distinguishes a wiped disk from the
+    /// original.
     pub fn identity(&self) -> [u8; 16] {
         self.handle.identity
     }
 
-    /// The number of the last record that the directory held when it was opened; 0 for a new one. It is at
-    /// least what [`records_synced`](Self::records_synced) said at any time before, unless the directory is an
-    /// older copy.
+    /// Returns the sequence number of the last journal record at startup, or 0 for a new store. It is at
+    /// least as high as any earlier result of [`records_synced`](Self::records_synced), unless the store was
+    /// restored from an older copy.
     pub fn records_found(&self) -> u64 {
         self.handle.records_found
     }
 
-    /// The number of the last record that is on the disk for certain.
+    /// Returns the sequence number of the last fsynced journal record.
     pub fn records_synced(&self) -> u64 {
         self.core().synced.load(Ordering::Acquire)
     }
 
-    /// A fact about this node that was set before.
+    /// Returns the value of a fact: a named item of node metadata.
     pub fn fact(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let core = self.core();
         core.queue.check()?;
         core.engine.get(Family::Facts, &keys::fact(name))
     }
 
-    /// Keeps a small fact about this node, on the disk when this returns. It
-    /// waits for an fsync, so call it at start, and never from a `Done`.
+    /// Stores a fact and blocks until it is fsynced. Call this at startup, and never from a `Done` callback.
     ///
     /// # Errors
-    /// [`Error::Misuse`] when it is larger than 64 KiB.
+    /// Returns [`Error::Misuse`] if the name and value together exceed 64 KiB.
     pub fn set_fact(&self, name: &str, value: &[u8]) -> Result<(), Error> {
         if name.len() + value.len() > FACT_BYTES_MAX {
             let detail = format!("the fact \"{name}\" is larger than {FACT_BYTES_MAX} bytes");
@@ -152,10 +151,10 @@ impl Store {
         })
     }
 
-    /// Forgets a fact, if there is one, as durably as [`set_fact`](Self::set_fact) sets one.
+    /// Deletes a fact, if it exists. Blocks until the deletion is fsynced, like [`set_fact`](Self::set_fact).
     ///
     /// # Errors
-    /// As there.
+    /// Fails if the store is closed or has failed.
     pub fn forget_fact(&self, name: &str) -> Result<(), Error> {
         self.write_fact(Step::Delete {
             family: Family::Facts,
@@ -170,14 +169,15 @@ impl Store {
             steps: vec![step],
             sync: true,
             then: Then::Nothing,
-            // A receiver that is gone no longer wants to know.
+            // Ignore a send error: it means that the caller has stopped waiting.
             done: Box::new(move |result| drop(sender.send(result))),
         };
         edge::write_through(self.core(), op, &receiver)
     }
 
-    /// As [`set_fact`](Self::set_fact), without waiting: the fact outlives the process as soon as it is
-    /// written, and the machine with whatever is brought to the disk next.
+    /// Like [`set_fact`](Self::set_fact), but returns immediately and does not fsync. The fact survives a
+    /// process crash once the journal buffer is written out, within two seconds, and a power failure after
+    /// the next fsync.
     pub fn note_fact(&self, name: &str, value: Vec<u8>) {
         let op = Op {
             group: None,
@@ -188,7 +188,8 @@ impl Store {
             }],
             sync: false,
             then: Then::Nothing,
-            // A store that has closed or failed says so to those who wait for it.
+            // Ignore errors: callers that wait for their writes will see that the store is closed or has
+            // failed.
             done: Box::new(drop),
         };
         if self.core().queue.push(op).is_ok() {
@@ -196,11 +197,11 @@ impl Store {
         }
     }
 
-    /// Opens a group, which may be new; nothing is written until it is. Takes
-    /// as long whatever its history.
+    /// Opens a new or existing group. Opening writes nothing, and its cost does not depend on the size of the
+    /// group.
     ///
     /// # Errors
-    /// [`Error::GroupOpen`] while another handle of it lives.
+    /// Returns [`Error::GroupOpen`] if the group already has a handle.
     pub fn group(&self, id: GroupId) -> Result<Group, Error> {
         let core = self.core();
         core.queue.check()?;
@@ -208,15 +209,15 @@ impl Store {
         opened.inspect_err(|error| core.alarm.check(error))
     }
 
-    /// Where a group stands, without opening it: as queued if it is open
-    /// already, otherwise as it lies on the disk. A group that is being written to meanwhile may be further.
+    /// Returns a group's last log id and applied position without opening the group. If the group is in
+    /// memory, the last log id includes queued entries. Concurrent writes can make the result stale.
     ///
     /// # Errors
-    /// When a record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn position(&self, id: GroupId) -> Result<ReplicaPosition, Error> {
         let core = self.core();
         if let Some(shared) = core.groups.memory(id) {
-            // The applied mark first: it must not be the later of the two.
+            // Read the applied position first, so that it cannot be ahead of `last`.
             let applied = shared.applied();
             let last = shared.mem().last;
             return Ok(ReplicaPosition { last, applied });
@@ -230,11 +231,11 @@ impl Store {
         found.inspect_err(|error| core.alarm.check(error))
     }
 
-    /// The term of a group's entry at `index`, purged or not, without opening the group; none where it holds no
-    /// such entry.
+    /// Returns the term of a group's entry at `index`, even if it is purged, without opening the group.
+    /// Returns `None` if there is no such entry.
     ///
     /// # Errors
-    /// When a record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn term_at(&self, id: GroupId, index: u64) -> Result<Option<u64>, Error> {
         let core = self.core();
         if let Some(shared) = core.groups.memory(id) {
@@ -255,10 +256,10 @@ impl Store {
         term.map_err(Error::Read)
     }
 
-    /// A row of [`Table::State`] of a group, as written, without opening the group.
+    /// Returns a row of a group's [`Table::State`] without opening the group. Queued writes are not visible.
     ///
     /// # Errors
-    /// When a record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn state_row(&self, id: GroupId, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let core = self.core();
         if let Some(shared) = core.groups.memory(id) {
@@ -274,36 +275,36 @@ impl Store {
         core.engine.get(Family::Rows, &key)
     }
 
-    /// How much of the disk is free. A cheap read of what was found at most a
-    /// second ago.
+    /// Returns the cached free space level, which is refreshed every second.
     pub fn space(&self) -> Space {
         edge::space(self.core())
     }
 
-    /// Whether more waits to be written than the disk keeps up with. Producers
-    /// should then hold back until [`ready`](Self::ready).
+    /// Returns whether the write queue exceeds its throttling threshold. If so, producers should wait for
+    /// [`ready`](Self::ready).
     pub fn pressure(&self) -> bool {
         self.core().queue.pressure()
     }
 
-    /// Whether so many times more waits than [`pressure`](Self::pressure) begins at
-    /// that entries of others must be refused.
+    /// Returns whether the write queue exceeds its hard limit, a multiple of the [`pressure`](Self::pressure)
+    /// threshold. If so, the caller must reject entries from remote leaders.
     pub fn has_back_pressure(&self) -> bool {
         self.core().queue.has_back_pressure()
     }
 
-    /// Resolves when there is no [`pressure`](Self::pressure), or when the store
-    /// has closed or failed and the next write will say so.
+    /// Waits until [`pressure`](Self::pressure) is false. Also returns if the store is closed or has failed,
+    /// in which case the next write returns the error.
     pub async fn ready(&self) {
         self.core().queue.ready().await;
     }
 
-    /// Memory for what is newest of each group, also for caches of others.
+    /// Returns the memory budget for the caches of recent entries. Caches in other crates share it.
     pub fn recent(&self) -> &Arc<Pool> {
         &self.core().recent
     }
 
-    /// The writer's progress. Unlike [`Store::stats`] it takes none of RocksDB's locks, so a slow disk cannot block it.
+    /// Returns the writer's progress. Unlike [`Store::stats`], it takes no RocksDB lock, so a slow disk
+    /// cannot block it.
     pub fn write_progress(&self) -> WriteProgress {
         let core = self.core();
         let counted = core.counters.read();
@@ -315,7 +316,7 @@ impl Store {
         }
     }
 
-    /// The counters as of now.
+    /// Returns the current metrics.
     pub fn stats(&self) -> Stats {
         let core = self.core();
         Stats {
@@ -328,13 +329,12 @@ impl Store {
         }
     }
 
-    /// Writes what waits, brings it to the disk, ends the threads. All clones
-    /// and groups refuse writes from now on. The directory is free again when
-    /// this resolves, unless a clone, a group or a snapshot is still held: then
-    /// when that is dropped.
+    /// Drains the write queue, fsyncs the journal and stops the background threads. All clones and groups
+    /// reject further writes. The data directory is unlocked on return, or later when the last clone, group
+    /// or snapshot is dropped.
     ///
     /// # Errors
-    /// [`Error::Failed`] when the store failed, now or before.
+    /// Returns [`Error::Failed`] if the store failed before or during the shutdown.
     pub async fn close(self) -> Result<(), Error> {
         edge::close(self, |store| store.handle.shut_down()).await
     }
@@ -355,7 +355,7 @@ impl Store {
 }
 
 impl Handle {
-    /// Ends the threads once what waits is written.
+    /// Drains the write queue and joins the background threads.
     fn shut_down(&self) -> Result<(), Error> {
         self.core.queue.close();
         self.core.stop.stop();
@@ -366,13 +366,13 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // A failure was reported when it happened.
+        // Any failure was already reported when it occurred.
         let _ = self.shut_down();
     }
 }
 
-/// Makes the facts of a new directory, or checks those of an old one. Returns
-/// its identity.
+/// Initializes the metadata of a new store, or validates that of an existing one. Returns the store's
+/// identity.
 fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], OpenError> {
     let dir = &options.dir;
     let damaged = |detail: &str| OpenError::Damaged {
@@ -383,7 +383,7 @@ fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], 
         Ok(found) => Ok(found),
         Err(error) => Err(damaged(&error.to_string())),
     };
-    // Before anything that another format may mean otherwise.
+    // Check the format first, because other formats may give the remaining data a different meaning.
     let format = fact(keys::FORMAT_FACT)?
         .map(|format| <[u8; 4]>::try_from(format).map(u32::from_be_bytes))
         .transpose()
@@ -414,10 +414,10 @@ fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], 
     }
     let fact = |key: &[u8]| {
         let found = fact(key)?;
-        found.ok_or_else(|| damaged("the facts about the directory are missing"))
+        found.ok_or_else(|| damaged("the store's metadata is missing"))
     };
     fact(keys::FORMAT_FACT)?;
-    // A directory of this format has one before its first fact.
+    // The mark is created before the first metadata is written, so it must exist.
     let lost = match found {
         Found::Upto(_) => None,
         Found::Missing => Some("is missing"),
@@ -426,7 +426,7 @@ fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], 
     if let Some(how) = lost {
         return Err(OpenError::Damaged {
             file: dir.join(mark::NAME),
-            detail: format!("the mark of what was acknowledged {how}"),
+            detail: format!("the acknowledged mark {how}"),
         });
     }
     let cluster = fact(keys::CLUSTER_FACT)?;
@@ -449,7 +449,7 @@ fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], 
     }
     fact(keys::IDENTITY_FACT)?
         .try_into()
-        .map_err(|_| damaged("its identity has another length"))
+        .map_err(|_| damaged("its identity has the wrong length"))
 }
 
 fn make_facts(engine: &Engine, options: &Options) -> Result<[u8; 16], OpenError> {
@@ -463,7 +463,7 @@ fn make_facts(engine: &Engine, options: &Options) -> Result<[u8; 16], OpenError>
     })?;
     let mut identity = [0; 16];
     edge::fill_random(&mut identity)
-        .map_err(|error| failed(format!("the system has no randomness: {error}")))?;
+        .map_err(|error| failed(format!("cannot generate random bytes: {error}")))?;
     let facts = [
         (keys::FORMAT_FACT, keys::FORMAT.to_be_bytes().to_vec()),
         (keys::CLUSTER_FACT, options.cluster.clone().into_bytes()),

@@ -1,10 +1,11 @@
-//! The most recent entries of one log, in memory. Pure.
+//! The entry cache: the most recent entries of one group's log. This module does no I/O.
 //!
-//! Invariants: the entries are consecutive and end with the last entry of the
-//! log, or there are none; an entry that may not have been written yet is
-//! always held, so whatever is *not* here can be read from the disk and no
-//! queued write concerns it. Written entries are kept within
-//! [`ENTRIES_MAX`], [`BYTES_MAX`] and what all groups together may keep.
+//! Invariants:
+//! - The cached entries are consecutive and end with the last entry of the log, or the cache is empty.
+//! - An entry is never evicted before it is written. Any uncached entry can therefore be read from the
+//!   database, and no queued write affects it.
+//! - Written entries are evicted to stay within [`ENTRIES_MAX`], [`BYTES_MAX`] and the memory budget that all
+//!   groups share.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,11 +14,13 @@ use std::sync::Arc;
 use crate::pool::{Kept, Pool};
 use crate::types::Entry;
 
-/// Enough for followers that lag by a few batches, and for apply.
+/// The maximum number of cached entries: enough for the apply path and for followers that lag by a few
+/// batches.
 pub const ENTRIES_MAX: usize = 1_024;
-/// Open groups are many, so what each keeps in memory must stay small.
+/// The maximum payload bytes cached per group. It is small because many groups are open at once.
 pub const BYTES_MAX: usize = 1 << 20;
-/// While all groups together keep too much: what apply and quick followers have yet to read.
+/// The payload bytes that a group may cache even when the shared budget is exceeded: enough for the apply
+/// path and for up-to-date followers.
 const BYTES_MIN: usize = 16 << 10;
 
 #[derive(Debug, Default)]
@@ -29,12 +32,12 @@ pub struct Tail {
 #[derive(Debug)]
 struct Held {
     entry: Entry,
-    /// The place of its write in the queue: written once the writer is past it.
+    /// The queue ticket of the write that stores this entry.
     ticket: u64,
 }
 
 impl Tail {
-    /// One of those that share `pool`.
+    /// Creates an empty cache that charges its memory to `pool`.
     pub fn of(pool: &Arc<Pool>) -> Self {
         Self {
             held: VecDeque::new(),
@@ -42,7 +45,7 @@ impl Tail {
         }
     }
 
-    /// The index of the first entry held.
+    /// Returns the index of the first cached entry.
     pub fn first(&self) -> Option<u64> {
         Some(self.held.front()?.entry.log_id.index)
     }
@@ -52,7 +55,7 @@ impl Tail {
         self.held.get(position).map(|held| &held.entry)
     }
 
-    /// Adds what was just queued with `ticket`. It must follow the last entry.
+    /// Caches the entries that were just queued with `ticket`. They must follow the last cached entry.
     pub fn append(&mut self, entries: Vec<Entry>, ticket: u64) {
         for entry in entries {
             self.kept.add(entry.payload.len());
@@ -60,7 +63,7 @@ impl Tail {
         }
     }
 
-    /// Removes the entries above `index`.
+    /// Removes the entries after `index`.
     pub fn truncate_after(&mut self, index: u64) {
         while self
             .held
@@ -78,8 +81,8 @@ impl Tail {
         self.kept.clear();
     }
 
-    /// Forgets the oldest entries beyond the bounds, if the writer, which is
-    /// done with every ticket up to `written`, has written them.
+    /// Evicts the oldest entries while the cache exceeds its limits. Entries with a ticket above `written`
+    /// are still queued and are never evicted.
     pub fn trim(&mut self, written: u64) {
         while let Some(front) = self.held.front() {
             let is_too_much = self.kept.is_too_much(BYTES_MAX, BYTES_MIN);
@@ -92,8 +95,8 @@ impl Tail {
         }
     }
 
-    /// The held entries of `range`, at least one if there is one, until their
-    /// payloads would exceed `bytes_max`.
+    /// Returns the cached entries in `range`, with at most `bytes_max` bytes of payload in total. The first
+    /// entry is returned regardless of its size.
     pub fn range(&self, range: Range<u64>, bytes_max: usize) -> Vec<Entry> {
         let Some(first) = self.first() else {
             return Vec::new();
@@ -113,8 +116,8 @@ impl Tail {
     }
 }
 
-/// Counts bytes up to a bound. The first item is always admitted, so that a
-/// reader makes progress whatever the bound.
+/// A byte limit for one read. It always admits the first item, so that a reader makes progress with any
+/// limit.
 #[derive(Debug)]
 pub struct Budget {
     left: usize,
@@ -129,7 +132,7 @@ impl Budget {
         }
     }
 
-    /// Whether an item of `bytes` still fits. Ask for none after a refusal.
+    /// Charges `bytes` to the limit and returns whether the item fits. Stop calling after the first `false`.
     pub fn admits(&mut self, bytes: usize) -> bool {
         let admitted = self.first || bytes <= self.left;
         self.first = false;

@@ -1,11 +1,11 @@
-//! Ends the store when a write hangs.
+//! Fails the store when a write hangs.
 //!
-//! A disk that fails says so; one that hangs says nothing, and the node that waits for it goes on signalling to its
-//! peers that it is alive. As a leader it would keep its groups from being led by anybody who can write. So a write
-//! that takes too long is as bad as one that failed.
+//! A hung disk returns no error, and the node keeps sending heartbeats to its peers. As a leader, it would
+//! prevent a healthy node from taking over its groups. A write that times out is therefore treated as a
+//! failed write.
 //!
-//! It is counted in ticks, not read from a clock: while the whole process is stopped there are none,
-//! and the pause is no fault of the disk.
+//! The timeout counts ticks instead of reading a clock. No ticks occur while the whole process is suspended,
+//! so such a pause is not blamed on the disk.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,25 +13,25 @@ use std::time::Duration;
 use crate::core::Core;
 
 pub const TICK: Duration = Duration::from_secs(1);
-/// So many ticks a batch may be under way, ten seconds. Disks that are merely busy, and volumes on a
-/// network, come back within a few seconds; clients give up after about five, and until another node
-/// leads they do so in vain.
+/// The timeout for a journal write, in ticks: ten seconds. Busy disks and network volumes respond within a
+/// few seconds. Clients time out after about five, and keep failing until another node becomes leader.
 pub const TICKS_MAX: u32 = 10;
-/// The same for its way into memory, a minute: with too much to write it waits for tables, which took five
-/// seconds (docs/adr/0021). Where it takes for ever, so does the disk that they are written to.
+/// The timeout for a memtable insert, in ticks: one minute. Under overload the insert waits in a write stall,
+/// which was measured at five seconds (docs/adr/0021). A stall that never ends means that the disk has hung.
 pub const TABLES_TICKS_MAX: u32 = 60;
 
-/// Which batch the writer is at. Only the writer changes it.
+/// The writer's current blocking operation. Only the writer thread updates it.
 #[derive(Debug, Default)]
 pub struct Work {
-    /// Rises by one when a step of a batch begins and when it ends: odd while one is under way.
+    /// A counter that increases when an operation starts and when it ends, so it is odd while one is in
+    /// progress.
     turns: AtomicU64,
-    /// How many ticks this one may take.
+    /// The timeout of the current operation, in ticks.
     ticks_max: AtomicU32,
 }
 
 impl Work {
-    /// Does a step of a batch that may hang with the disk.
+    /// Runs `step`, which may block on the disk, with a watchdog timeout of `ticks_max`.
     pub fn watched<T>(&self, ticks_max: u32, step: impl FnOnce() -> T) -> T {
         self.begin(ticks_max);
         let done = step();
@@ -48,28 +48,26 @@ impl Work {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Names the batch that is under way.
+    /// Returns an id for the operation in progress, if any.
     fn under_way(&self) -> Option<u64> {
         let turn = self.turns.load(Ordering::Relaxed);
         (!turn.is_multiple_of(2)).then_some(turn)
     }
 }
 
-/// Looks at the writer until the store is stopped, or a write hangs.
+/// Monitors the writer until the store is closed or a write times out.
 pub fn run(core: &Core, tick: Duration) {
     let mut watch = Watch::default();
     while !core.stop.wait(tick) {
         let ticks_max = core.work.ticks_max.load(Ordering::Relaxed);
         if watch.tick(core.work.under_way(), ticks_max) {
-            core.fail(format!(
-                "a write has not come back from the disk for {ticks_max} seconds"
-            ));
+            core.fail(format!("a disk write timed out after {ticks_max} seconds"));
             return;
         }
     }
 }
 
-/// For how long the same batch has been under way.
+/// Counts the ticks for which the same operation has been in progress.
 #[derive(Default)]
 struct Watch {
     batch: Option<u64>,
@@ -77,7 +75,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Whether the batch has been under way for too long.
+    /// Counts one tick and returns whether the operation has timed out.
     fn tick(&mut self, under_way: Option<u64>, ticks_max: u32) -> bool {
         match under_way == self.batch {
             true => self.ticks += 1,
@@ -130,7 +128,7 @@ mod tests {
 
     type Reasons = Arc<Mutex<Vec<String>>>;
 
-    /// A store, and for what reasons it has ended.
+    /// Opens a store and collects the reasons passed to its `on_fatal` handler.
     fn store(dir: &Path) -> (Store, Reasons) {
         let mut options = Options::new(dir, "test", 1);
         let reported = Reasons::default();
@@ -166,19 +164,19 @@ mod tests {
         run(store.core(), Duration::from_millis(1));
         let reasons = reported.lock().unwrap().clone();
         assert!(
-            matches!(&reasons[..], [reason] if reason.contains("has not come back")),
+            matches!(&reasons[..], [reason] if reason.contains("timed out")),
             "{reasons:?}"
         );
-        // What waited behind it is refused at once, and nothing more is taken.
+        // Queued writes fail immediately, and new writes are rejected.
         assert!(matches!(receiver.recv().unwrap(), Err(Error::Failed(_))));
         append(2);
         assert!(matches!(receiver.recv().unwrap(), Err(Error::Failed(_))));
         drop(hang);
-        // The batch itself did reach the disk in the end.
+        // The hung batch eventually reached the disk.
         assert_eq!(receiver.recv().unwrap(), Ok(()));
     }
 
-    /// A snapshot is switched in when nobody reads the rows before it, and a read may hang, too.
+    /// A snapshot install waits for readers of the old rows, and a read can hang too.
     #[test]
     fn a_read_that_holds_up_the_writer_for_ever_ends_the_store() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,10 +1,12 @@
-//! The single thread that writes: group commit.
+//! The single writer thread, which implements group commit.
 //!
-//! It takes all that waits, writes it as one atomic batch with one fsync or none (one more where a new file begins),
-//! and notes that in the acknowledged mark. Only then does the writer notify the callers: those who append entries at
-//! once, the others when reads see what they wrote. While the disk works the next batch gathers; nothing ever waits
-//! on a timer. A failed write ends everything: what reached the disk is unknown, and a second fsync may falsely
-//! succeed. So does one that never comes back (`watchdog`).
+//! The writer dequeues the pending writes, appends them to the journal as one atomic batch, fsyncs if any of
+//! them requires it, and updates the acknowledged mark. Rotating to a new segment can add one more fsync.
+//! Only then does the writer call the callbacks: immediately for log appends, and after the memtable insert
+//! for all other writes. The next batch accumulates during the disk write, so no timer is needed.
+//!
+//! A failed write fails the whole store, because the state of the disk is unknown and a second fsync may
+//! falsely report success. A write that hangs has the same effect (see `watchdog`).
 
 use std::sync::atomic::Ordering;
 #[cfg(not(feature = "sim"))]
@@ -31,7 +33,7 @@ pub fn run(core: &Core) {
     finish(core);
 }
 
-/// Writes `taken` and answers it; false when that failed, and with it the store.
+/// Writes one batch and calls its callbacks. On error, fails the store and returns false.
 pub fn step(core: &Core, mut taken: Taken, scratch: &mut Vec<u8>) -> bool {
     let written = log(core, &taken, scratch).and_then(|batch| {
         complete_appends(&mut taken.ops);
@@ -50,7 +52,7 @@ pub fn step(core: &Core, mut taken: Taken, scratch: &mut Vec<u8>) -> bool {
     }
 }
 
-/// Brings what was written without an fsync to the disk, once nothing more can come.
+/// Performs the final fsync after the queue is closed and drained.
 pub fn finish(core: &Core) {
     if core.queue.check().is_ok()
         && let Err(reason) = bring_to_disk(core)
@@ -59,21 +61,21 @@ pub fn finish(core: &Core) {
     }
 }
 
-/// Brings to the disk what was written without an fsync of its own.
+/// Fsyncs the journal and the acknowledged mark.
 fn bring_to_disk(core: &Core) -> Result<(), String> {
     core.engine.sync()?;
     acknowledge(core);
     core.mark.sync().map_err(|error| error.to_string())
 }
 
-/// Notes how far the disk is, before any caller is notified.
+/// Updates the acknowledged mark. Call this after the fsync and before notifying any caller.
 fn acknowledge(core: &Core) {
     let sequence = core.engine.sequence();
     core.mark.write(sequence);
     core.synced.store(sequence, Ordering::Release);
 }
 
-/// Writes `taken` to the write-ahead log, and to the disk if anybody waits for that.
+/// Appends `taken` to the journal as one batch, and fsyncs if any of its writes requires it.
 fn log(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Result<Batch, String> {
     let mut batch = Batch::default();
     let mut entries = 0;
@@ -104,7 +106,8 @@ fn log(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Result<Batch, Strin
     Ok(batch)
 }
 
-/// Entries are read from memory until they are in the tables, so a caller that appends them waits for the disk alone.
+/// Completes log appends before the memtable insert. The entry cache serves the entries until then, so an
+/// append waits only for the fsync.
 fn complete_appends(ops: &mut [Op]) {
     for op in ops {
         if matches!(op.then, Then::Appended) {
@@ -114,10 +117,10 @@ fn complete_appends(ops: &mut [Op]) {
     }
 }
 
-/// Makes what was logged readable.
+/// Inserts a journaled batch into the memtables, which makes it visible to reads.
 fn publish(core: &Core, taken: &Taken, batch: Batch) -> Result<(), String> {
-    // Readers of a group that switches must see the old rows by the old layout
-    // or the new ones by the new layout, so they wait here for a moment.
+    // During a snapshot install, readers must see either the old rows with the old layout or the new rows
+    // with the new layout. Hold the layout lock across the insert.
     let switch = taken.ops.last().and_then(|op| match (&op.group, &op.then) {
         (Some(group), Then::Switched(layout, rows)) => {
             let current = core.work.watched(TICKS_MAX, || group.layout_for_switch());
@@ -148,7 +151,7 @@ fn complete(core: &Core, taken: Taken) {
     }
 }
 
-/// Answers operations that will never be written.
+/// Fails writes that will never be written.
 pub fn refuse(core: &Core, ops: Vec<Op>) {
     let error = core.queue.check().err().unwrap_or(Error::Closed);
     for op in ops {

@@ -1,4 +1,4 @@
-//! The planted bugs of this crate are really there: `cargo test --features planted-bugs`.
+//! Checks that this crate's planted bugs take effect: `cargo test --features planted-bugs`.
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use accord_storage::{Done, Entry, Error, Group, GroupId, LogId, Options, Store, planted};
 use copy::copy_of;
 
-/// A bug is planted for the whole process.
+/// Serializes the tests, because a planted bug affects the whole process.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 fn plant(name: &str) -> MutexGuard<'static, ()> {
@@ -69,11 +69,11 @@ fn applied_before_log_keeps_rows_without_their_entries() {
     for index in 0..20 {
         append_and_apply(&group, index);
     }
-    // Takes along what the store has in memory only.
+    // The fsync also writes out the buffered journal records.
     store.set_fact("synced", b"").unwrap();
     let killed = copy_of(dir.path());
     let mut options = Options::new(killed.path(), "test", 1);
-    // It would end the process.
+    // The default handler would exit the process.
     options.on_fatal = Arc::new(|reason| assert!(reason.contains("is damaged")));
     let store = Store::open(options).unwrap();
     let refused = store.group(GroupId(1)).err().unwrap();

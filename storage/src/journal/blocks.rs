@@ -1,24 +1,24 @@
-//! The end of a file, in memory: whole blocks, as a disk takes them.
+//! A block-aligned write buffer for the end of a journal segment.
 //!
-//! Writing past the kernel's cache takes memory, places in the file and lengths that are multiples of a
-//! block. So the last block that is not full stays here, and is written again with what comes after it.
+//! Direct I/O requires the buffer address, file offset and length to be multiples of the block size. The last
+//! partial block therefore stays in the buffer, and is rewritten together with the data that follows it.
 
-/// The largest piece that is read from and written to a disk as one.
+/// The alignment for direct I/O: the largest supported disk block size.
 pub const BLOCK_BYTES: usize = 4 << 10;
-/// Memory that is kept after a large record.
+/// The maximum buffer capacity retained after a large record.
 const KEPT_MAX: usize = (2 << 20) + BLOCK_BYTES;
 
 #[derive(Default)]
 pub struct Blocks {
     memory: Vec<u8>,
-    /// Where in `memory` the first block begins.
+    /// The offset in `memory` of the first aligned block.
     begin: usize,
-    /// Bytes from there on that were pushed.
+    /// The number of buffered bytes, starting at `begin`.
     length: usize,
 }
 
 impl Blocks {
-    /// Bytes that were pushed since the beginning of the first block.
+    /// Returns the number of buffered bytes.
     pub fn length(&self) -> usize {
         self.length
     }
@@ -30,7 +30,7 @@ impl Blocks {
         self.length = end;
     }
 
-    /// All of it, with zeros behind it up to `length`, a multiple of a block.
+    /// Returns the buffered bytes, zero-padded to `length`, which must be a multiple of the block size.
     pub fn padded(&mut self, length: usize) -> &[u8] {
         self.reserve(length);
         let blocks = &mut self.memory[self.begin..][..length];
@@ -38,7 +38,7 @@ impl Blocks {
         blocks
     }
 
-    /// Drops the blocks that are full, and returns how many bytes those were.
+    /// Removes all complete blocks from the buffer and returns their size in bytes.
     pub fn drop_full(&mut self) -> usize {
         let full = self.length / BLOCK_BYTES * BLOCK_BYTES;
         let rest = self.begin + full..self.begin + self.length;
@@ -55,7 +55,7 @@ impl Blocks {
 
     fn reserve(&mut self, length: usize) {
         if self.begin + length > self.memory.len() {
-            // Never lengthened: that could move it to where no block begins.
+            // Allocate a new buffer, because growing the old one could move it to an unaligned address.
             let memory = vec![0; length.next_power_of_two().max(BLOCK_BYTES) + BLOCK_BYTES];
             let begin = memory.as_ptr().align_offset(BLOCK_BYTES);
             let old = std::mem::replace(&mut self.memory, memory);
@@ -72,7 +72,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Written at the place where its first block belongs, time after time, it leaves what was pushed.
+        /// Repeatedly writing the buffer at the offset of its first block reproduces the pushed bytes.
         #[test]
         fn what_is_pushed_is_written_in_order(
             writes in prop::collection::vec((0..9_000_usize, 0..3_usize), 1..20),

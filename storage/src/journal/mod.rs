@@ -1,16 +1,17 @@
-//! The write-ahead log: what RocksDB has only in memory is here on the disk.
+//! The journal: a write-ahead log that makes the contents of RocksDB's memtables durable.
 //!
-//! RocksDB's own log is a file that grows, so that each fsync brings the file's new length to the disk as
-//! well as the data. The blocks of a journal file have been written before: it is lengthened with zeros
-//! ahead of its records, and used again when the database's tables hold all that is in it. That halves
-//! what an fsync takes where several nodes share a disk (docs/adr/0021).
+//! RocksDB's own write-ahead log is a growing file, so every fsync has to persist the new file size as well
+//! as the data. The journal overwrites existing blocks instead. It zero-fills each segment file ahead of the
+//! records, and recycles a segment once all of its records are flushed to SST files. This halves the fsync
+//! latency when several nodes share a disk (docs/adr/0021).
 //!
 //! Invariants:
-//! - Records are numbered without a gap and written in the order of their numbers.
-//! - Those that nobody waits for are written with the next one that is synced, or within two seconds: a
-//!   process that is killed may lose them, as a loss of power may.
-//! - A file is left only when all of it is on the disk, and used again only when the tables have it.
-//! - What a record says of the disk was true before it was written.
+//! - Records have consecutive sequence numbers and are written in that order.
+//! - A record that needs no fsync is buffered until the next fsync, or for at most two seconds. A process
+//!   crash can therefore lose it, as can a power failure.
+//! - A segment is fsynced before the journal rotates to the next one, and is recycled only after its records
+//!   are flushed to SST files.
+//! - The `durable` field of a record names a record that was fsynced before this one was written.
 
 mod blocks;
 pub mod record;
@@ -29,55 +30,55 @@ use blocks::{BLOCK_BYTES, Blocks};
 use record::Record;
 pub use replay::Found;
 
-/// How the names of journal files end.
+/// The file name extension of journal segments.
 pub const EXTENSION: &str = "log";
 
-/// A file is lengthened by as much as it has, within these bounds: one that stays small costs nothing, a
-/// busy one is lengthened rarely, and neither keeps an fsync waiting for long.
+/// Bounds on each extension of a segment, which otherwise doubles its size. A small segment wastes little
+/// space, a busy one is rarely extended, and no extension delays an fsync for long.
 const GROWTH_BYTES_MIN: u64 = 64 << 10;
 const GROWTH_BYTES_MAX: u64 = 256 << 10;
-/// A journal is cut into at least so many files, so that parts of it become free.
+/// The minimum number of segments in a journal of the maximum size, so that it can be recycled in parts.
 const FILES_MIN: u64 = 8;
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// So much is kept in memory at most until a caller waits for it.
+/// The maximum number of buffered bytes. A larger buffer is written out without waiting for an fsync.
 const HELD_BYTES_MAX: usize = 1 << 20;
-/// Files kept to be used again: as many as are filled between two flushes.
+/// The maximum number of spare segments kept for reuse: as many as fill up between two flushes.
 const SPARES_MAX: usize = 4;
 
 pub struct Journal {
     dir: PathBuf,
-    /// A file is left for the next one once it has as much.
+    /// The segment size at which the journal rotates to the next segment.
     file_bytes: u64,
-    /// Held while a record is written and brought to the disk.
+    /// Locked while a record is written or fsynced.
     writer: Mutex<Writer>,
-    /// Held for moments only.
+    /// Locked only briefly.
     pool: Mutex<FilePool>,
 }
 
 struct Writer {
-    /// None before the first record: a store that is refused leaves no file behind.
+    /// `None` until the first append, so that a store that fails validation gets no new file.
     current: Option<Current>,
     last: u64,
-    /// Records up to this one were handed to the kernel.
+    /// The sequence number of the last record written to the file.
     written: u64,
     durable: u64,
-    /// The last one when [`Journal::write_rest`] was called before.
+    /// The value of `last` at the previous call to [`Journal::write_rest`].
     seen: u64,
 }
 
-/// The file that is written to.
+/// The active segment, which receives appends.
 struct Current {
     name: Name,
     file: File,
-    /// From the last block that was not full when it was written.
+    /// The write buffer, starting with the partial block of the previous write.
     blocks: Blocks,
-    /// Where in the file that block is.
+    /// The file offset of the buffer's first block.
     begin: u64,
-    /// Up to where its blocks have been written.
+    /// The file length. Every block below it has been written at least once.
     length: u64,
 }
 
-/// The other files.
+/// The sealed and spare segments.
 #[derive(Default)]
 struct FilePool {
     next_number: u64,
@@ -85,19 +86,19 @@ struct FilePool {
     spares: Vec<(Name, File)>,
 }
 
-/// A file that is no longer written to.
+/// A sealed segment, which receives no more appends.
 struct Full {
     name: Name,
     last: u64,
     bytes: u64,
 }
 
-/// What a file is called in one use of it.
+/// The file name of a segment. A recycled segment gets a new name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Name {
-    /// Rises with each use of any file.
+    /// A counter that increases with every new or recycled segment.
     pub number: u64,
-    /// Part of its records' checksums: see [`record`].
+    /// A random salt for the header checksums. See [`record`].
     pub key: u64,
 }
 
@@ -106,7 +107,7 @@ impl Name {
         dir.join(format!("{:010}-{:016x}.{EXTENSION}", self.number, self.key))
     }
 
-    /// None if it is no file of a journal.
+    /// Parses a segment's file name. Returns `None` for any other file.
     fn parse(path: &Path) -> Option<Name> {
         let stem = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?;
         let (number, key) = stem.strip_suffix('.')?.split_once('-')?;
@@ -119,8 +120,9 @@ impl Name {
 }
 
 impl Journal {
-    /// Goes on after what was found in `dir`, in a file of its own. The caller ensures that the journal gets no
-    /// longer than `bytes_max`, about.
+    /// Opens the journal in `dir` for appending after the records in `found`. New records go to a new
+    /// segment. `bytes_max` only determines the segment size: the caller must flush to keep the journal near
+    /// that limit.
     pub fn begin(dir: &Path, found: &Found, bytes_max: u64) -> io::Result<Self> {
         let numbers = found.files.iter().map(|(name, _)| name.number);
         let mut pool = FilePool {
@@ -128,7 +130,8 @@ impl Journal {
             ..FilePool::default()
         };
         for (name, last) in &found.files {
-            // What only the kernel has of it would be missing before what comes now.
+            // Fsync the recovered segment. Otherwise a power failure could leave a gap before the new
+            // records.
             let file = File::open(name.path(dir))?;
             file.sync_all()?;
             pool.full.push(Full {
@@ -151,12 +154,12 @@ impl Journal {
         })
     }
 
-    /// The number of the last record.
+    /// Returns the sequence number of the last record.
     pub fn last(&self) -> u64 {
         self.writer().last
     }
 
-    /// Adds the next record. It is on the disk after the next [`sync`](Self::sync).
+    /// Appends a record. It is durable after the next [`sync`](Self::sync).
     pub fn append(&self, payload: &[u8]) -> io::Result<()> {
         let mut writer = self.writer();
         let is_full = |current: &Current| current.end() >= self.file_bytes;
@@ -166,10 +169,10 @@ impl Journal {
         writer.append(payload)
     }
 
-    /// Hands to the kernel what is only in memory if some of it has been there since this was called before.
-    /// To be called now and then.
+    /// Writes out the buffer, without an fsync, if any record has been buffered since before the previous
+    /// call. Call this periodically.
     pub fn write_rest(&self) -> io::Result<()> {
-        // The thread that holds the lock is writing.
+        // If the lock is taken, the writer thread is active. Try again on the next call.
         let Ok(mut writer) = self.writer.try_lock() else {
             return Ok(());
         };
@@ -180,12 +183,12 @@ impl Journal {
         }
     }
 
-    /// Brings all records to the disk.
+    /// Writes out and fsyncs all records.
     pub fn sync(&self) -> io::Result<()> {
         self.writer().sync()
     }
 
-    /// Goes on in another file.
+    /// Seals the active segment and rotates to a spare or new one.
     fn turn_over(&self, writer: &mut Writer) -> io::Result<()> {
         writer.sync()?;
         let spare = self.pool().spares.pop();
@@ -216,7 +219,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Frees the files whose records are all in the database's tables, which have those up to `persisted`.
+    /// Recycles or deletes the sealed segments whose records are all flushed. `persisted` is the sequence
+    /// number of the last flushed record.
     pub fn release(&self, persisted: u64) -> io::Result<()> {
         let mut free = Vec::new();
         self.pool().full.retain(|full| {
@@ -234,7 +238,8 @@ impl Journal {
             let name = self.pool().name()?;
             let path = name.path(&self.dir);
             fs::rename(old, &path)?;
-            // A record in it is worth nothing while a crash may take its name.
+            // Make the rename durable before reuse. The name holds the salt, without which the records are
+            // unreadable.
             sync_dir(&self.dir)?;
             let file = File::options().write(true).open(path)?;
             self.pool().spares.push((name, file));
@@ -242,29 +247,29 @@ impl Journal {
         Ok(())
     }
 
-    /// Whether any file could be freed.
+    /// Returns whether any sealed segment exists.
     pub fn has_full_files(&self) -> bool {
         !self.pool().full.is_empty()
     }
 
-    /// Bytes of the records in files that are no longer written to and still needed.
+    /// Returns the total size of the sealed segments that are not yet recycled.
     pub fn full_bytes(&self) -> u64 {
         self.pool().full.iter().map(|full| full.bytes).sum()
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        // After a failed write nothing more is acknowledged, whatever state it left.
+        // Poisoning is harmless: the store acknowledges nothing after a failed write.
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pool(&self) -> MutexGuard<'_, FilePool> {
-        // Nothing under this lock can leave it half changed.
+        // Poisoning is harmless: no critical section can leave a partial update.
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl FilePool {
-    /// A name that no file had before.
+    /// Generates a unique segment name.
     fn name(&mut self) -> io::Result<Name> {
         let mut key = [0; 8];
         edge::fill_random(&mut key).map_err(io::Error::other)?;
@@ -277,7 +282,7 @@ impl FilePool {
 }
 
 impl Current {
-    /// Where the next record goes.
+    /// Returns the file offset of the next record.
     fn end(&self) -> u64 {
         self.begin + self.blocks.length() as u64
     }
@@ -286,7 +291,7 @@ impl Current {
 impl Writer {
     fn append(&mut self, payload: &[u8]) -> io::Result<()> {
         let current = self.current.as_mut();
-        let current = current.expect("a file is turned to before a record is written");
+        let current = current.expect("a segment is opened before the first append");
         let record = Record {
             number: self.last + 1,
             durable: self.durable,
@@ -331,17 +336,17 @@ impl Writer {
     }
 }
 
-/// Has `file` written past the kernel's cache, where the file system says that it takes whole blocks: it is
-/// read only when a store is opened, and an fsync has less to do. Anywhere else it is written as any file.
+/// Enables direct I/O on `file` if the file system supports it at our block size. The journal is read only at
+/// startup, so the page cache is of no use, and bypassing it makes an fsync cheaper.
 fn pass_cache(file: &File) {
     let Ok(found) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) else {
         return;
     };
-    // 0 if it does not, or if the kernel cannot say.
+    // The alignment is 0 if direct I/O is unsupported or the kernel does not report it.
     if (1..=BLOCK_BYTES).contains(&(found.stx_dio_offset_align as usize))
         && let Ok(flags) = fcntl_getfl(file)
     {
-        // Refused, it is written as before.
+        // On failure, keep using buffered I/O.
         let _ = fcntl_setfl(file, flags | OFlags::DIRECT);
     }
 }
@@ -355,7 +360,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// So small that files are left often.
+    /// Small enough that segments rotate often.
     const BYTES_MAX: u64 = FILES_MIN * GROWTH_BYTES_MIN;
 
     fn begin(dir: &Path, persisted: u64) -> (Journal, Vec<Vec<u8>>) {
@@ -398,7 +403,7 @@ mod tests {
         assert_eq!((journal.last(), payloads.len()), (80, 41));
     }
 
-    /// Or its end would be missing in the tables, and the journal be used again.
+    /// If replay ignored this, a segment could be recycled although its last records were never flushed.
     #[test]
     fn a_disk_that_answers_differently_the_second_time_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
@@ -441,7 +446,7 @@ mod tests {
         assert_eq!(length(), before);
     }
 
-    /// Clients write what goes into payloads, and files are used again.
+    /// Payloads contain client data, and recycled segments contain stale records.
     #[test]
     fn a_record_within_a_record_is_none() {
         let dir = tempfile::tempdir().unwrap();
@@ -469,11 +474,11 @@ mod tests {
     enum JournalAction {
         Append(usize),
         Sync,
-        /// The watcher comes by, and again.
+        /// The maintenance thread runs twice.
         Idle,
-        /// The tables have all but so many of the last records.
+        /// All records except this many of the newest are flushed.
         Release(u64),
-        /// The process is killed, and another one goes on.
+        /// The process is killed and restarted.
         Reopen,
     }
 

@@ -1,23 +1,26 @@
-//! A record of the journal: one batch of writes. Pure.
+//! The format of a journal record, which holds one write batch. This module does no I/O.
 //!
-//! | bytes | what it is, numbers big-endian                                          |
+//! | bytes | field (integers are big-endian)                                          |
 //! |-------|--------------------------------------------------------------------------|
-//! | 4     | CRC-32 of the file's key and the rest of the header                      |
+//! | 4     | CRC-32 of the segment's key and the rest of the header                   |
 //! | 4     | CRC-32 of the payload                                                    |
 //! | 4     | length of the payload                                                    |
-//! | 8     | number of the record: one more than that of the record before it         |
-//! | 8     | number of the last record that was on the disk when this one was written |
+//! | 8     | sequence number: that of the previous record plus one                    |
+//! | 8     | sequence number of the last fsynced record when this one was appended    |
 //! | …     | payload                                                                  |
 //!
-//! Files are used again, and payloads hold what clients write. Neither what an earlier use has left nor bytes that a
-//! client made up may pass for a record: hence the key, random for each use of a file and known to nobody else.
+//! Segments are recycled, and payloads contain client data. Neither a stale record nor bytes forged by a
+//! client may parse as a valid record. The header checksum is therefore salted with the segment's key, which
+//! is random, changes on every reuse, and is never sent to clients.
 
 use std::ops::Range;
 
 pub const HEADER_BYTES: usize = 28;
-/// No record is written so many ahead of the disk: only to pass over other bytes without a checksum.
+/// An upper bound on the number of unsynced records. It serves only to skip non-header bytes without
+/// computing a checksum.
 const UNSYNCED_MAX: u64 = 1 << 32;
-/// No journal gets so far, and text is never below it: what clients write does not look like a header.
+/// An upper bound on sequence numbers. Eight bytes of text always decode to a larger value, so client text
+/// does not resemble a header.
 const NUMBER_MAX: u64 = 1 << 56;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +30,7 @@ pub struct Record<'a> {
     pub payload: &'a [u8],
 }
 
-/// What the header of a record says.
+/// A decoded record header.
 struct Header {
     payload_checksum: u32,
     length: usize,
@@ -36,7 +39,7 @@ struct Header {
 }
 
 impl Record<'_> {
-    /// What stands before the payload in a file with this key.
+    /// Encodes the record's header for a segment with the given key.
     pub fn header(&self, key: u64) -> [u8; HEADER_BYTES] {
         let length = u32::try_from(self.payload.len()).expect("a batch is far below 4 GiB");
         let mut header = [0; HEADER_BYTES];
@@ -49,7 +52,7 @@ impl Record<'_> {
         header
     }
 
-    /// Appends the record to `out`, as it stands in a file with this key.
+    /// Appends the record to `out`, encoded for a segment with the given key.
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn encode(&self, key: u64, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.header(key));
@@ -61,7 +64,7 @@ impl Record<'_> {
     }
 }
 
-/// The header at the beginning of `bytes`, if it is one of this use of the file.
+/// Decodes the header at the start of `bytes`, if its checksum is valid for `key`.
 fn header(key: u64, bytes: &[u8]) -> Option<Header> {
     let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
     let found = u32::from_be_bytes(part(header, 0));
@@ -73,7 +76,7 @@ fn header(key: u64, bytes: &[u8]) -> Option<Header> {
     })
 }
 
-/// The record at the beginning of `bytes`, if there is one of this use of the file.
+/// Decodes the record at the start of `bytes`, if both checksums are valid.
 pub fn decode(key: u64, bytes: &[u8]) -> Option<Record<'_>> {
     let header = header(key, bytes)?;
     let payload = bytes[HEADER_BYTES..].get(..header.length)?;
@@ -84,11 +87,11 @@ pub fn decode(key: u64, bytes: &[u8]) -> Option<Record<'_>> {
     })
 }
 
-/// The highest number that a header somewhere in `bytes` says was on the disk; 0 if there is none. Behind
-/// a record that cannot be read it proves that there was more.
+/// Scans `bytes` for valid headers and returns their highest `durable` value, or 0 if there are none. Applied
+/// to the bytes after an unreadable record, this can prove that the record had been fsynced.
 pub fn claimed(key: u64, bytes: &[u8]) -> u64 {
     let may_begin = |window: &[u8]| {
-        // Cheap to look at, and rarely so in anything but a header.
+        // A cheap plausibility check that rejects almost all non-header bytes.
         let number = u64::from_be_bytes(part(window, 12));
         let durable = u64::from_be_bytes(part(window, 20));
         durable < number && number - durable < UNSYNCED_MAX && number < NUMBER_MAX
@@ -100,7 +103,7 @@ pub fn claimed(key: u64, bytes: &[u8]) -> u64 {
     headers.map(|header| header.durable).max().unwrap_or(0)
 }
 
-/// The records at the beginning of `bytes`, numbered without a gap, each with the range that it takes.
+/// Iterates over the valid, consecutively numbered records at the start of `bytes`, each with its byte range.
 pub fn walk(key: u64, bytes: &[u8]) -> impl Iterator<Item = (Range<usize>, Record<'_>)> {
     let mut at = 0;
     let mut expected = None;
@@ -125,7 +128,7 @@ fn checksum(key: u64, bytes: &[u8]) -> u32 {
 
 fn part<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let part = bytes[at..].first_chunk();
-    *part.expect("every part lies within the header")
+    *part.expect("every field is within the header")
 }
 
 #[cfg(test)]
@@ -206,7 +209,7 @@ mod tests {
             prop_assert_eq!(walk(KEY + 1, &bytes).count(), 0);
         }
 
-        /// Whatever bit flips: what stands before it is found, and a later record reveals the loss.
+        /// After any bit flip, the earlier records are still read, and a later record reveals the loss.
         #[test]
         fn a_flipped_bit_ends_the_walk_and_is_revealed_by_what_follows(
             payloads in payloads(), bit in any::<prop::sample::Index>(),
@@ -219,7 +222,7 @@ mod tests {
             let found = walk(KEY, &bytes).count();
             prop_assert_eq!(found, hit);
             let begin = whole[hit].start;
-            // Unless it was the last one, a later record says that the disk had it.
+            // Unless the last record was hit, a later record shows that the corrupt one was fsynced.
             let claimed = claimed(KEY, &bytes[begin..]);
             prop_assert_eq!(claimed > hit as u64, hit + 1 < payloads.len());
         }

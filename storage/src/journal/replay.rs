@@ -1,9 +1,10 @@
-//! What a journal holds when a store is opened, and whether anything is missing from it.
+//! Scans, validates and replays the journal at startup.
 //!
-//! A crash may leave the last records unfinished: those were never acknowledged, and the journal ends before them.
-//! Everything else that cannot be read is damage, and there are three ways to detect it. A record that is whole says
-//! how far the disk was when it was written; numbers have no gaps from one file to the next; and the code that opens
-//! the store knows what was acknowledged last (docs/adr/0014).
+//! A crash may leave torn records at the end of the journal. They were never acknowledged, so recovery
+//! ignores them. Any other unreadable record is corruption, which three checks detect:
+//! - Each valid record names the last record that was fsynced before it.
+//! - Sequence numbers must be consecutive across segments.
+//! - The code that opens the store compares the last record with the acknowledged mark (docs/adr/0014).
 
 use std::fs;
 use std::io;
@@ -13,13 +14,13 @@ use super::Name;
 use super::record;
 use crate::error::OpenError;
 
-/// What one file holds.
+/// The result of scanning one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Span {
     file: Name,
-    /// The first and last number of its records; none if it holds none.
+    /// The first and last sequence numbers, or `None` if the segment has no valid record.
     numbers: Option<(u64, u64)>,
-    /// What a record behind the last one that can be read says was on the disk, or 0.
+    /// The highest `durable` value in any header after the last valid record, or 0.
     claimed: u64,
 }
 
@@ -29,21 +30,21 @@ impl Span {
     }
 }
 
-/// The files of a journal, as they were found.
+/// The journal segments found at startup.
 pub struct Found {
     dir: PathBuf,
-    /// Each file that is there, and the number of its last record, 0 if it holds none; in the order of the
-    /// records.
+    /// Each segment with the sequence number of its last record (0 if it is empty), in record order.
     pub files: Vec<(Name, u64)>,
-    /// The number of the last record, or of the last one that the database has in its tables.
+    /// The sequence number of the last record in either the journal or the SST files.
     pub last: u64,
 }
 
 impl Found {
-    /// Looks through all files in `dir`. Records up to `persisted` are in the database's tables.
+    /// Scans and validates all segments in `dir`. `persisted` is the sequence number of the last flushed
+    /// record.
     ///
     /// # Errors
-    /// [`OpenError::Damaged`] if records are missing that must be there.
+    /// Returns [`OpenError::Damaged`] if required records are missing.
     pub fn look(dir: &Path, persisted: u64) -> Result<Found, OpenError> {
         let io = |path: PathBuf| move |source| OpenError::Io { path, source };
         let files = list(dir).map_err(io(dir.to_path_buf()))?;
@@ -66,16 +67,16 @@ impl Found {
         })
     }
 
-    /// The file with the last record; none if there are no records.
+    /// Returns the path of the segment with the last record, or `None` if there are no records.
     pub fn newest(&self) -> Option<PathBuf> {
         let (file, last) = self.files.last()?;
         (*last > 0).then(|| file.path(&self.dir))
     }
 
-    /// Hands every record above `persisted` to `take`, in order. Returns whether there were any.
+    /// Passes each record after `persisted` to `take`, in order. Returns whether any record was replayed.
     ///
     /// # Errors
-    /// What `take` says, or if a file does not hold what it held before.
+    /// Fails if `take` fails, or if a record found by the scan can no longer be read.
     pub fn replay(
         &self,
         persisted: u64,
@@ -97,7 +98,7 @@ impl Found {
         }
         match replayed == self.last {
             true => Ok(replayed > persisted),
-            // The disk has answered differently from one time to the next.
+            // The disk returned different data than during the scan.
             false => Err(format!(
                 "Corruption: write {} was in the write-ahead log and cannot be read again",
                 replayed + 1
@@ -106,7 +107,7 @@ impl Found {
     }
 }
 
-/// The journal's files in `dir`.
+/// Lists the journal segments in `dir`.
 fn list(dir: &Path) -> io::Result<Vec<Name>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -130,8 +131,8 @@ fn span(file: Name, bytes: &[u8]) -> Span {
     }
 }
 
-/// The number of the last record, if none is missing before it and nothing says that there were more.
-/// `spans` are in the order of their numbers.
+/// Checks that no record after `persisted` is missing or duplicated, and returns the last sequence number.
+/// `spans` must be sorted by sequence number.
 fn chain(spans: &[Span], persisted: u64) -> Result<u64, (Name, String)> {
     let mut last = persisted;
     let mut before = None;
@@ -147,7 +148,7 @@ fn chain(spans: &[Span], persisted: u64) -> Result<u64, (Name, String)> {
             );
             return Err((before.unwrap_or(span.file), detail));
         }
-        // A file begins behind all that could be read when it was made.
+        // A new segment always starts after the last readable record, so an overlap is corruption.
         if begins <= last && last > persisted {
             let detail = format!("write {begins} is in the write-ahead log twice");
             return Err((span.file, detail));
@@ -159,7 +160,7 @@ fn chain(spans: &[Span], persisted: u64) -> Result<u64, (Name, String)> {
         None => Ok(last),
         Some(span) => {
             let detail = format!(
-                "the record of write {} cannot be read, but those behind it can",
+                "the record of write {} cannot be read, but later records can",
                 last + 1
             );
             Err((span.file, detail))
@@ -197,18 +198,18 @@ mod tests {
 
     #[test]
     fn an_unreadable_record_is_damage_once_it_was_on_the_disk() {
-        // Write 10 was never acknowledged: what stands behind it was written before it was on the disk.
+        // Write 10 was never acknowledged: the records after it were appended before it was fsynced.
         assert_eq!(chain(&[span(3, Some((5, 9)), 0)], 4), Ok(9));
         let (file, detail) = chain(&[span(3, Some((5, 9)), 10)], 4).unwrap_err();
         assert_eq!(file.number, 3);
         assert!(detail.contains("write 10 cannot be read"), "{detail}");
         assert_eq!(chain(&[span(3, Some((5, 9)), 10)], 10), Ok(10));
-        // Nothing of the file can be read but that.
+        // Only that later header is readable in the segment.
         assert!(chain(&[span(3, None, 10)], 9).is_err());
     }
 
     proptest! {
-        /// Records in files of any size, one of which is lost: it is noticed, or nothing is missing.
+        /// Losing any one segment is either detected or loses no required record.
         #[test]
         fn a_lost_file_is_noticed(
             sizes in prop::collection::vec(1..5_u64, 1..8),
@@ -226,7 +227,7 @@ mod tests {
             let lost = spans.remove(lost.index(spans.len()));
             let (_, last_lost) = lost.numbers.expect("all have records");
             match chain(&spans, persisted) {
-                // What is missing at the end is for the acknowledged mark to reveal.
+                // The acknowledged mark detects records missing at the end.
                 Ok(found) => prop_assert!(last_lost <= persisted || found < last_lost),
                 Err(_) => prop_assert!(last_lost > persisted),
             }

@@ -1,9 +1,8 @@
-//! A disk that loses what was not synced.
+//! A simulated disk that loses unsynced writes in a crash.
 //!
-//! It holds what survives a loss of power, the batches that were written since and are not synced, in
-//! their order, and the one that is being written. A write-ahead log is sequential, so a loss of power
-//! takes a suffix of those batches and nothing else. So does the death of a process, which keeps in memory what
-//! nobody waits for.
+//! The disk tracks the durable state, the ordered list of unsynced batches, and the batch being written. A
+//! write-ahead log is sequential, so a power failure loses only a suffix of those batches. A process crash
+//! can do the same, because the journal buffers unsynced records in memory.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -18,7 +17,7 @@ use crate::space::Space;
 use crate::step::Family;
 use crate::types::GroupId;
 
-/// The three families.
+/// The contents of the three column families.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Maps([BTreeMap<Bytes, Bytes>; 3]);
 
@@ -31,7 +30,8 @@ impl Maps {
         self.family(family).get(key).cloned()
     }
 
-    /// None for an empty range, which an ordered map does not take.
+    /// Returns an iterator over a key range, or `None` for an empty range, on which `BTreeMap::range` could
+    /// panic.
     pub fn range(
         &self,
         family: Family,
@@ -73,16 +73,16 @@ impl Maps {
     }
 }
 
-/// How long an fsync takes.
+/// The distribution of simulated fsync latency.
 #[derive(Debug, Clone, Copy)]
 pub struct Fsync {
-    /// Most take from this, in milliseconds.
+    /// The minimum latency of a normal fsync.
     pub usual_ms_min: u64,
-    /// To this.
+    /// The maximum latency of a normal fsync.
     pub usual_ms_max: u64,
-    /// One in this many takes long; 0 for none.
+    /// One in this many fsyncs is slow. 0 disables slow fsyncs.
     pub long_one_in: u64,
-    /// How long at most, in milliseconds.
+    /// The maximum latency of a slow fsync.
     pub long_ms_max: u64,
 }
 
@@ -97,50 +97,50 @@ impl Default for Fsync {
     }
 }
 
-/// What a crash takes.
+/// The data that a crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// A process was killed that had handed all batches to the system.
+    /// No batches: the process was killed after writing all of them to the page cache.
     Nothing,
-    /// Every batch that was not synced.
+    /// All unsynced batches.
     Unsynced,
-    /// As many of the last unsynced batches as the dice say.
+    /// A random suffix of the unsynced batches.
     SomeUnsynced,
 }
 
-/// A disk as it was.
+/// A point-in-time copy of a disk.
 pub struct Copied {
     maps: Arc<Maps>,
     sequence: u64,
     mark: Option<u64>,
 }
 
-/// One disk; clones share it.
+/// A handle to a simulated disk. Clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Default)]
 struct DiskState {
-    /// What a loss of power leaves.
+    /// The state that survives a power failure.
     durable: Arc<Maps>,
-    /// What a reader sees: `durable` with all of `unsynced`.
+    /// The state that reads see: `durable` with all of `unsynced` applied.
     visible: Arc<Maps>,
     unsynced: Vec<Batch>,
-    /// Being written: not visible yet, and may survive a crash all the same.
+    /// The batch being written. It is not visible yet, but may survive a crash.
     begun: Option<Batch>,
     use_number: u64,
-    /// Changes ever written, those in `durable` alone and those in `visible`.
+    /// The number of changes ever applied to `durable` and to `visible`, respectively.
     durable_sequence: u64,
     visible_sequence: u64,
-    /// The acknowledged mark. A real one may be older after a loss of power; this one is held to
-    /// what it says, since it is written only after the fsync of what it counts.
+    /// The acknowledged mark. A real mark may be stale after a power failure. This one is always current,
+    /// which is stricter but valid, because the mark is updated only after the fsync that it records.
     mark: Option<u64>,
     fsync: Fsync,
-    /// Changes whenever `durable` does.
+    /// A counter that increases whenever `durable` changes.
     version: u64,
-    /// Batches that a crash took.
+    /// The number of batches lost in crashes.
     lost: u64,
-    /// It says "synced" and has not.
+    /// Whether fsyncs report success without making anything durable.
     lies: bool,
     space: Space,
 }
@@ -150,7 +150,7 @@ impl Disk {
         self.lock().fsync = fsync;
     }
 
-    /// From now on so much of it is free.
+    /// Sets the free space level that the disk reports.
     pub fn set_space(&self, space: Space) {
         self.lock().space = space;
     }
@@ -159,13 +159,13 @@ impl Disk {
         self.lock().space
     }
 
-    /// From now on a sync is acknowledged without being made.
+    /// Makes all later fsyncs report success without making anything durable.
     pub fn lie(&self) {
         self.lock().lies = true;
     }
 
-    /// The machine or the process ends; the next store that is opened finds what is left. Returns how
-    /// many batches were lost.
+    /// Simulates a power failure or a process crash, and returns the number of batches lost. The next store
+    /// that opens the disk sees the surviving data.
     pub fn crash(&self, loss: Loss) -> u64 {
         let mut state = self.lock();
         state.use_number += 1;
@@ -187,7 +187,7 @@ impl Disk {
         let sequence: usize = written.iter().map(|batch| batch.changes.len()).sum();
         state.visible_sequence = state.durable_sequence + sequence as u64;
         if loss == Loss::Nothing {
-            // Still only in the system's hands.
+            // The batches are still only in the page cache.
             for batch in &written {
                 Arc::make_mut(&mut state.visible).apply(batch);
             }
@@ -203,7 +203,7 @@ impl Disk {
         lost
     }
 
-    /// What a backup that is made now holds: all that is written, synced or not.
+    /// Takes a backup of all written data, including unsynced batches.
     pub fn copy(&self) -> Copied {
         let state = self.lock();
         Copied {
@@ -213,7 +213,7 @@ impl Disk {
         }
     }
 
-    /// Replaces everything by what a copy holds. Nobody uses the disk.
+    /// Restores the disk from a backup. No store may have the disk open.
     pub fn put_back(&self, copied: &Copied) {
         let mut state = self.lock();
         state.use_number += 1;
@@ -227,37 +227,36 @@ impl Disk {
         state.version += 1;
     }
 
-    /// Changes whenever what would survive a loss of power does.
+    /// Returns a counter that increases whenever the durable state changes.
     pub fn version(&self) -> u64 {
         self.lock().version
     }
 
-    /// Batches lost in all crashes so far.
+    /// Returns the total number of batches lost in crashes.
     pub fn lost(&self) -> u64 {
         self.lock().lost
     }
 
-    /// What would survive a loss of power of one group.
+    /// Returns the durable state of one group.
     ///
     /// # Errors
-    /// When a record cannot be decoded.
+    /// Fails if the hard state cannot be decoded.
     pub fn durable(&self, group: GroupId) -> Result<DurableGroup, String> {
         let maps = self.lock().durable.clone();
         DurableGroup::new(maps, group)
     }
 
-    /// What the process that has the disk reads of one group, synced or not.
+    /// Returns the state of one group that reads see, including unsynced writes.
     ///
     /// # Errors
-    /// When a record cannot be decoded.
+    /// Fails if the hard state cannot be decoded.
     pub fn held(&self, group: GroupId) -> Result<DurableGroup, String> {
         let maps = self.lock().visible.clone();
         DurableGroup::new(maps, group)
     }
 
-    /// A store is opened. What a killed process left in the system's hands is durable from here on:
-    /// RocksDB flushes to synced files whatever it replays from its log, unless told not to
-    /// (`avoid_flush_during_recovery`).
+    /// Opens the disk for a new store and returns a fencing token. Data that a killed process left in the
+    /// page cache becomes durable, because the real store fsyncs its journal segments during recovery.
     pub(crate) fn begin_use(&self) -> u64 {
         let mut state = self.lock();
         state.use_number += 1;

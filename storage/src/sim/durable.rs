@@ -1,4 +1,4 @@
-//! What would survive a loss of power, read as a store would read it.
+//! Decodes a group's state from a simulated disk, so that tests can check what is durable.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -9,14 +9,15 @@ use crate::sim::Maps;
 use crate::step::Family;
 use crate::types::{Entry, GroupId, LogId, Vote};
 
-/// One group as it lies on a disk. Drop it soon: while it lives, the next sync copies the disk.
+/// A view of one group on a simulated disk. Drop it promptly: while it exists, the next fsync copies the
+/// whole disk.
 pub struct DurableGroup {
     maps: Arc<Maps>,
     group: GroupId,
     meta: Meta,
-    /// The vote, which must never be taken back.
+    /// The saved vote, which must never regress.
     pub vote: Option<Vote>,
-    /// How far rows are applied.
+    /// The last applied log entry.
     pub applied: Option<LogId>,
 }
 
@@ -34,12 +35,12 @@ impl DurableGroup {
         })
     }
 
-    /// Everything up to here is no longer part of the raft log.
+    /// Returns the id of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.meta.purged
     }
 
-    /// The last entry of the raft log, or the purge mark.
+    /// Returns the last log id, or the purge mark if no entry follows it.
     pub fn last(&self) -> Option<LogId> {
         let generation = self.meta.layout.last_segment().generation;
         let from = keys::entry(self.group, generation, 0);
@@ -56,7 +57,7 @@ impl DurableGroup {
         entry.max(self.meta.purged)
     }
 
-    /// The entry at `index`, purged or not.
+    /// Returns the entry at `index`, even if it is purged.
     pub fn entry(&self, index: u64) -> Option<Entry> {
         let generation = self.meta.layout.log_generation(index)?;
         let key = keys::entry(self.group, generation, index);

@@ -1,7 +1,6 @@
-//! The database as a simulation has it: ordered maps over a [`Disk`], in the place of RocksDB.
+//! The simulation's replacement for RocksDB: ordered maps on a simulated [`Disk`].
 //!
-//! A batch becomes visible when its write is done, as in RocksDB, and it survives a crash once a
-//! synced write covers it.
+//! As in RocksDB, a batch becomes visible when its write completes. It becomes durable with the next fsync.
 
 use std::marker::PhantomData;
 use std::ops::Bound;
@@ -18,16 +17,16 @@ use crate::sim::{self, Disk, Maps};
 
 pub use crate::step::{Family, Step};
 
-/// A key and its value under a cursor.
+/// The key and value at an iterator's position.
 pub type Item<'a> = (&'a [u8], &'a [u8]);
 
-/// A consistent view of the moment it was taken.
+/// A consistent point-in-time view of the database.
 pub struct View<'a> {
     maps: Arc<Maps>,
     engine: PhantomData<&'a Engine>,
 }
 
-/// Changes that take effect together.
+/// A set of changes that are written atomically.
 #[derive(Debug, Clone, Default)]
 pub struct Batch {
     pub(crate) changes: Vec<Change>,
@@ -53,13 +52,13 @@ impl Batch {
 
 pub struct Engine {
     disk: Disk,
-    /// Which use of the disk this is: an engine from before a crash can no longer touch it.
+    /// A fencing token that stops an engine from before a crash from writing to the disk.
     use_number: u64,
     dir: PathBuf,
 }
 
 impl Engine {
-    /// Opens the disk that is mounted in the place of `dir`'s parent.
+    /// Opens the simulated disk that is mounted at the parent of `dir`.
     pub fn open(dir: &Path, _: &Options, _: &Alarm) -> Result<Self, OpenError> {
         let disk = dir.parent().and_then(sim::mounted);
         let disk = disk.ok_or_else(|| OpenError::Engine {
@@ -91,7 +90,7 @@ impl Engine {
         &self.disk
     }
 
-    /// How many steps were ever written; it never goes back as long as nothing is lost.
+    /// Returns the number of mutations ever written. It decreases only if data is lost.
     pub fn sequence(&self) -> u64 {
         self.disk.sequence()
     }
@@ -108,7 +107,7 @@ impl Engine {
         self.disk.visible().get(family, key).is_some()
     }
 
-    /// A cursor over the keys from `lower` to just before `upper`.
+    /// Returns an iterator over the keys in `lower..upper`.
     pub fn iterate(&self, family: Family, lower: Vec<u8>, upper: Vec<u8>) -> Rows<'_> {
         Rows::new(self.disk.visible(), family, lower, upper)
     }
@@ -120,7 +119,7 @@ impl Engine {
         }
     }
 
-    /// Reads `key` as of `view`.
+    /// Reads `key` from the snapshot `view`.
     pub fn get_at(
         &self,
         view: &View<'_>,
@@ -130,7 +129,7 @@ impl Engine {
         Ok(view.maps.get(family, key).map(Into::into))
     }
 
-    /// Like [`iterate`](Self::iterate), as of `view`.
+    /// Like [`iterate`](Self::iterate), but reads from the snapshot `view`.
     pub fn iterate_at<'a>(
         &self,
         view: &'a View<'_>,
@@ -141,7 +140,7 @@ impl Engine {
         Rows::new(view.maps.clone(), family, lower, upper)
     }
 
-    /// Adds `step` to `batch`. `scratch` is reused memory.
+    /// Adds `step` to `batch`. `scratch` is a reusable encoding buffer.
     pub fn add(&self, batch: &mut Batch, step: &Step, scratch: &mut Vec<u8>) {
         batch.bytes += step.bytes();
         batch.changes.push(match step {
@@ -160,24 +159,27 @@ impl Engine {
         });
     }
 
-    /// The writer is about to write `batch`: a crash from here on may keep it.
+    /// Marks `batch` as being written, so that it may survive a crash from now on.
     pub fn begin(&self, batch: Batch) {
         self.disk.begin_write(self.use_number, batch);
     }
 
-    /// Writes a batch, which can be read at once.
+    /// Writes `batch` and makes it visible immediately.
     pub fn log(&self, batch: &mut Batch, sync: bool) -> Result<(), String> {
         self.disk
             .write(self.use_number, std::mem::take(batch), sync)
     }
 
-    /// Nothing is left to do for a batch that was logged.
-    #[expect(clippy::unnecessary_wraps, reason = "a real one may fail")]
+    /// Does nothing, because the batch is already visible.
+    #[expect(
+        clippy::unnecessary_wraps,
+        reason = "the signature matches the real engine, which can fail"
+    )]
     pub fn publish(&self, _: Batch) -> Result<(), String> {
         Ok(())
     }
 
-    /// Writes a few steps at once and brings them to the disk.
+    /// Writes `steps` as one batch and fsyncs it.
     pub fn write_steps(&self, steps: &[Step]) -> Result<(), String> {
         let mut batch = Batch::default();
         let mut scratch = Vec::new();
@@ -188,7 +190,7 @@ impl Engine {
         self.publish(batch)
     }
 
-    /// Brings everything written so far to the disk.
+    /// Makes all earlier writes durable.
     pub fn sync(&self) -> Result<(), String> {
         let mut nothing = Batch::default();
         self.log(&mut nothing, true)?;
@@ -208,7 +210,7 @@ impl Engine {
     }
 }
 
-/// A cursor over a range of keys. It must be placed before it is read.
+/// An iterator over a key range. Seek before the first read.
 pub struct Rows<'a> {
     maps: Arc<Maps>,
     family: Family,
@@ -249,7 +251,7 @@ impl Rows<'_> {
         };
     }
 
-    /// The key and value under the cursor; none at the end of the range.
+    /// Returns the current key and value, or `None` at the end of the range.
     pub fn item(&self) -> Result<Option<Item<'_>>, Error> {
         let item = self
             .at

@@ -1,22 +1,22 @@
-//! The acknowledged mark as a simulation has it: a number beside the disk.
+//! The simulation's acknowledged mark: a number stored with the simulated disk.
 
 use std::io;
 use std::path::Path;
 
 use crate::sim::{self, Disk};
 
-/// The file that a real mark has.
+/// The file name of the real mark.
 pub const NAME: &str = "acknowledged";
 
 pub struct Mark(Disk);
 
-/// What the disk of a directory says.
+/// The result of reading the mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
     Missing,
     #[expect(dead_code, reason = "a simulated mark is never damaged")]
     Unreadable,
-    /// Everything up to this sequence number was acknowledged.
+    /// All writes up to this sequence number were acknowledged.
     Upto(u64),
 }
 
@@ -24,7 +24,7 @@ pub fn find(dir: &Path) -> io::Result<Found> {
     Ok(disk(dir)?.mark().map_or(Found::Missing, Found::Upto))
 }
 
-/// Nothing is acknowledged.
+/// Creates the mark of a new store, with sequence number 0.
 pub fn create(dir: &Path) -> io::Result<()> {
     disk(dir)?.set_mark(0);
     Ok(())
@@ -37,7 +37,7 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Says that everything up to `sequence` is on the disk.
+    /// Records that all writes up to `sequence` are durable.
     pub fn write(&self, sequence: u64) {
         self.0.set_mark(sequence);
     }

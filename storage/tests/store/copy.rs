@@ -1,12 +1,13 @@
-//! Copies of stores, to be cut, flipped or opened as if their process had been killed.
+//! Copies of stores, which tests truncate, corrupt or open to simulate a crash.
 
 use std::fs;
 use std::path::Path;
 
-/// A copy of a store's directory as it is now: of a closed store, or what a kill would leave.
+/// Copies a data directory. The copy of an open store matches what a process crash would leave.
 pub fn copy_of(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
-    // The acknowledged mark first, since the store may go on: it must not be ahead of the rest.
+    // Copy the acknowledged mark first: the store may still be writing, and the mark must not be ahead of
+    // the data.
     for folder in ["", "db", "journal"] {
         fs::create_dir_all(copy.path().join(folder)).unwrap();
         for file in fs::read_dir(dir.join(folder)).unwrap() {

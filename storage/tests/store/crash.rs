@@ -1,7 +1,7 @@
-//! Real ends of real processes: a kill, and a disk that takes no more.
+//! Crash tests with real processes: SIGKILL and a full disk.
 //!
-//! The test binary starts itself again as the process that ends: the ignored
-//! tests here do nothing unless [`CHILD`] names a directory for them.
+//! The test binary spawns itself as the process that crashes. The ignored tests in this file do nothing
+//! unless [`CHILD`] names a directory.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -25,7 +25,7 @@ fn say(line: &str) {
     out.flush().unwrap();
 }
 
-/// Payloads of many sizes, so that a kill finds the writer in different places.
+/// Returns payloads of varying size, so that kills interrupt the writer at different points.
 fn payload(index: u64) -> Vec<u8> {
     let bytes = if index.is_multiple_of(7) { 200_000 } else { 50 };
     (0..bytes).map(|at| (at as u64 ^ index) as u8).collect()
@@ -80,7 +80,7 @@ fn end(group: &Group) -> u64 {
 fn what_was_acknowledged_survives_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = [None; 2];
-    // More in the long run: `ACCORD_STORAGE_KILLS=500 cargo test kill`.
+    // For a longer run: `ACCORD_STORAGE_KILLS=500 cargo test kill`.
     let kills = std::env::var("ACCORD_STORAGE_KILLS").map_or(5, |kills| kills.parse().unwrap());
     for round in 0..kills {
         let mut child = start_child("crash::child_that_appends_until_it_is_killed", dir.path());
@@ -95,7 +95,7 @@ fn what_was_acknowledged_survives_a_kill() {
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        // What it said before it died, but we had not read yet.
+        // Read the remaining output of the killed child.
         for line in lines {
             note(&line.unwrap(), &mut acknowledged);
         }
@@ -109,7 +109,7 @@ fn what_was_acknowledged_survives_a_kill() {
                 "after kill {round}"
             );
             assert!(group.applied() <= group.log_state().last);
-            // Earlier ones were looked at after earlier kills.
+            // Earlier entries were checked after earlier kills.
             for index in checked..end(&group) {
                 let found = group.history(index).unwrap().unwrap();
                 assert!(found.payload == payload(index), "entry {index}");
@@ -118,9 +118,9 @@ fn what_was_acknowledged_survives_a_kill() {
     }
 }
 
-/// Notes an acknowledgement; false for any other line.
+/// Records an acknowledgement. Returns false for any other line.
 fn note(line: &str, acknowledged: &mut [Option<u64>; 2]) -> bool {
-    // The test harness writes in front of the first line.
+    // The test harness prefixes the first line with its own output.
     let Some((_, rest)) = line.split_once("done ") else {
         return false;
     };
@@ -163,7 +163,7 @@ fn child_whose_disk_takes_no_more() {
     say("refused");
 }
 
-/// Runs the child under a limit on file sizes, which makes a real write fail.
+/// Runs the child with a file size limit, which makes a real write fail.
 fn with_a_full_disk(dir: &Path, exit: bool) -> (Option<i32>, String) {
     let mut command = Command::new("sh");
     command

@@ -1,11 +1,11 @@
-//! When groups are due: in order of time, and in step with their rows whatever happens in between.
+//! Tests that the due index is ordered by time and stays consistent with the groups' rows.
 
 use accord_storage::{DUE_KEY, DueChange, Group, GroupId, Have, LogId, Store, Table};
 use proptest::prelude::*;
 
 use crate::support::{entries, entry, fine, id, open, wait};
 
-/// Applies one entry more, which moves the group's due time.
+/// Applies one more entry, which changes the group's due time.
 fn apply(group: &Group, was: Option<u64>, is: Option<u64>) {
     let index = group.log_state().last.map_or(0, |last| last.index + 1);
     group.append(vec![entry(1, index, b"x")], fine());
@@ -64,16 +64,16 @@ fn a_vote_is_read_without_opening_its_group() {
     assert_eq!(store.vote(GroupId(1)).unwrap(), Some(vote));
 }
 
-/// What happens to one of two replicas of a group.
+/// An operation on one of a group's two replicas.
 #[derive(Debug, Clone)]
 enum ReplicaEvent {
-    /// The first one applies an entry that makes it due then.
+    /// The first replica applies an entry that sets this due time.
     Apply(Option<u64>),
-    /// The second one installs a snapshot of the first.
+    /// The second replica installs a snapshot of the first.
     Install,
-    /// It is dropped half received.
+    /// The second replica abandons a partly received snapshot.
     Abandon,
-    /// The second one applies the entries that it lacks.
+    /// The second replica applies the entries that it lacks.
     Follow,
     Reopen,
 }
@@ -89,13 +89,14 @@ fn steps() -> impl Strategy<Value = Vec<ReplicaEvent>> {
     proptest::collection::vec(step, 1..14)
 }
 
-/// Two nodes with a replica each, and what their log says of due times.
+/// Two nodes with one replica each, and the due times in their log.
 struct TwoReplicas {
     groups: Vec<Group>,
     stores: Vec<Store>,
-    /// Behind the stores, for which a directory that is gone is a failing disk.
+    /// Declared after the stores, so that it is dropped after them. A store treats a missing directory as a
+    /// disk failure.
     dirs: [tempfile::TempDir; 2],
-    /// What each entry makes the group due at.
+    /// The due time that each entry sets.
     history: Vec<Option<u64>>,
     applied: [usize; 2],
 }
@@ -143,7 +144,7 @@ impl TwoReplicas {
         self.applied[replica] += 1;
     }
 
-    /// Sends the second replica what it lacks; all of it, or all but the end.
+    /// Sends a snapshot to the second replica. Omits the end unless `whole` is set.
     fn send(&mut self, whole: bool) {
         if self.applied[0] <= self.applied[1] {
             return;
@@ -185,7 +186,7 @@ impl TwoReplicas {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// However a replica came to its rows, the index says of it what they say.
+    /// The due index matches a replica's rows, whether they came from the log or a snapshot.
     #[test]
     fn the_index_is_in_step_with_the_rows(steps in steps()) {
         let mut pair = TwoReplicas::new();

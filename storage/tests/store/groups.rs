@@ -1,4 +1,4 @@
-//! One group: its vote, its log, its rows.
+//! Tests of one group's vote, log and rows.
 
 use std::ops::Bound;
 
@@ -141,7 +141,7 @@ fn entries_between_disk_and_tail_join_without_a_seam() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let group = store.group(GROUP).unwrap();
-    // More than the tail keeps, so that the front is read from the disk.
+    // Exceed the entry cache, so that the oldest entries are read from the database.
     wait(|done| group.append(entries(1, 0..3_000), done)).unwrap();
     wait(|done| group.append(entries(1, 3_000..3_001), done)).unwrap();
     assert_eq!(
@@ -159,7 +159,7 @@ fn what_was_truncated_never_comes_back() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let group = store.group(GROUP).unwrap();
-    // Both kinds of deletion: few entries and many.
+    // Cover both point deletions and range deletions.
     for (from, count) in [(50, 10), (10, 500)] {
         wait(|done| group.append(entries(1, group_end(&group)..600), done)).unwrap();
         group.truncate_after(Some(id(1, from - 1)), fine());
@@ -306,7 +306,7 @@ fn where_a_group_stands_is_known_without_opening_it() {
         applied: Some(id(2, 3)),
     };
     assert_eq!(store.position(GROUP).unwrap(), ends);
-    // Purged entries are still the end of the log.
+    // The purge mark still counts as the end of the log.
     wait(|done| group.purge(id(2, 4), done)).unwrap();
     drop(group);
     assert_eq!(store.position(GROUP).unwrap(), ends);
@@ -398,7 +398,7 @@ fn a_group_has_one_owner_and_keeps_what_is_queued() {
     drop(group);
     assert_eq!(store.group(GROUP).err(), Some(Error::GroupOpen(GROUP)));
     drop(clone);
-    // Opened while its writes wait, it must not read a disk that lags behind.
+    // A group that is reopened with queued writes must not load stale state from the database.
     for round in 0..200 {
         let group = store.group(GROUP).unwrap();
         assert_eq!(group_end(&group), round);
@@ -441,10 +441,10 @@ fn drained_waits_for_what_came_before() {
 
 #[test]
 fn a_missing_entry_is_named() {
-    // Two logs with a hole between them are made by purging beyond the end;
-    // the hole is below the mark, so history has nothing there.
+    // Purging beyond the end leaves a gap in the log. The gap is below the purge mark, so `history` returns
+    // nothing there.
     let dir = tempfile::tempdir().unwrap();
-    // What is missing would end the process.
+    // The default handler would exit the process on the missing entry.
     let mut options = options(dir.path());
     options.on_fatal = std::sync::Arc::new(|reason| assert!(reason.contains("is missing")));
     let store = Store::open(options).unwrap();

@@ -1,4 +1,4 @@
-//! The store as its callers see it, on real files.
+//! Tests of the store's public API, on real files.
 #![allow(clippy::unwrap_used)]
 
 mod copy;

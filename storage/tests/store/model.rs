@@ -1,9 +1,9 @@
-//! Random lives of two groups in one store, against a model in memory.
+//! Model-based tests: random operations on two groups in one store, compared with an in-memory model.
 //!
-//! A leader's history is a pure function of the index: its entries, and the
-//! rows that follow from applying them. A group holds a part of it, perhaps
-//! followed by entries of a leader that lost. What a group shows is compared
-//! after every step, while writes are still queued, and again once drained.
+//! The leader's entries, and the rows that result from applying them, are a pure function of the index. Each
+//! group holds a prefix of that history, possibly followed by entries from a deposed leader. The test
+//! compares each group with the model after every step, while writes are still queued, and again after the
+//! queue is drained.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -61,7 +61,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, GroupAction)>> {
     prop::collection::vec((0..2usize, step), 1..60)
 }
 
-/// The entry that the leader has at `index`. Its terms are even.
+/// Returns the leader's entry at `index`. Its terms are even.
 fn true_entry(index: u64) -> Entry {
     entry(
         2 + index / 10 * 2,
@@ -70,7 +70,7 @@ fn true_entry(index: u64) -> Entry {
     )
 }
 
-/// An entry that a leader appended who lost.
+/// Returns a conflicting entry from a deposed leader.
 fn lost_entry(index: u64) -> Entry {
     entry(
         3 + index / 10 * 2,
@@ -79,7 +79,7 @@ fn lost_entry(index: u64) -> Entry {
     )
 }
 
-/// What applying the leader's entry at `index` changes.
+/// Returns the writes that result from applying the leader's entry at `index`.
 fn true_writes(index: u64) -> Vec<Write> {
     let key = vec![index as u8 % 7];
     let value = index.to_be_bytes().to_vec();
@@ -101,7 +101,7 @@ fn true_writes(index: u64) -> Vec<Write> {
         value,
     };
     let rows = [state, row];
-    // Some entries have no index row, as blank ones do.
+    // Some entries, like blank ones, have no index row.
     rows.into_iter()
         .take(1 + usize::from(!index.is_multiple_of(3)))
         .collect()
@@ -133,10 +133,10 @@ fn true_rows(end: u64) -> (Rows, Rows) {
 #[derive(Debug, Default)]
 struct Model {
     vote: Option<Vote>,
-    /// From index 0 on, purged ones included.
+    /// The entries from index 0, including purged ones.
     log: Vec<Entry>,
     purged: Option<LogId>,
-    /// How many entries are applied.
+    /// The number of applied entries.
     applied: u64,
 }
 
@@ -160,7 +160,8 @@ impl Model {
 struct World {
     groups: [Option<Group>; 2],
     store: Option<Store>,
-    /// Behind the store, for which a directory that is gone is a failing disk.
+    /// Declared after the store, so that it is dropped after it. A store treats a missing directory as a disk
+    /// failure.
     dir: TempDir,
     models: [Model; 2],
     source: Source,
@@ -259,7 +260,7 @@ impl World {
                 abandon,
                 chunk_bytes,
             } => {
-                // Applies may still be queued: then less is promised.
+                // Applies may still be queued, in which case the replica reports less than the model has.
                 let have = group.have().unwrap();
                 self.source.grow(model.applied + ahead);
                 let snapshot = self.source.group.snapshot().unwrap();
@@ -314,7 +315,7 @@ impl World {
         }
     }
 
-    /// What must hold at once, whatever is queued.
+    /// Checks the invariants that hold while writes are queued.
     fn check_queued(&self) {
         for (model, group) in self.models.iter().zip(&self.groups) {
             let group = group.as_ref().unwrap();
@@ -332,7 +333,7 @@ impl World {
         }
     }
 
-    /// What must hold once everything is written.
+    /// Checks the invariants that hold once the queue is drained.
     fn check_written(&self) {
         for (model, group) in self.models.iter().zip(&self.groups) {
             let group = group.as_ref().unwrap();

@@ -1,4 +1,4 @@
-//! Opening, closing, and what is refused.
+//! Tests of opening and closing a store, and of rejecting a damaged or foreign one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,7 @@ fn a_full_disk_is_noticed() {
     assert_eq!(Store::open(options).unwrap().space(), Space::Full);
 }
 
-/// The newest file in a folder of the store whose name ends so.
+/// Returns the newest file in the store's `folder` whose name ends with `ending`.
 fn newest(dir: &Path, folder: &str, ending: &str) -> PathBuf {
     let files = fs::read_dir(dir.join(folder)).unwrap();
     files
@@ -114,7 +114,7 @@ fn newest_log(dir: &Path) -> PathBuf {
     newest(dir, "journal", ".log")
 }
 
-/// Where each record of a file of the write-ahead log ends, by the lengths in their headers.
+/// Returns the end offset of each record in a journal segment, from the lengths in the headers.
 fn record_ends(log: &Path) -> Vec<usize> {
     let bytes = fs::read(log).unwrap();
     let mut ends = Vec::new();
@@ -163,8 +163,8 @@ fn a_flipped_bit_in_the_log_is_refused_by_name() {
     assert_eq!(open(dir.path()).fact("none").unwrap(), None);
 }
 
-/// A store whose write-ahead log ends with so many records of about 200 bytes, and where each record in it
-/// ends.
+/// Creates a store whose journal ends with `records` records of about 200 bytes. Returns each record's end
+/// offset.
 fn with_records(dir: &Path, records: u64) -> Vec<usize> {
     let store = open(dir);
     let group = store.group(GroupId(1)).unwrap();
@@ -195,7 +195,7 @@ fn an_unfinished_record_that_was_never_acknowledged_is_removed() {
     for torn in [1, 6, 60, 129] {
         let copy = copy_of(before.path());
         let log = newest_log(copy.path());
-        // The beginning of the next record, as if its write was cut off.
+        // Write the start of the next record, to simulate a torn write.
         let mut bytes = fs::read(&log).unwrap();
         bytes[end..end + torn].copy_from_slice(&next[..torn]);
         fs::write(&log, bytes).unwrap();
@@ -210,7 +210,7 @@ fn an_unfinished_record_that_was_never_acknowledged_is_removed() {
     }
 }
 
-/// Asserts that the store is refused because acknowledged writes are missing.
+/// Asserts that the store fails to open because acknowledged writes are missing.
 fn refused_for_missing_writes(dir: &Path, case: &str) {
     let refused = Store::open(options(dir)).err();
     let refused = refused.unwrap_or_else(|| panic!("{case}: it was opened"));
@@ -250,7 +250,7 @@ fn an_acknowledged_end_that_is_cut_off_is_refused_at_every_byte() {
 fn a_manifest_that_is_cut_off_is_refused_unless_nothing_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     with_records(dir.path(), 40);
-    // Opening again writes what the log held to a file that the manifest knows.
+    // Reopening flushes the journal to an SST file and records it in the manifest.
     drop(open(dir.path()));
     let manifest = |dir: &Path| {
         let files = fs::read_dir(dir.join("db")).unwrap();
@@ -261,12 +261,12 @@ fn a_manifest_that_is_cut_off_is_refused_unless_nothing_is_lost() {
     };
     let whole = fs::metadata(manifest(dir.path())).unwrap().len() as usize;
     let (mut refused, mut by_the_mark) = (0, 0);
-    // A few bytes apart: no record is as short, so each is cut or left out.
+    // The step is shorter than any record, so every record is truncated or removed at least once.
     for len in (0..=whole).rev().step_by(7) {
         let copy = copy_of(dir.path());
         cut(&manifest(copy.path()), len);
         match Store::open(options(copy.path())) {
-            // The last records only say which logs are no longer needed.
+            // The last manifest records only mark log files as obsolete.
             Ok(store) => {
                 let group = store.group(GroupId(1)).unwrap();
                 let kept = group.entries(0..40, usize::MAX).unwrap().len();
@@ -294,12 +294,12 @@ fn a_store_without_a_readable_mark_is_refused() {
     refused_naming(copy.path(), &mark);
     fs::remove_file(&mark).unwrap();
     refused_naming(copy.path(), &mark);
-    // An emptied store is no new one while the mark shows otherwise.
+    // A wiped store does not count as new while the mark shows acknowledged writes.
     let copy = copy_of(dir.path());
     fs::remove_dir_all(copy.path().join("db")).unwrap();
     fs::remove_dir_all(copy.path().join("journal")).unwrap();
     refused_for_missing_writes(copy.path(), "emptied");
-    // While the write-ahead log still has everything, nothing is missing.
+    // No data is lost while the journal still has all records.
     let copy = copy_of(dir.path());
     fs::remove_dir_all(copy.path().join("db")).unwrap();
     let store = open(copy.path());
@@ -321,8 +321,8 @@ fn a_crash_while_a_directory_is_made_leaves_a_new_one() {
 #[test]
 fn reopening_never_finds_fewer_writes_than_were_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    // Each kind of write, unsynced ones and range deletions included, flushed
-    // by some openings and read from the log by others.
+    // Cover every kind of write, including unsynced writes and range deletions. Some reopens find them in
+    // SST files, and others replay them from the journal.
     for round in 0..20u64 {
         let mut options = options(dir.path());
         options.wal_bytes_max = 1 << 20;
@@ -363,7 +363,7 @@ fn a_missing_file_is_refused() {
     let group = store.group(GroupId(1)).unwrap();
     wait(|done| group.append(entries(1, 0..50), done)).unwrap();
     drop((group, store));
-    // Opening again writes what the log held to a file that the manifest knows.
+    // Reopening flushes the journal to an SST file and records it in the manifest.
     drop(open(dir.path()));
     fs::remove_file(newest(dir.path(), "db", ".sst")).unwrap();
     let refused = Store::open(options(dir.path())).err().unwrap();

@@ -27,7 +27,7 @@ impl Replica {
         Self { group, store, dir }
     }
 
-    /// Ends and opens again.
+    /// Closes and reopens the store.
     fn reopened(self) -> Self {
         let Self { group, store, dir } = self;
         drop((group, store));
@@ -44,7 +44,7 @@ impl Replica {
         }
     }
 
-    /// Everything a reader can see of the applied state.
+    /// Returns all applied state that is visible to reads.
     fn seen(&self) -> Seen {
         let all = Bound::Unbounded;
         let scan = |table| {
@@ -140,7 +140,7 @@ fn an_incremental_snapshot_sends_what_is_missing() {
         follower = follower.reopened();
         assert_eq!(follower.seen(), leader.seen());
     }
-    // The receiver of many parts can send them on.
+    // A replica built from several incremental snapshots can send a snapshot itself.
     let third = Replica::new();
     copy(&follower, &third);
     assert_eq!(third.seen(), leader.seen());
@@ -207,14 +207,14 @@ fn an_abandoned_install_leaves_nothing_behind() {
         drop(install);
         assert_eq!(follower.seen(), before);
         assert_eq!(follower.group.have().unwrap(), have);
-        // The same with an end in between, as if the process had died.
+        // Repeat with a simulated process crash during the install.
         let mut install = follower.group.install().unwrap();
         stage(&mut install, &chunks[..kept]);
         std::mem::forget(install);
         let Replica { group, store, dir } = follower;
-        // Takes along what the store has in memory only.
+        // The fsync also writes out the buffered journal records.
         store.set_fact("synced", b"").unwrap();
-        // The forgotten install holds the store: only a copy can be opened.
+        // The leaked install keeps the store locked, so open a copy.
         let copy = copy_of(dir.path());
         drop((group, store));
         let store = open(copy.path());

@@ -1,4 +1,4 @@
-//! What the tests of the store share.
+//! Helpers shared by the store tests.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -8,7 +8,7 @@ use accord_storage::{Done, Entry, Error, Group, LogId, Options, Store};
 pub const CLUSTER: &str = "test";
 pub const NODE: u64 = 1;
 
-/// Options for tests: a failure panics instead of ending the process.
+/// Returns options with which a fatal error panics instead of exiting the process.
 pub fn options(dir: &Path) -> Options {
     let mut options = Options::new(dir, CLUSTER, NODE);
     options.block_cache_bytes = 4 << 20;
@@ -27,7 +27,7 @@ pub fn wait(write: impl FnOnce(Done)) -> Result<(), Error> {
     receiver.recv().unwrap()
 }
 
-/// A `Done` for writes that must succeed, but that nobody waits for.
+/// Returns a callback that asserts success, for writes that the test does not wait for.
 pub fn fine() -> Done {
     Box::new(|result| result.unwrap())
 }
@@ -54,7 +54,7 @@ pub fn entry(term: u64, index: u64, payload: &[u8]) -> Entry {
     }
 }
 
-/// Entries of one term whose payloads tell them apart.
+/// Returns entries of one term with distinct payloads.
 pub fn entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
     indexes
         .map(|index| entry(term, index, format!("{term}/{index}").as_bytes()))
