@@ -637,20 +637,6 @@ impl Mem {
     }
 }
 
-impl Write {
-    fn key(&self) -> &[u8] {
-        match self {
-            Self::Put { key, .. } | Self::Delete { key, .. } => key,
-        }
-    }
-
-    fn table(&self) -> Table {
-        match self {
-            Self::Put { table, .. } | Self::Delete { table, .. } => *table,
-        }
-    }
-}
-
 /// Selects the later of two log ids by index alone. On a tie the argument wins, so the purge mark overrides
 /// the term that the caller passed.
 trait MaxByIndex {

@@ -72,7 +72,6 @@ mod step;
 mod store;
 mod tail;
 mod types;
-pub mod vital;
 #[cfg_attr(
     feature = "sim",
     expect(dead_code, reason = "a simulated disk is slow, but never hangs")
@@ -80,16 +79,15 @@ pub mod vital;
 mod watchdog;
 mod writer;
 
+pub use accord_runtime::EXIT_CODE_FATAL;
 pub use aside::{Aside, check_data_dir, set_aside};
 pub use due::{DUE_KEY, DueChange};
-#[cfg(not(feature = "sim"))]
-pub use edge::{before_exit, exit};
 pub use error::{Error, OpenError};
 pub use front::FRONT_TAG_MAX;
 pub use group::{Group, KEY_BYTES_MAX, WriterWakeUp};
 pub use group_set::GroupSet;
 pub use install::Install;
-pub use options::{EXIT_CODE_FATAL, Options};
+pub use options::Options;
 pub use pool::{Kept, Pool};
 pub use read::Row;
 pub use snapshot::{Chunks, Snapshot};

@@ -4,8 +4,6 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::edge;
-
 /// The default size of the block cache, which includes index and filter blocks.
 pub const BLOCK_CACHE_BYTES: usize = 64 << 20;
 /// The default limit on the total size of the memtables of all column families.
@@ -20,8 +18,6 @@ pub const WAL_BYTES_MAX: u64 = 128 << 20;
 pub const FREE_BYTES_MIN: u64 = 1 << 30;
 /// The default write queue size above which callers should throttle, because the disk is not keeping up.
 pub const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// The exit code after a fatal storage error: `EX_SOFTWARE` in `sysexits.h`.
-pub const EXIT_CODE_FATAL: i32 = 70;
 
 /// Options for opening a store.
 #[derive(Clone)]
@@ -45,7 +41,7 @@ pub struct Options {
     /// The write queue size above which [`Store::pressure`](crate::Store::pressure) returns true.
     pub queue_bytes_max: usize,
     /// Called at most once, when a write or an fsync fails or stored data is corrupt. The state of the disk
-    /// is then unknown, so the default handler exits the process with [`EXIT_CODE_FATAL`].
+    /// is then unknown, so the default handler exits the process with `EXIT_CODE_FATAL`.
     pub on_fatal: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
@@ -64,7 +60,7 @@ impl Options {
             queue_bytes_max: QUEUE_BYTES_MAX,
             on_fatal: Arc::new(|reason| {
                 tracing::error!(reason, "the store failed; exiting");
-                edge::end_process(reason);
+                accord_runtime::fatal(reason);
             }),
         }
     }

@@ -15,20 +15,12 @@ const ACK_BEFORE_FSYNC: &str = "ack_before_fsync";
 const APPLIED_BEFORE_LOG: &str = "applied_before_log";
 pub const NAMES: [&str; 2] = [ACK_BEFORE_FSYNC, APPLIED_BEFORE_LOG];
 
-/// The prefix of a bug name that makes the named vital task panic when it starts.
-const PANIC_IN: &str = "panic_in:";
-
 /// The 1-based position in [`NAMES`] of the enabled bug, or 0 for none.
 static PLANTED: AtomicU8 = AtomicU8::new(0);
 static FORGOTTEN: OnceLock<fn(GroupId, &[u8]) -> bool> = OnceLock::new();
-static PANICS: OnceLock<String> = OnceLock::new();
 
 /// Enables the bug `name` for the whole process. Returns false if this crate has no such bug.
 pub fn plant(name: &str) -> bool {
-    if let Some(task) = name.strip_prefix(PANIC_IN) {
-        PANICS.get_or_init(|| task.to_owned());
-        return true;
-    }
     let found = (1..).zip(NAMES).find(|(_, known)| *known == name);
     if let Some((number, _)) = found {
         PLANTED.store(number, Ordering::SeqCst);
@@ -40,14 +32,6 @@ pub fn plant(name: &str) -> bool {
 /// the Raft layer, but its hook has to be in this crate.
 pub fn forget_when_installing(forgotten: fn(GroupId, &[u8]) -> bool) {
     FORGOTTEN.get_or_init(|| forgotten);
-}
-
-/// Panics if a panic is planted in the vital task `name`.
-pub(crate) fn panic_in(name: &str) {
-    assert!(
-        PANICS.get().is_none_or(|task| task != name),
-        "a planted panic"
-    );
 }
 
 /// Returns whether writes are acknowledged without an fsync.

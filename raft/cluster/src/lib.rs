@@ -53,14 +53,14 @@ pub use accord_machine::names;
 pub use accord_runtime::Beat;
 pub use accord_runtime::lock::lock;
 pub use accord_runtime::pause;
+pub use accord_runtime::vital;
+#[cfg(not(feature = "sim"))]
+pub use accord_runtime::{before_exit, exit};
 pub use accord_storage::GroupId;
 pub use accord_storage::Kept;
 pub use accord_storage::OpenError;
 pub use accord_storage::Pool;
 pub use accord_storage::check_data_dir;
-pub use accord_storage::vital;
-#[cfg(not(feature = "sim"))]
-pub use accord_storage::{before_exit, exit};
 pub use accord_transport::NodeId;
 pub use accord_transport::{Encryption, Stream};
 pub use api::*;

@@ -27,7 +27,7 @@ pub fn plant(name: &str) -> bool {
             group != DIRECTORY && channel::is_remembered_key(key)
         }),
         LEASE_READ => LEASE_READS.store(true, Ordering::SeqCst),
-        other => return storage::planted::plant(other),
+        other => return accord_runtime::planted::plant(other) || storage::planted::plant(other),
     }
     true
 }

@@ -29,6 +29,7 @@ use crate::group::Replica;
 /// Starts a simulation on this thread, in this crate and its dependencies.
 pub fn begin(seed: u64) {
     accord_runtime::sim::begin(seed);
+    accord_storage::sim::begin();
     accord_runtime::shaped::reset();
     accord_consensus::sim::begin();
 }

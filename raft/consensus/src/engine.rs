@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use accord_machine::Kind;
 use accord_runtime::pause;
-use accord_storage::vital;
+use accord_runtime::vital;
 use accord_transport::NodeId;
 use tokio::sync::watch;
 

@@ -1,6 +1,6 @@
 //! What holds in every cluster.
 
-use accord_storage::GroupId;
+use accord_types::GroupId;
 
 /// The group of servers, channels and nodes. Every other one is a channel's.
 pub const DIRECTORY: GroupId = GroupId(0);

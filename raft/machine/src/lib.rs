@@ -38,7 +38,7 @@ mod text;
 use std::error::Error as StdError;
 use std::ops::{Bound, Range};
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;

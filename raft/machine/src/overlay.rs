@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use accord_storage::{Order, Table, Write};
+use accord_types::{Order, Table, Write};
 
 use super::{Row, View, ViewError};
 

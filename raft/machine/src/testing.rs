@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use accord_storage::{Order, Table, Write};
+use accord_types::{Order, Table, Write};
 use bytes::Bytes;
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
-//! Where everything above touches the world: sockets, clocks, randomness, threads that may block, the end of
-//! the process. All of it is here so that a simulation can put its own in their place (docs/adr/0013); the code
-//! above is the same in both.
+//! Sockets, clocks, randomness, blocking threads and process exit. The simulation replaces these
+//! (docs/adr/0013), so the crates above run the same code in production and in simulation.
 
 pub mod beat;
 pub mod clock;
+#[cfg(not(feature = "sim"))]
+mod exit;
 pub mod lock;
 mod pause;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 #[cfg(not(feature = "sim"))]
 mod real;
 #[cfg(feature = "sim")]
@@ -14,11 +17,17 @@ pub mod shaped;
 pub mod sim;
 #[cfg(feature = "sim")]
 mod simulated;
+pub mod vital;
 
 pub use beat::Beat;
+#[cfg(not(feature = "sim"))]
+pub use exit::{before_exit, exit};
 pub use pause::pause;
 pub use pause::pause_until;
 #[cfg(not(feature = "sim"))]
 pub use real::*;
 #[cfg(feature = "sim")]
 pub use simulated::*;
+
+/// The exit code of a node that stopped because it can no longer serve safely (`EX_SOFTWARE`).
+pub const EXIT_CODE_FATAL: i32 = 70;

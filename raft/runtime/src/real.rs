@@ -47,5 +47,10 @@ pub fn second_writer(stream: &TcpStream) -> Option<net::TcpStream> {
 }
 
 pub fn end_process(code: i32) {
-    accord_storage::exit(code);
+    crate::exit(code);
+}
+
+/// Exits after a failure of the store or of a vital task. The caller has logged the reason.
+pub fn fatal(_reason: &str) {
+    crate::exit(crate::EXIT_CODE_FATAL);
 }

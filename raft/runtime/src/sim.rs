@@ -1,8 +1,9 @@
 //! What a simulation has in place of the world: the wall clock of each node, and what its processes say when they
 //! end.
 //!
-//! Everything here belongs to the thread that simulates, as in `accord_storage::sim`.
+//! Everything here belongs to the thread that simulates.
 
+use std::cell::Cell;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +14,10 @@ use tokio::runtime::Id;
 /// Where every simulated wall clock begins: 2026-01-01.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
+/// SplitMix64's constants: an additive step and two multipliers.
+const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+const MIX: (u64, u64) = (0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb);
+
 #[derive(Default)]
 struct Clocks {
     /// Which node runs on a runtime; a restarted node has a new one.
@@ -22,18 +27,28 @@ struct Clocks {
 }
 
 thread_local! {
+    static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
     static CLOCKS: RefCell<Clocks> = RefCell::default();
     /// By node: for how many milliseconds it is frozen, and for how many it runs, again and again.
     static STUTTERS: RefCell<BTreeMap<u64, (u64, u64)>> = const { RefCell::new(BTreeMap::new()) };
     static REPORTS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Begins a simulation on this thread, `accord_storage::sim::begin` included.
+/// Starts a simulation on this thread and seeds [`random`].
 pub fn begin(seed: u64) {
-    accord_storage::sim::begin(seed);
+    RANDOM_STATE.set(seed);
     CLOCKS.set(Clocks::default());
     REPORTS.take();
     STUTTERS.take();
+}
+
+/// Returns the simulation's next pseudorandom number (SplitMix64).
+pub fn random() -> u64 {
+    let state = RANDOM_STATE.get().wrapping_add(STEP);
+    RANDOM_STATE.set(state);
+    let mixed = (state ^ (state >> 30)).wrapping_mul(MIX.0);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(MIX.1);
+    mixed ^ (mixed >> 31)
 }
 
 /// Says that the runtime which this is called on is `node`'s.

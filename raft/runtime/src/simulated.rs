@@ -17,7 +17,7 @@ use crate::sim;
 const ID_RANDOM_BYTES: usize = 10;
 
 pub fn random() -> u64 {
-    accord_storage::sim::random()
+    sim::random()
 }
 
 pub fn fresh_id() -> Uuid {
@@ -54,4 +54,9 @@ pub fn second_writer(_: &TcpStream) -> Option<net::TcpStream> {
 /// A simulation has one process for all nodes, so it only records the wish to end one.
 pub fn end_process(code: i32) {
     sim::report(format!("a node ends itself with exit code {code}"));
+}
+
+/// Fails the simulation run, since all of its nodes share one process.
+pub fn fatal(reason: &str) {
+    panic!("a node exits after a fatal error: {reason}");
 }

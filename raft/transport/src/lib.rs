@@ -60,7 +60,7 @@ use accord_runtime::TcpListener;
 use accord_runtime::beat::Beat;
 use accord_runtime::beat::WHEEL_SLOT;
 use accord_runtime::lock::lock;
-use accord_storage::vital;
+use accord_runtime::vital;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -14,7 +14,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use accord_runtime::lock::lock;
-use accord_storage::vital;
+use accord_runtime::vital;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -2,32 +2,24 @@
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
+use accord_runtime::vital;
 use tokio::sync::oneshot;
 
 use super::LOCK;
 use crate::core::Core;
 use crate::error::{Error, OpenError};
 use crate::label::Label;
-use crate::options::EXIT_CODE_FATAL;
 use crate::queue::Op;
 use crate::space::{self, Space};
 use crate::store::Store;
-use crate::vital;
 use crate::watchdog;
 use crate::writer;
 
 /// What the writer waits for while nothing is queued.
 pub type Arrived = std::sync::Condvar;
-
-/// How long a process that has decided to end may take, a compaction that has to end first included. Until then its
-/// peers take it for alive.
-const END_WITHIN: Duration = Duration::from_secs(5);
-
-static EXIT_HOOK: OnceLock<fn()> = OnceLock::new();
 
 /// The exclusive lock on the directory.
 pub struct Lock(File);
@@ -157,36 +149,6 @@ pub async fn close(store: Store, shut_down: fn(&Store) -> Result<(), Error>) -> 
     });
     closing.map_err(|error| Error::Failed(format!("no thread to close with: {error}")))?;
     receiver.await.unwrap_or(Err(Error::Closed))
-}
-
-/// What this node would answer from here on cannot be relied upon: the process ends.
-pub fn end_process(_: &str) {
-    exit(EXIT_CODE_FATAL);
-}
-
-/// Ends the process, whatever its threads are at.
-pub fn exit(code: i32) -> ! {
-    // RocksDB joins its own threads on the way out, and one of them may hang with the disk. Without
-    // the thread that sees to it this end may take for ever, too.
-    drop(thread::Builder::new().spawn(end_by_force));
-    if let Some(say) = EXIT_HOOK.get() {
-        say();
-    }
-    std::process::exit(code);
-}
-
-/// Has [`exit`] call `say` first, so that what is still to be logged gets out.
-pub fn before_exit(say: fn()) {
-    EXIT_HOOK.get_or_init(|| say);
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "nothing tells an end that is slow from one that never comes"
-)]
-fn end_by_force() {
-    thread::sleep(END_WITHIN);
-    std::process::abort();
 }
 
 pub fn fill_random(bytes: &mut [u8]) -> Result<(), String> {

@@ -33,11 +33,6 @@ pub fn lock(_: &Path) -> Result<Lock, OpenError> {
 /// A simulated disk has no files.
 pub fn write_label(_: &Path, _: &Label) {}
 
-/// A simulation has one process for all nodes: the panic ends it, with the reason.
-pub fn end_process(reason: &str) {
-    panic!("a store ends its process: {reason}");
-}
-
 /// The writer's task.
 pub struct Threads {
     ended: watch::Receiver<bool>,

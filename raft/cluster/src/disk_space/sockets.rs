@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::channel;
+use accord_runtime::vital;
 use accord_storage::GroupId;
 use accord_storage::Space;
-use accord_storage::vital;
 use tokio::sync::oneshot;
 
 use crate::api::Channel;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use accord_consensus::Leadership;
-use accord_storage::vital;
+use accord_runtime::vital;
 
 use super::Elections;
 use super::Line;

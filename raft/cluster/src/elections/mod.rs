@@ -19,7 +19,7 @@ mod log;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_storage::vital;
+use accord_runtime::vital;
 use accord_transport::NodeId;
 use tokio::sync::Semaphore;
 use tokio::sync::SemaphorePermit;

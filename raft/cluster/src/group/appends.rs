@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use accord_consensus::AppendRequest;
 use accord_consensus::FastAppend;
-use accord_storage::vital;
+use accord_runtime::vital;
 use accord_transport::Reply;
 use futures_util::FutureExt;
 use futures_util::StreamExt;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use accord_consensus::quorum;
 use accord_runtime::lock::lock;
-use accord_storage::vital;
+use accord_runtime::vital;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use accord_storage::vital;
+use accord_runtime::vital;
 use tokio::task::JoinHandle;
 
 use crate::groups::Groups;

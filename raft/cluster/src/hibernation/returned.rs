@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use accord_machine::directory;
 use accord_runtime::pause;
+use accord_runtime::vital;
 use accord_storage::GroupId;
-use accord_storage::vital;
 use accord_transport::NodeId;
 use futures_util::StreamExt;
 use tokio::sync::Notify;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use accord_machine::directory;
 use accord_runtime::lock::lock;
 use accord_runtime::pause;
+use accord_runtime::vital;
 use accord_storage::GroupId;
-use accord_storage::vital;
 use tokio::time::Instant;
 use uuid::Uuid;
 

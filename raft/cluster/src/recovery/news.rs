@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_runtime::pause;
-use accord_storage::vital;
+use accord_runtime::vital;
 use accord_transport::NodeId;
 use bytes::Bytes;
 

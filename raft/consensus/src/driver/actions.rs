@@ -5,8 +5,8 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use accord_runtime::pause;
+use accord_runtime::vital;
 use accord_storage as storage;
-use accord_storage::vital;
 use accord_transport::CallError;
 use accord_transport::NodeId;
 use accord_transport::Traffic;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use accord_runtime::beat::Beat;
 use accord_runtime::beat::WHEEL_SLOT;
-use accord_storage::vital;
+use accord_runtime::vital;
 use accord_transport::PING_EVERY;
 use openraft::AsyncRuntime;
 use openraft::Instant as _;

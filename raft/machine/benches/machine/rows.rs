@@ -7,7 +7,7 @@ use accord_machine::channel::{Command, Post};
 use accord_machine::{
     Applied, Batch, Kind, Machine, Overlay, Row, SessionId, View, ViewError, encode_part,
 };
-use accord_storage::{Order, Table, Write};
+use accord_types::{Order, Table, Write};
 use bytes::Bytes;
 
 /// What one node sends for one channel under load, more or less.

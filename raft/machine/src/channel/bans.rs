@@ -3,7 +3,7 @@
 //!
 //! Invariant: the head counts the rows of bans, so that a channel without any reads nothing for a post.
 
-use accord_storage::Table;
+use accord_types::Table;
 
 use super::{Head, keys};
 use crate::{MachineError, Outcome, Overlay, View};

@@ -6,7 +6,7 @@
 
 use std::ops::Bound;
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 

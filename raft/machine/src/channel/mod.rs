@@ -23,7 +23,7 @@ mod keys;
 mod tests;
 mod window;
 
-use accord_storage::Table;
+use accord_types::Table;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bytes::Bytes;
 use proptest::prelude::*;
 

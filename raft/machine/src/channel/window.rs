@@ -15,7 +15,7 @@
 
 use std::ops::Bound;
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 use sha2::{Digest as _, Sha256};
 

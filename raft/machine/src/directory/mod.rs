@@ -16,7 +16,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::Bytes;
 

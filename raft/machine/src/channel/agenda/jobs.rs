@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::command::{Call, Claim};

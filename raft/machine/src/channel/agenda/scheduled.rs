@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use accord_storage::{Order, Table};
+use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::command::Schedule;

@@ -1,18 +1,16 @@
-//! Tasks and threads that a node cannot do without.
+//! Supervision of vital tasks and threads: those that a node cannot work without.
 //!
-//! One that panics is simply gone: a task that waits for its work waits for ever, while the process looks alive and
-//! the other nodes count on it. So the panic ends the process, as a failed disk does, and the node's supervisor
-//! starts it again. A task that serves a single request is none of these: its panic costs that request.
+//! If such a task panicked unnoticed, other tasks would wait for it forever while the node looked alive to
+//! its peers. So its panic exits the process, as a disk failure does, and the process supervisor restarts
+//! the node. A task that serves one request is not vital: its panic fails only that request.
 //!
-//! Each has a name where it is started, as a literal. The tests read those names in the source and plant a panic in
-//! every one of them.
+//! Pass each name as a string literal. The tests find the names in the source and plant a panic in each
+//! task.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 
-use crate::edge;
-
-/// Runs `work`; its panic ends the process.
+/// Runs `work`; a panic exits the process.
 pub fn run<T>(name: &'static str, work: impl FnOnce() -> T) -> T {
     let worked = catch_unwind(AssertUnwindSafe(|| {
         #[cfg(feature = "planted-bugs")]
@@ -25,13 +23,13 @@ pub fn run<T>(name: &'static str, work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Runs a task; its panic ends the process.
+/// Runs a task; a panic exits the process.
 pub async fn task<T>(name: &'static str, task: impl Future<Output = T>) -> T {
     let mut task = pin!(task);
     std::future::poll_fn(|context| run(name, || task.as_mut().poll(context))).await
 }
 
-/// Runs a task that works as long as its node. Its end ends the process, too, unless it `may_end` by then.
+/// Runs a task for the lifetime of the node. If the task returns while `may_end` is false, the process exits.
 pub async fn lifelong(
     name: &'static str,
     task: impl Future<Output = ()>,
@@ -46,7 +44,7 @@ pub async fn lifelong(
 fn end(name: &str, how: &str) {
     let reason = format!("{name}, which this node cannot do without, {how}");
     tracing::error!(reason, "the process ends");
-    edge::end_process(&reason);
+    crate::fatal(&reason);
 }
 
 #[cfg(test)]
@@ -54,7 +52,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
-    use crate::options::EXIT_CODE_FATAL;
+    use crate::EXIT_CODE_FATAL;
 
     /// Names what a process that was started by the test below is to do.
     const CASE: &str = "ACCORD_TEST_VITAL";
