@@ -2,20 +2,20 @@
 //! operator, and asserts more than that nothing panics. Compiled for tests, which feed them the kept
 //! corpus, and with the feature `fuzzing`.
 
-use crate::access::config::Auth;
 use crate::access::token;
-use crate::access::token::Algorithm;
 use crate::access::token::key::Key;
 use crate::agents::delta::Delta;
 use crate::agents::openai;
-use crate::api::query::Query;
 use crate::config::Config;
 use crate::config::Overrides;
+use crate::config::access::Auth;
+use crate::config::algorithm::Algorithm;
 use crate::parse::parse_id;
-use crate::socket::frames;
-use crate::socket::request;
-use crate::socket::request::FrameError;
-use crate::socket::request::Request;
+use crate::parse::query::Query;
+use crate::protocol::frames;
+use crate::protocol::request;
+use crate::protocol::request::FrameError;
+use crate::protocol::request::Request;
 
 /// A text frame of a rich socket.
 pub fn socket_frame(bytes: &[u8]) {

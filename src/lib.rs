@@ -1,23 +1,47 @@
-//! Nothing, unless the feature `fuzzing` is on: fuzz targets need a library, and the node is a
-//! program. Then it holds the modules that decode what clients and operators write.
-#![cfg(feature = "fuzzing")]
-#![allow(dead_code, reason = "the rest of each module serves the program")]
+//! The Accord node and its command line.
+//!
+//! A module may use only the modules below it in this list (docs/adr/0036):
+//!
+//! | module | job |
+//! |---|---|
+//! | `cli` | subcommands |
+//! | `server` | startup and shutdown, listeners, the router and its middleware |
+//! | `api`, `socket` | REST and WebSocket handlers; neither uses the other |
+//! | `ops` | operations that the handlers share, and the node's shared state |
+//! | `protocol` | paths, frames and problems as clients see them |
+//! | `access` | authentication, rights, rate limits, the audit log |
+//! | `delivery` | fan-out of committed messages to connections |
+//! | `presence` | the users who are connected to a channel |
+//! | `agents` | the executor of agent jobs |
+//! | `net` | TLS, client connections, outbound HTTP |
+//! | `config` | `cluster.toml` |
+//! | `telemetry` | logging and counters |
+//! | `parse` | ids, JSON objects and query strings |
+//!
+//! Consensus and storage are separate crates, which this one uses only through `accord_raft`.
 
 mod access;
 mod agents;
 mod api;
-mod app;
+pub mod cli;
 mod config;
-mod counters;
 mod delivery;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
 pub mod fuzzing;
-mod listen;
-mod logging;
-mod memory;
-mod outbound;
+mod net;
+mod ops;
 mod parse;
-#[cfg(feature = "planted-bugs")]
-mod planted;
 mod presence;
+mod protocol;
+mod server;
 mod socket;
-mod tls;
+mod telemetry;
+
+/// The delivery hot path, exported for `benches/edge` and `tests/costs`. Not a stable API.
+#[doc(hidden)]
+pub mod hot_path {
+    pub use crate::delivery::encode::frames;
+    pub use crate::delivery::websocket::bytes_of;
+    pub use crate::socket::wire::Wire;
+}

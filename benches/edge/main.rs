@@ -1,20 +1,14 @@
 //! What 64 committed messages cost on their way to sockets, without a network: their frames are
 //! written once for the node, and then handed to each socket. `make bench-micro` runs it; beside
 //! another build its figures mean nothing.
-//!
-//! The node is a program and no library, so its two modules are compiled in here once more.
-
-#[allow(dead_code, unused_imports, reason = "the rest serves the node")]
-#[path = "../../src/delivery/encode.rs"]
-mod encode;
-#[allow(dead_code, unused_imports, reason = "the rest serves the node")]
-mod socket;
 
 use std::io;
 use std::pin::Pin;
 use std::task::Context;
 use std::task::Poll;
 
+use accord::hot_path;
+use accord::hot_path::Wire;
 use accord_raft::Budget;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
@@ -27,8 +21,6 @@ use criterion::criterion_main;
 use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
 use tokio::io::ReadBuf;
-
-use socket::wire::Wire;
 
 const MESSAGES: u64 = 64;
 const BODY_BYTES: usize = 128;
@@ -56,12 +48,14 @@ fn encoding(criterion: &mut Criterion) {
     let committed = committed();
     let mut group = criterion.benchmark_group("fan_out_of_64");
     group.throughput(Throughput::Elements(MESSAGES));
-    group.bench_function("encode", |bench| bench.iter(|| encode::frames(&committed)));
+    group.bench_function("encode", |bench| {
+        bench.iter(|| hot_path::frames(&committed))
+    });
     group.finish();
 }
 
 fn websocket(criterion: &mut Criterion) {
-    let frames = encode::frames(&committed());
+    let frames = hot_path::frames(&committed());
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.expect("a runtime without drivers needs nothing");
     let budget = Budget::new(FRAME_BYTES_MAX);
@@ -69,7 +63,7 @@ fn websocket(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("fan_out_of_64");
     group.throughput(Throughput::Elements(MESSAGES));
     group.bench_function("for_all_that_sleep", |bench| {
-        bench.iter(|| socket::wire::bytes_of(&frames));
+        bench.iter(|| hot_path::bytes_of(&frames));
     });
     group.bench_function("to_one_socket", |bench| {
         bench.iter(|| runtime.block_on(wire.send_all(&frames)).is_ok());

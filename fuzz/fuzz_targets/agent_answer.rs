@@ -1,4 +1,4 @@
-//! See `accord_fuzzing::fuzzing::agent_answer`.
+//! See `accord::fuzzing::agent_answer`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord_fuzzing::fuzzing::agent_answer(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord::fuzzing::agent_answer(bytes));

@@ -1,4 +1,4 @@
-//! See `accord_fuzzing::fuzzing::api_query`.
+//! See `accord::fuzzing::api_query`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord_fuzzing::fuzzing::api_query(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord::fuzzing::api_query(bytes));

@@ -1,4 +1,4 @@
-//! See `accord_fuzzing::fuzzing::cluster_toml`.
+//! See `accord::fuzzing::cluster_toml`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord_fuzzing::fuzzing::cluster_toml(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord::fuzzing::cluster_toml(bytes));

@@ -1,4 +1,4 @@
-//! See `accord_fuzzing::fuzzing::socket_frame`.
+//! See `accord::fuzzing::socket_frame`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord_fuzzing::fuzzing::socket_frame(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord::fuzzing::socket_frame(bytes));

@@ -1,4 +1,4 @@
-//! See `accord_fuzzing::fuzzing::token`.
+//! See `accord::fuzzing::token`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord_fuzzing::fuzzing::token(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord::fuzzing::token(bytes));

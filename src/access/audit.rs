@@ -15,12 +15,11 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::rates::Bucket;
-use super::rights::Right;
-use crate::counters::Counter;
-use crate::delivery::encode::write_json;
-use crate::logging;
-use crate::logging::AUDIT_LINES;
-use crate::logging::lines;
+use crate::config::rights::Right;
+use crate::telemetry::counters::Counter;
+use crate::telemetry::logging;
+use crate::telemetry::logging::AUDIT_LINES;
+use crate::telemetry::logging::lines;
 
 /// Refusals that are written in a second, and at once; the others are only counted.
 const REFUSALS_PER_SECOND: u32 = 20;
@@ -110,14 +109,11 @@ impl Audit {
         if refusal.is_some_and(|kind| !lock(&self.buckets)[kind].allows(Instant::now())) {
             return self.skipped.one();
         }
-        let mut line = Vec::new();
-        write_json(
-            &mut line,
-            &Line {
-                target: "accord::audit",
-                event,
-            },
-        );
+        let line = serde_json::to_vec(&Line {
+            target: "accord::audit",
+            event,
+        })
+        .expect("an audit event has a JSON form");
         match self.has_file {
             true => AUDIT_LINES.push(&[&line[..], b"\n"].concat()),
             false => logging::say(&String::from_utf8_lossy(&line)),

@@ -15,17 +15,17 @@ use super::API_KEY_PREFIX;
 use super::Access;
 use super::Refusal;
 use super::audit::Event;
-use super::config::Level;
-use super::config::Source;
 use super::rates::Act;
 use super::rates::Counted;
 use super::rates::Party;
 use super::rights;
 use super::rights::Grant;
 use super::rights::Id;
-use super::rights::Right;
 use super::rights::Rule;
 use super::rights::Scope;
+use crate::config::access::Level;
+use crate::config::access::Source;
+use crate::config::rights::Right;
 
 /// See the module.
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@ use axum::http::HeaderMap;
 use axum::http::HeaderName;
 use axum::http::header;
 
-use crate::api::query::Query;
+use crate::parse::query::Query;
 
 /// A browser cannot give a WebSocket headers, but it can offer protocols.
 const PROTOCOL_PREFIX: &[u8] = b"accord.token.";

@@ -6,11 +6,9 @@
 //! ```
 //! A node decides by itself, from its configuration and its copy of the directory.
 
-mod address;
 pub mod audit;
 mod caller;
 mod changes;
-pub mod config;
 pub mod credential;
 pub mod origin;
 mod permit;
@@ -27,19 +25,19 @@ use accord_raft::Node;
 use accord_raft::ReadError;
 use tokio::time::Instant;
 
+use crate::config::access::AccessConfig;
 use crate::config::error::ConfigError;
 use crate::config::error::invalid;
+use crate::config::rights::Right;
 use audit::Audit;
 pub use caller::Caller;
 pub use caller::Identity;
 use changes::Changes;
-use config::AccessConfig;
 pub use permit::Permit;
 use rates::Act;
 use rates::Counted;
 use rates::Party;
 use rates::Rates;
-use rights::Right;
 use rights::Scope;
 use token::TokenError;
 use token::keyring::Keyring;

@@ -6,12 +6,8 @@ use axum::http::HeaderMap;
 use axum::http::header;
 use serde::Serialize;
 
-use crate::config::error::ConfigError;
-use crate::config::error::invalid;
-
-/// `allowed_origins`, as browsers write them.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Origins(Vec<String>);
+use crate::config::origins::Origins;
+use crate::config::origins::normal;
 
 /// What the header `Origin` says of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,22 +22,14 @@ pub enum Origin {
 }
 
 impl Origins {
-    pub fn parse(listed: &[String]) -> Result<Origins, ConfigError> {
-        let origins = listed.iter().map(|text| {
-            let reason = format!(
-                "must be \"*\" or origins such as \"https://chat.example.org\", not {text:?}"
-            );
-            normal(text).ok_or_else(|| invalid("auth.allowed_origins", reason))
-        });
-        origins.collect::<Result<_, _>>().map(Origins)
-    }
-
     pub fn judge(&self, headers: &HeaderMap, has_tls: bool) -> Origin {
         let Some(origin) = headers.get(header::ORIGIN).map(|origin| origin.as_bytes()) else {
             return Origin::Absent;
         };
-        let lists = |origin: &[u8]| self.0.iter().any(|listed| listed.as_bytes() == origin);
-        match (is_same(headers, has_tls) || lists(origin), lists(b"*")) {
+        match (
+            is_same(headers, has_tls) || self.lists(origin),
+            self.lists(b"*"),
+        ) {
             (true, _) => Origin::Trusted,
             (false, true) => Origin::Any,
             (false, false) => Origin::Foreign,
@@ -138,23 +126,6 @@ fn origins_of(scheme: &str, api: &str) -> Vec<String> {
         .iter()
         .filter_map(|host| normal(&format!("{scheme}://{host}:{port}")))
         .collect()
-}
-
-/// People copy an origin from the address bar, with a slash, and browsers leave the usual port out.
-fn normal(text: &str) -> Option<String> {
-    let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
-    if text == "*" {
-        return Some(text);
-    }
-    let (scheme, host) = text.split_once("://")?;
-    let host = match (scheme, host.rsplit_once(':')) {
-        ("http", Some((host, "80"))) | ("https", Some((host, "443"))) => host,
-        _ => host,
-    };
-    let is_host = host
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:[]".contains(&byte));
-    is_host.then(|| format!("{scheme}://{host}"))
 }
 
 #[cfg(test)]

@@ -14,9 +14,9 @@ use super::audit::Event;
 use super::caller::Caller;
 use super::rates::Act;
 use super::rates::Counted;
-use super::rights::Right;
 use super::rights::Scope;
 use super::token::TokenError;
+use crate::config::rights::Right;
 
 /// So long before its token ends a client is told, and so long after it is cut off.
 const WARNING_MS: u64 = 60_000;

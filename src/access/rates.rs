@@ -11,7 +11,7 @@ use accord_raft::lock;
 use accord_raft::names::Username;
 use tokio::time::Instant;
 
-use super::config::RatesSection;
+use crate::config::access::RatesSection;
 
 /// What is allowed in so many seconds may come at once.
 const BURST_SECONDS: u32 = 3;

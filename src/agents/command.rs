@@ -4,12 +4,10 @@
 //! agent of this node or, where there is a built-in agent, one of its own [`WORDS`]. Everything
 //! else that begins with a slash is an ordinary message, as in any chat: `/etc/hosts`, `/shrug`.
 
-use super::config::AgentConfig;
-use super::config::AgentKind;
-use super::config::NAME_CHARS_MAX;
-
-/// What the built-in agent understands; no agent may have such a name.
-pub const WORDS: [&str; 4] = ["help", "summary", "roll", "cancel"];
+use crate::config::agents::AgentConfig;
+use crate::config::agents::AgentKind;
+use crate::config::agents::NAME_CHARS_MAX;
+use crate::config::agents::WORDS;
 
 /// A message split after its first word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +95,7 @@ fn is_near(one: &str, other: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agents::retry::RetryPolicy;
+    use crate::config::agents::RetryPolicy;
     use proptest::prelude::*;
     use std::time::Duration;
 

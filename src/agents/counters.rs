@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::retry::FailureKind;
-use crate::counters::Counter;
+use crate::telemetry::counters::Counter;
 
 /// Upper bounds of the buckets of attempts' times, in seconds: from the built-in agent's
 /// milliseconds to a large model's minutes.

@@ -45,11 +45,11 @@ use super::question::NO_ANSWER;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::retry::Next;
-use super::retry::RetryPolicy;
 use super::runner::About;
 use super::runner::Surroundings;
 use super::slots::JobOrigin;
 use super::slots::Slots;
+use crate::config::agents::RetryPolicy;
 use reach::Missed;
 
 mod reach;

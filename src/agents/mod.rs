@@ -19,7 +19,6 @@
 mod away;
 mod builtin;
 pub mod command;
-pub mod config;
 pub mod counters;
 pub mod delta;
 mod executor;
@@ -30,7 +29,6 @@ mod question;
 mod refusal;
 mod retry;
 mod runner;
-mod secret;
 mod slots;
 mod sse;
 mod webhook;
@@ -45,9 +43,9 @@ pub use executor::Executor;
 pub use retry::FailureKind;
 pub use runner::Agent;
 
-use config::AgentConfig;
+use crate::config::agents::AgentConfig;
+use crate::config::secret::SecretError;
 use http::Client;
-use secret::SecretError;
 
 /// Why an agent cannot be called; a sentence.
 #[derive(Debug, thiserror::Error)]

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use uuid::Uuid;
 
-use super::config::ContextConfig;
+use crate::config::agents::ContextConfig;
 
 /// How the message begins that ends a command without an answer.
 pub const NO_ANSWER: &str = "No answer ";

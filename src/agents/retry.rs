@@ -7,17 +7,10 @@
 use std::time::Duration;
 use std::time::SystemTime;
 
+use crate::config::agents::RetryPolicy;
+
 /// Most of a `Retry-After` that is honoured: a user waits for the answer in a chat.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
-
-/// How often and how soon.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RetryPolicy {
-    pub attempts_max: u32,
-    /// After the first attempt; doubles with each further one.
-    pub backoff: Duration,
-    pub backoff_max: Duration,
-}
 
 /// An attempt that gave no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -20,9 +20,6 @@ use super::Agents;
 use super::builtin;
 use super::builtin::Request;
 use super::command::called;
-use super::config::AgentConfig;
-use super::config::AgentKind;
-use super::config::CONTEXT_MESSAGES_MAX;
 use super::counters::AgentCounters;
 use super::http::Link;
 use super::openai::OpenAi;
@@ -31,8 +28,11 @@ use super::question::Line;
 use super::question::Question;
 use super::retry::Failure;
 use super::retry::FailureKind;
-use super::secret::SecretError;
 use super::webhook::Webhook;
+use crate::config::agents::AgentConfig;
+use crate::config::agents::AgentKind;
+use crate::config::agents::CONTEXT_MESSAGES_MAX;
+use crate::config::secret::SecretError;
 
 /// What the built-in agent may take: it waits for nobody but the channel itself.
 const BUILTIN_MAX: Duration = Duration::from_secs(10);

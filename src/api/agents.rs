@@ -7,8 +7,8 @@ use axum::response::Response;
 use serde::Serialize;
 
 use super::json_of;
-use crate::agents::command::WORDS;
-use crate::app::App;
+use crate::config::agents::WORDS;
+use crate::ops::app::App;
 
 /// Nothing of where an agent is or of its secrets.
 #[derive(Debug, Serialize)]

@@ -16,16 +16,16 @@ use uuid::Uuid;
 
 use super::extract;
 use super::extract::Json;
-use super::extract::ServerId;
-use super::guard::Listed;
 use super::json_of;
+use super::paging::Listed;
 use super::paging::PageQuery;
-use super::problem::Problem;
-use super::problem::Repeat;
-use super::problem::Subject;
 use crate::access::audit::Made;
-use crate::app::App;
 use crate::delivery::encode::write_json;
+use crate::ops::app::App;
+use crate::protocol::path::ServerId;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Repeat;
+use crate::protocol::problem::Subject;
 
 #[derive(Debug, Deserialize)]
 pub struct Create {

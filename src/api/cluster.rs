@@ -11,12 +11,12 @@ use axum::response::Response;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::extract::ChannelId;
 use super::json_of;
-use super::problem::Problem;
-use super::problem::Subject;
-use super::query::Query;
-use crate::app::App;
+use crate::ops::app::App;
+use crate::parse::query::Query;
+use crate::protocol::path::ChannelId;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 #[derive(Debug, Serialize)]
 struct Overview<'a> {

@@ -36,27 +36,27 @@ use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
-use super::era;
 use super::extract;
-use super::extract::ChannelIds;
-use super::problem::Kind;
-use super::problem::Problem;
-use super::problem::Subject;
-use super::query::Query;
 use crate::access::Caller;
 use crate::access::Permit;
-use crate::access::rights::Right;
 use crate::access::rights::Scope;
-use crate::app::App;
-use crate::app::Phase;
+use crate::config::rights::Right;
 use crate::delivery::CatchUp;
 use crate::delivery::Reading;
 use crate::delivery::Subscription;
 use crate::delivery::follow;
-use crate::listen::Client;
-use crate::listen::Listening;
-use crate::socket;
-use crate::socket::frames;
+use crate::net::stall::Client;
+use crate::net::stall::Listening;
+use crate::ops::app::App;
+use crate::ops::app::Phase;
+use crate::ops::subscribe::subscribe;
+use crate::parse::query::Query;
+use crate::protocol::era;
+use crate::protocol::frames;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 /// Most event streams on this node: half of the connections that may be open besides sockets.
 pub const EVENT_STREAMS_MAX: usize = 2_048;
@@ -92,8 +92,7 @@ pub async fn stream(
         let detail = "This node has as many event streams as it may. Try another node.";
         Problem::new(Kind::Overloaded, detail)
     })?;
-    let (mut subscription, head) =
-        socket::subscribe(&app, &channel, after, query.text("era")?).await?;
+    let (mut subscription, head) = subscribe(&app, &channel, after, query.text("era")?).await?;
     let era = app.node.era(&channel);
     let mut out = Out::default();
     let hello = frames::hello(head, era, app.node.id(), Uuid::now_v7());

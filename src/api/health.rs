@@ -6,9 +6,9 @@ use axum::extract::State;
 use axum::response::Response;
 
 use super::json;
-use super::problem::Kind;
-use super::problem::Problem;
-use crate::app::App;
+use crate::ops::app::App;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
 
 /// The process answers. Nothing else is asked: restarting a node because its peers are away would
 /// not help.

@@ -15,19 +15,19 @@ use axum::response::Response;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::extract::ChannelIds;
-use super::extract::JobIds;
 use super::json_of;
 use super::paging::PageQuery;
-use super::problem::Kind;
-use super::problem::Problem;
-use super::problem::Subject;
-use super::query::Query;
-use super::query::QueryError;
 use crate::access::Caller;
-use crate::access::rights::Right;
 use crate::access::rights::Scope;
-use crate::app::App;
+use crate::config::rights::Right;
+use crate::ops::app::App;
+use crate::parse::query::Query;
+use crate::parse::query::QueryError;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::path::JobIds;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 #[derive(Debug, Serialize)]
 struct View<'a> {

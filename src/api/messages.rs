@@ -24,25 +24,25 @@ use uuid::Uuid;
 
 use super::conditions;
 use super::conditions::Heads;
-use super::era;
 use super::extract;
-use super::extract::ChannelIds;
 use super::extract::Json;
 use super::json;
 use super::link_next;
-use super::problem::Problem;
-use super::problem::Repeat;
-use super::problem::Subject;
-use super::query::Query;
-use super::query::QueryError;
 use super::scheduled;
 use crate::access::Caller;
 use crate::access::rates::Act;
 use crate::access::rights::Scope;
-use crate::app::App;
 use crate::delivery::encode;
 use crate::delivery::encode::MessageView;
+use crate::ops::app::App;
 use crate::parse::parse_id;
+use crate::parse::query::Query;
+use crate::parse::query::QueryError;
+use crate::protocol::era;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Repeat;
+use crate::protocol::problem::Subject;
 
 /// Messages on a page without `limit`.
 const LIMIT_DEFAULT: usize = 50;

@@ -18,9 +18,9 @@ use crate::access::audit::REFUSALS;
 use crate::agents::FailureKind;
 use crate::agents::counters::AgentCounters;
 use crate::agents::counters::SECONDS_BOUNDS;
-use crate::app::App;
-use crate::counters::Counter;
-use crate::logging;
+use crate::ops::app::App;
+use crate::telemetry::counters::Counter;
+use crate::telemetry::logging;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 

@@ -3,91 +3,33 @@
 //! Any node answers any request; forwarding happens below, in the store. Everything that is not a
 //! success is a [`problem::Problem`].
 
-mod agents;
-mod browsers;
-mod channels;
-mod cluster;
+pub mod agents;
+pub mod channels;
+pub mod cluster;
 mod conditions;
-pub mod era;
-mod events;
+pub mod events;
 pub mod extract;
-mod guard;
-mod health;
-mod jobs;
-mod memory;
-mod messages;
-mod metrics;
-mod paging;
-mod presence;
-pub mod problem;
+pub mod health;
+pub mod jobs;
+pub mod messages;
+pub mod metrics;
+pub mod paging;
+pub mod presence;
 mod process_metrics;
-pub mod query;
-mod routes;
-mod rules;
-mod scheduled;
-mod servers;
-mod web;
+pub mod rules;
+pub mod scheduled;
+pub mod servers;
+pub mod web;
 
-use std::sync::Arc;
-
-use axum::Router;
 use axum::body::Body;
-use axum::extract::Request;
-use axum::extract::State;
 use axum::http::HeaderValue;
 use axum::http::header;
-use axum::middleware;
-use axum::middleware::Next;
-use axum::response::IntoResponse;
 use axum::response::Response;
 
-use crate::app::App;
 pub use events::EVENT_STREAMS_MAX;
-use problem::Kind;
-use problem::Problem;
 
-/// All paths of the node.
-pub fn router(app: Arc<App>) -> Router {
-    routes::all(&app)
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(method_not_allowed)
-        .layer(middleware::from_fn_with_state(app.clone(), finish))
-        .layer(middleware::from_fn_with_state(app.clone(), browsers::mind))
-        .with_state(app)
-}
-
-async fn root() -> Response {
+pub async fn root() -> Response {
     json(b"{\"api\":true}".to_vec())
-}
-
-async fn unknown_path() -> Problem {
-    Problem::new(Kind::UnknownPath, "There is nothing at this path.")
-}
-
-/// The router adds `Allow`.
-async fn method_not_allowed() -> Problem {
-    Problem::new(
-        Kind::MethodNotAllowed,
-        "This path exists, but not for this method; see the header Allow.",
-    )
-}
-
-/// What every answer has in common: it is counted, and says what is wrong with the cluster if that is why it
-/// is an error.
-async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    let uri = request.uri().clone();
-    let mut response = next.run(request).await;
-    if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-        let problem = problem.explained(&app.node, extract::channel_in(uri.path()));
-        app.counters.http_answered(problem.status().as_u16());
-        let is_final = problem.is_refusal() && !problem.passes();
-        return match events::is_stream(uri.path()) && !is_final {
-            true => events::later(&problem),
-            false => problem.into_response(),
-        };
-    }
-    app.counters.http_answered(response.status().as_u16());
-    response
 }
 
 /// An answer of JSON that is encoded already. It ends its line, for those who read it at a prompt.

@@ -3,6 +3,7 @@
 //!
 //! Invariant: of a list as a whole no more than a page is in memory at a time, however long it is.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -19,8 +20,9 @@ use super::json;
 use super::json_body;
 use super::json_of;
 use super::link_next;
-use super::query::Query;
-use super::query::QueryError;
+use crate::access::rights::Id;
+use crate::parse::query::Query;
+use crate::parse::query::QueryError;
 
 /// Most items on a page, and as many as there are without `limit`.
 pub const ITEMS_MAX: usize = 1_000;
@@ -136,6 +138,10 @@ fn write_items<T>(out: &mut Vec<u8>, items: &[T], write: fn(&mut Vec<u8>, &T)) {
         write(out, item);
     }
 }
+
+/// The ids that a caller's list holds; `None` for all.
+#[derive(Clone, Debug)]
+pub struct Listed(pub Option<Arc<BTreeSet<Id>>>);
 
 #[cfg(test)]
 mod tests {

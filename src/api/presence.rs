@@ -6,11 +6,11 @@ use accord_raft::GroupId;
 use axum::extract::State;
 use axum::response::Response;
 
-use super::extract::ChannelIds;
 use super::json_of;
-use super::problem::Problem;
-use super::problem::Subject;
-use crate::app::App;
+use crate::ops::app::App;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 pub async fn show(State(app): State<Arc<App>>, ids: ChannelIds) -> Result<Response, Problem> {
     let channel = app.node.channel(ids.server, ids.channel).await;

@@ -18,18 +18,18 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::extract::Json;
-use super::extract::User;
 use super::json_of;
 use super::link_next;
 use super::paging::ITEMS_MAX;
-use super::problem::Problem;
-use super::problem::Subject;
-use super::query::Query;
 use crate::access::audit::Made;
-use crate::access::rights::Right;
-use crate::access::rights::Rights;
 use crate::access::rights::Scope;
-use crate::app::App;
+use crate::config::rights::Right;
+use crate::config::rights::Rights;
+use crate::ops::app::App;
+use crate::parse::query::Query;
+use crate::protocol::path::User;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 #[derive(Debug, Deserialize)]
 pub struct Granted {

@@ -20,23 +20,23 @@ use axum::response::Response;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::extract::ChannelIds;
-use super::extract::ScheduledIds;
 use super::json_of;
 use super::link_next;
 use super::paging::ITEMS_MAX;
-use super::problem::Kind;
-use super::problem::Problem;
-use super::problem::Repeat;
-use super::problem::Subject;
-use super::query::Query;
-use super::query::QueryError;
 use crate::access::Caller;
 use crate::access::Identity;
-use crate::access::rights::Right;
 use crate::access::rights::Scope;
-use crate::app::App;
+use crate::config::rights::Right;
+use crate::ops::app::App;
 use crate::parse::parse_id;
+use crate::parse::query::Query;
+use crate::parse::query::QueryError;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::path::ScheduledIds;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Repeat;
+use crate::protocol::problem::Subject;
 
 /// How far ahead a message may be scheduled: a year and some, so that whatever comes once a year can be
 /// put down a little before it does.

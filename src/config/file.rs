@@ -12,6 +12,13 @@ use super::MEMORY_BYTES_MIN;
 use super::NODES_MAX;
 use super::REPLICATION_MAX;
 use super::WORKER_THREADS_MAX;
+use super::access::AccessConfig;
+use super::access::ApiKeySection;
+use super::access::AuditSection;
+use super::access::Auth;
+use super::access::RatesSection;
+use super::agents::AgentSection;
+use super::agents::check_agents;
 use super::error::ConfigError;
 use super::error::Location;
 use super::error::invalid;
@@ -22,15 +29,8 @@ use super::node::is_everywhere;
 use super::path;
 use super::path::CONFIG_DIR;
 use super::path::NODE;
+use super::tls::TlsConfig;
 use super::web::WebSection;
-use crate::access::config::AccessConfig;
-use crate::access::config::ApiKeySection;
-use crate::access::config::AuditSection;
-use crate::access::config::Auth;
-use crate::access::config::RatesSection;
-use crate::agents::config::AgentSection;
-use crate::agents::config::check_agents;
-use crate::tls::config::TlsConfig;
 
 /// The file as a whole. Defaults are the values that a section has when nothing sets them.
 #[derive(Debug, Deserialize)]

@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 
 use super::Subscription;
 use super::encode;
-use crate::counters::Counters;
+use crate::telemetry::counters::Counters;
 
 /// Messages read from storage at a time.
 const MESSAGES_MAX: u8 = 128;

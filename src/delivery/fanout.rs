@@ -249,7 +249,7 @@ mod tests {
         let tail = Arc::clone(sockets[0].0.tail());
         assert_eq!(lock(&tail.fanout().state).shards.len(), 2);
         let frames = vec![Bytes::from(vec![b'x'; 1_000]); 100];
-        let expected = crate::socket::wire::bytes_of(&frames);
+        let expected = crate::delivery::websocket::bytes_of(&frames);
         tail.push(1, frames);
         hub.announce(CHANNEL);
         for (subscription, client) in &mut sockets {

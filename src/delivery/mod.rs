@@ -21,6 +21,7 @@ mod ring;
 mod streams;
 mod subscription;
 mod tail;
+pub mod websocket;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -51,9 +52,9 @@ pub use ring::Reading;
 pub use subscription::Subscription;
 
 use crate::agents::delta::Delta;
-use crate::counters::Counters;
 use crate::presence::Notice;
 use crate::presence::Presence;
+use crate::telemetry::counters::Counters;
 use streams::Streams;
 use tail::Tail;
 

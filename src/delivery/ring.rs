@@ -13,7 +13,7 @@ use accord_raft::Kept;
 use accord_raft::Pool;
 use bytes::Bytes;
 
-use crate::socket::wire::FLUSH_BYTES_MAX;
+use super::websocket::FLUSH_BYTES_MAX;
 
 /// Most messages kept: what a reader that is a little slow still finds without asking storage.
 pub const RING_MESSAGES_MAX: usize = 1_024;

@@ -29,9 +29,9 @@ use super::lock;
 use super::outlet::News;
 use super::ring::Reading;
 use super::ring::Ring;
-use crate::counters::Counters;
-use crate::socket::wire;
-use crate::socket::wire::FLUSH_BYTES_MAX;
+use super::websocket;
+use super::websocket::FLUSH_BYTES_MAX;
+use crate::telemetry::counters::Counters;
 
 /// Ephemeral events kept for connections that are about to take them. A slower one misses
 /// some, which is what ephemeral means.
@@ -250,7 +250,7 @@ impl News for Fresh<'_> {
                 .read(cursor, framing, FLUSH_BYTES_MAX, &mut frames)
             {
                 Reading::CaughtUp => Some((Bytes::new(), cursor)),
-                Reading::Advanced(upto) => Some((wire::bytes_of(&frames), upto)),
+                Reading::Advanced(upto) => Some((websocket::bytes_of(&frames), upto)),
                 Reading::Behind => None,
             };
         }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::close::Close;
-use super::request::Parsed;
 use super::sender::Sender;
-use crate::api::problem::Problem;
-use crate::app::App;
 use crate::delivery::Outlet;
 use crate::delivery::encode::Framing;
+use crate::ops::app::App;
+use crate::protocol::close::Close;
+use crate::protocol::problem::Problem;
+use crate::protocol::request::Parsed;
 
 /// Frames for the next flush.
 pub type Out = Vec<Bytes>;

@@ -5,16 +5,14 @@
 //! node ends, or with a code that says what cannot go on.
 
 mod channels;
-pub mod close;
-pub mod frames;
 mod intake;
 mod liveness;
 mod multiplex;
-pub mod request;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 mod sender;
 mod session;
 mod single;
-mod subscribe;
 mod unacked;
 pub mod upgrade;
 pub mod wire;
@@ -34,27 +32,27 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-pub use subscribe::subscribe;
-
 use crate::access::Caller;
 use crate::access::Permit;
-use crate::access::rights::Right;
 use crate::access::rights::Scope;
-use crate::api::era;
-use crate::api::extract::ChannelIds;
-use crate::api::problem::Problem;
-use crate::api::problem::Subject;
-use crate::api::query::Query;
-use crate::app::App;
-use crate::app::Phase;
-use crate::app::Slot;
-use crate::app::Slots;
+use crate::config::rights::Right;
 use crate::delivery::Connection;
 use crate::delivery::Outlet;
-use crate::listen::Accepted;
-use crate::tls::Stream;
+use crate::net::Accepted;
+use crate::net::tls::Stream;
+use crate::ops::app::App;
+use crate::ops::app::Phase;
+use crate::ops::app::Slot;
+use crate::ops::app::Slots;
+use crate::ops::subscribe::subscribe;
+use crate::parse::query::Query;
+use crate::protocol::close::Close;
+use crate::protocol::era;
+use crate::protocol::frames;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 use channels::Channels;
-use close::Close;
 use multiplex::Multiplex;
 use sender::Sender;
 use session::Session;

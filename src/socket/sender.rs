@@ -12,19 +12,19 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::frames;
 use super::unacked::Receipt;
 use super::unacked::Sent;
 use crate::access::Permit;
 use crate::access::Refusal;
 use crate::access::rates::Act;
 use crate::access::rates::Bucket;
-use crate::access::rights::Right;
 use crate::access::rights::Scope;
-use crate::api::problem::Problem;
-use crate::app::App;
+use crate::config::rights::Right;
 use crate::delivery::Subscription;
 use crate::delivery::encode::MessageView;
+use crate::ops::app::App;
+use crate::protocol::frames;
+use crate::protocol::problem::Problem;
 
 /// Typing events a second of one socket that are passed on.
 const TYPING_PER_SECOND_MAX: u32 = 10;

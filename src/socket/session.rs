@@ -25,21 +25,21 @@ use tokio::time::Instant;
 
 use super::channels::Channels;
 use super::channels::Out;
-use super::close::Close;
-use super::frames;
 use super::liveness::Check;
 use super::liveness::Liveness;
-use super::request::FrameError;
-use super::request::Request;
 use super::sender::Sender;
-use super::wire::FLUSH_BYTES_MAX;
 use super::wire::Fault;
 use super::wire::Incoming;
 use super::wire::Wire;
-use crate::app::OpenGuard;
-use crate::app::Phase;
-use crate::app::Slot;
 use crate::delivery::encode::Framing;
+use crate::delivery::websocket::FLUSH_BYTES_MAX;
+use crate::ops::app::OpenGuard;
+use crate::ops::app::Phase;
+use crate::ops::app::Slot;
+use crate::protocol::close::Close;
+use crate::protocol::frames;
+use crate::protocol::request::FrameError;
+use crate::protocol::request::Request;
 
 /// How long a flush may take before the client counts as not reading: about a kilobyte a second is put up with.
 const FLUSH_MAX: Duration = Duration::from_secs(30);

@@ -14,24 +14,24 @@ use uuid::Uuid;
 
 use super::channels::Channels;
 use super::channels::Out;
-use super::close::Close;
-use super::request;
-use super::request::FrameError;
-use super::request::Parsed;
-use super::request::Request;
 use super::sender::Sender;
 use super::sender::Target;
 use super::unacked::Receipt;
 use super::unacked::Unacked;
-use super::wire::FLUSH_BYTES_MAX;
-use crate::api::problem::Problem;
-use crate::app::App;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
 use crate::delivery::Reading;
 use crate::delivery::Subscription;
 use crate::delivery::encode::Framing;
 use crate::delivery::follow;
+use crate::delivery::websocket::FLUSH_BYTES_MAX;
+use crate::ops::app::App;
+use crate::protocol::close::Close;
+use crate::protocol::problem::Problem;
+use crate::protocol::request;
+use crate::protocol::request::FrameError;
+use crate::protocol::request::Parsed;
+use crate::protocol::request::Request;
 
 /// See the module.
 pub struct Single {
@@ -155,7 +155,7 @@ impl Channels for Single {
                     follow(subscription, &page?).map_err(|gap| Problem::from(gap).close())?;
                 sender.app.counters.messages_out.add(frames.len() as u64);
                 #[cfg(feature = "planted-bugs")]
-                let frames = crate::planted::shifted(frames);
+                let frames = crate::socket::planted::shifted(frames);
                 out.extend(frames);
             }
             (Change::Page(_), None) | (Change::News, _) => {}

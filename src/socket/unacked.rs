@@ -15,8 +15,8 @@ use accord_raft::WriteError;
 use accord_raft::names::MessageBody;
 use uuid::Uuid;
 
-use crate::api::problem::Problem;
-use crate::api::problem::Repeat;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Repeat;
 
 /// The queue; `P` is what the store answers through.
 #[derive(Debug)]

@@ -1,5 +1,7 @@
 //! From a request to a WebSocket: what the headers must say, and the answer 101.
 
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::HeaderMap;
@@ -30,8 +32,6 @@ pub enum UpgradeError {
     Malformed(&'static str),
     #[error("This node has as many sockets as it may. Try again, best on another node.")]
     TooManySockets,
-    #[error("The parameter \"after\" is {after}, beyond the channel's head, which is {head}.")]
-    AfterHead { after: u64, head: u64 },
 }
 
 /// A request that may become a socket.
@@ -102,6 +102,19 @@ fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
         .any(|listed| listed.trim().eq_ignore_ascii_case(word))
 }
 
+impl From<UpgradeError> for Problem {
+    fn from(error: UpgradeError) -> Problem {
+        let detail = error.to_string();
+        match error {
+            UpgradeError::NotAsked | UpgradeError::Version => {
+                Problem::new(Kind::UpgradeRequired, detail)
+            }
+            UpgradeError::Malformed(_) => Problem::bad_request(detail),
+            UpgradeError::TooManySockets => Problem::new(Kind::Overloaded, detail),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,5 +166,11 @@ mod tests {
         assert_eq!(unversioned, Err(UpgradeError::Version));
         let old = request(|request| *request.version_mut() = Version::HTTP_10);
         assert_eq!(old, Err(UpgradeError::NotAsked));
+    }
+
+    #[test]
+    fn statuses() {
+        assert_eq!(Problem::from(UpgradeError::NotAsked).status(), 426);
+        assert_eq!(Problem::from(UpgradeError::TooManySockets).status(), 503);
     }
 }

@@ -28,24 +28,20 @@ use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
-use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::Utf8Bytes;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
-use super::close::Close;
 use super::intake::Intake;
+use crate::delivery::websocket::FLUSH_BYTES_MAX;
+use crate::delivery::websocket::bytes_of;
+use crate::delivery::websocket::text;
+use crate::protocol::close::Close;
 
-/// Bytes of frames that are gathered for one flush, if one frame alone is not larger.
-pub const FLUSH_BYTES_MAX: usize = 32 << 10;
 /// Bytes read at a time. Each idle socket keeps a buffer of this size, and it is zeroed before each read.
 const READ_BUFFER_BYTES: u16 = 2 << 10;
 /// Bytes of frames gathered before they are written without being flushed: above what a session
 /// hands over at once, so that one hand-over is one write.
 const WRITE_BUFFER_BYTES: usize = 2 * FLUSH_BYTES_MAX;
-/// What a server's frame has besides its payload (RFC 6455, section 5.2).
-const HEADER_BYTES_MAX: usize = 10;
 /// How long closing may take, the client's part included.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// Bytes that are read at a time while closing.
@@ -203,26 +199,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     }
 }
 
-/// Text frames as they go over a connection, for a task that writes them past its [`Wire`].
-pub fn bytes_of(frames: &[Bytes]) -> Bytes {
-    let mut out = Vec::with_capacity(
-        frames
-            .iter()
-            .map(|frame| HEADER_BYTES_MAX + frame.len())
-            .sum(),
-    );
-    for frame in frames {
-        text(frame).format(&mut out).expect("a Vec takes any of it");
-    }
-    out.into()
-}
-
-/// The bytes are known to be UTF-8: they are JSON that was encoded here, or checked when another node sent
-/// them. Saying so as a raw frame saves checking them per socket.
-fn text(frame: &Bytes) -> Frame {
-    Frame::message(frame.clone(), OpCode::Data(Data::Text), true)
-}
-
 fn fault(error: Error) -> Fault {
     match error {
         Error::Utf8(_) => Fault::NotUtf8,
@@ -230,6 +206,19 @@ fn fault(error: Error) -> Fault {
         Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => Fault::Gone,
         Error::Protocol(_) => Fault::Protocol,
         _ => Fault::Gone,
+    }
+}
+
+impl From<Fault> for Option<Close> {
+    /// How a socket ends after what came, or did not come, from its client. `None`: there is nobody
+    /// left to tell.
+    fn from(fault: Fault) -> Option<Close> {
+        match fault {
+            Fault::Gone => None,
+            Fault::Protocol => Some(Close::PROTOCOL),
+            Fault::NotUtf8 => Some(Close::NOT_UTF8),
+            Fault::TooBig => Some(Close::TOO_BIG),
+        }
     }
 }
 

@@ -6,10 +6,7 @@
 // Tests may unwrap: a panic is how they fail.
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code, reason = "the rest of it serves the node")]
-#[path = "../../src/delivery/encode.rs"]
-mod encode;
-
+use accord::hot_path;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
 use accord_raft::machine::Text;
@@ -47,7 +44,7 @@ fn allocations_of_the_frames_of_6400_messages_in_batches_of_64() {
     for batch in 0..BATCHES {
         let committed = committed(batch * MESSAGES + 1);
         let mut frames = Vec::new();
-        counted += measure(|| frames = encode::frames(&committed)).count_total;
+        counted += measure(|| frames = hot_path::frames(&committed)).count_total;
         assert_eq!(frames.len() as u64, MESSAGES);
     }
     assert_eq!(counted, EXPECTED, "if it is what was meant, write it down");

@@ -42,7 +42,7 @@ def source(pattern):
 
 def routes():
     """What each route of the router needs, by method and path."""
-    text = source("src/api/routes.rs")
+    text = source("src/server/routes.rs")
     found = re.findall(r'\.add\(Method::(\w+), "([^"]+)", Need::(\w+)', text)
     assert len(found) == text.count(".add("), "a route is written in a form that this test cannot read"
     return {(method, path.replace("{*", "{")): need for method, path, need in found}

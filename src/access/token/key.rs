@@ -5,7 +5,6 @@ use ring::signature;
 use ring::signature::RsaPublicKeyComponents;
 use ring::signature::UnparsedPublicKey;
 use serde::Deserialize;
-use serde::Serialize;
 use serde_json::Value;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::SubjectPublicKeyInfoDer;
@@ -13,37 +12,14 @@ use tokio_rustls::rustls::pki_types::alg_id;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::server::ParsedCertificate;
 
+use crate::config::algorithm::Algorithm;
+
 /// Most keys of a set: a token without `kid` is tried with each of them.
 const KEYS_MAX: usize = 32;
 /// The sizes of a modulus that are verified: 2,048 to 8,192 bits.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
-/// By their names in RFC 7518 and 8037.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Algorithm {
-    EdDSA,
-    ES256,
-    ES384,
-    RS256,
-    RS384,
-    RS512,
-    PS256,
-    PS384,
-    PS512,
-    HS256,
-    HS384,
-    HS512,
-}
-
 impl Algorithm {
-    /// Where the configuration names none, as far as it has keys for them.
-    pub const USUAL: [Algorithm; 4] = [Self::EdDSA, Self::ES256, Self::RS256, Self::HS256];
-
-    /// Whether signer and verifier share a secret.
-    pub fn is_shared(self) -> bool {
-        matches!(self, Self::HS256 | Self::HS384 | Self::HS512)
-    }
-
     pub(super) fn keyed(self, secret: &[u8]) -> Option<hmac::Key> {
         let hash = match self {
             Self::HS256 => hmac::HMAC_SHA256,

@@ -16,14 +16,14 @@ use super::Claims;
 use super::TokenError;
 use super::key::Key;
 use super::verify;
-use crate::access::config::AccessConfig;
-use crate::access::config::Auth;
+use crate::config::access::AccessConfig;
+use crate::config::access::Auth;
+use crate::config::endpoint::Endpoint;
 use crate::config::error::ConfigError;
 use crate::config::error::invalid;
 use crate::config::key_file::read_key_file;
-use crate::counters::Counter;
-use crate::outbound::Connector;
-use crate::outbound::Endpoint;
+use crate::net::outbound::Connector;
+use crate::telemetry::counters::Counter;
 
 /// As long as the output of SHA-256 (RFC 7518, section 3.2).
 pub const SECRET_BYTES_MIN: usize = 32;

@@ -16,11 +16,11 @@ use serde_json::Map;
 use serde_json::Value;
 use serde_json::json;
 
-use super::config::Auth;
 use super::rights::Grant;
-use super::rights::Right;
+use crate::config::access::Auth;
+use crate::config::algorithm::Algorithm;
+use crate::config::rights::Right;
 use crate::parse::parse_id;
-pub use key::Algorithm;
 use key::Key;
 
 /// Half of a request's head, and what proxies let pass in one header: some fifty channels named one by one.

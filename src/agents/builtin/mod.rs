@@ -10,14 +10,14 @@ mod summary;
 use std::fmt::Write as _;
 
 use super::command;
-use super::config::AgentConfig;
 use super::question::Line;
 use super::question::Question;
+use crate::config::agents::AgentConfig;
 use roll::Dice;
 
 /// Messages of a summary that names no number, and the most of one that does.
 const SUMMARY_DEFAULT: usize = 50;
-const SUMMARY_MAX: usize = super::config::CONTEXT_MESSAGES_MAX;
+const SUMMARY_MAX: usize = crate::config::agents::CONTEXT_MESSAGES_MAX;
 /// Most bytes of messages that a summary looks at: all of its work is in proportion to them, and at
 /// least one message fits, since none may be longer.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
@@ -85,7 +85,7 @@ pub fn help(agents: &[AgentConfig]) -> String {
          /cancel: ends all commands of yours that still wait for an answer; as a reply, that one",
     );
     for agent in agents {
-        if agent.kind == super::config::AgentKind::Builtin {
+        if agent.kind == crate::config::agents::AgentKind::Builtin {
             continue;
         }
         write!(text, "\n/{} …: {}", agent.name, agent.description)

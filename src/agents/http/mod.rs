@@ -22,19 +22,19 @@ use hyper::http::HeaderValue;
 use hyper::http::header;
 use tokio::time::Instant;
 
-use super::config::Timeouts;
 use super::refusal;
 use super::refusal::Refusal;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::retry::retry_after;
 use super::retry::retry_after_ms;
-use crate::outbound::ConnectError;
-use crate::outbound::Connection;
-use crate::outbound::Connector;
-use crate::outbound::Endpoint;
-pub use crate::outbound::Link;
-use crate::outbound::USER_AGENT;
+use crate::config::agents::Timeouts;
+use crate::config::endpoint::Endpoint;
+use crate::net::outbound::ConnectError;
+use crate::net::outbound::Connection;
+use crate::net::outbound::Connector;
+pub use crate::net::outbound::Link;
+use crate::net::outbound::USER_AGENT;
 
 #[cfg(test)]
 mod tests;

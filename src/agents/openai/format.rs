@@ -7,12 +7,12 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::dialect::Dialect;
-use crate::agents::config::OpenAiConfig;
 use crate::agents::question::Line;
 use crate::agents::question::Question;
 use crate::agents::question::conversation;
 use crate::agents::question::fitting;
 use crate::agents::question::tokens_of;
+use crate::config::agents::OpenAiConfig;
 
 #[derive(Debug, Serialize)]
 struct Request<'a> {
@@ -101,12 +101,12 @@ fn spoken(line: &Line) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agents::config::ContextConfig;
-    use crate::agents::config::Timeouts;
     use crate::agents::question::testing::answer;
     use crate::agents::question::testing::line;
     use crate::agents::question::testing::question;
-    use crate::outbound::Endpoint;
+    use crate::config::agents::ContextConfig;
+    use crate::config::agents::Timeouts;
+    use crate::config::endpoint::Endpoint;
     use proptest::prelude::*;
     use serde_json::Value;
     use std::time::Duration;

@@ -17,7 +17,6 @@ use hyper::http::HeaderValue;
 use hyper::http::header;
 use tokio::time::Instant;
 
-use super::config::OpenAiConfig;
 use super::http::Client;
 use super::http::Link;
 use super::http::StreamingResponse;
@@ -26,7 +25,8 @@ use super::question::Question;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::idempotency;
-use super::secret::Secret;
+use crate::config::agents::OpenAiConfig;
+use crate::config::secret::Secret;
 use answer::End;
 use dialect::Dialect;
 use reading::Reading;

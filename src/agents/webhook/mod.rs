@@ -17,7 +17,6 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::command;
-use super::config::WebhookConfig;
 use super::http::Client;
 use super::http::Link;
 use super::http::now;
@@ -29,7 +28,8 @@ use super::question::tokens_of;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::idempotency;
-use super::secret::Secret;
+use crate::config::agents::WebhookConfig;
+use crate::config::secret::Secret;
 
 /// Most bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
@@ -190,12 +190,12 @@ fn reply(body: &[u8], media: Media) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agents::config::ContextConfig;
-    use crate::agents::config::Timeouts;
     use crate::agents::question::testing::line;
     use crate::agents::question::testing::question;
-    use crate::agents::secret::SecretSource;
-    use crate::outbound::Endpoint;
+    use crate::config::agents::ContextConfig;
+    use crate::config::agents::Timeouts;
+    use crate::config::endpoint::Endpoint;
+    use crate::config::secret::SecretSource;
     use std::time::Duration;
 
     #[test]

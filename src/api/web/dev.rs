@@ -12,12 +12,12 @@ use axum::response::IntoResponse as _;
 
 use super::Answer;
 use crate::access::origin;
-use crate::api::problem::Kind;
-use crate::api::problem::Problem;
-use crate::app::App;
 use crate::config::supervisor::Order;
 use crate::config::supervisor::Supervisor;
 use crate::config::supervisor::running_min;
+use crate::ops::app::App;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
 
 type NodeInPath = Result<Path<u64>, PathRejection>;
 

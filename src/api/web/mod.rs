@@ -15,9 +15,9 @@ use axum::http::Uri;
 use axum::http::header;
 use axum::response::Response;
 
-use crate::api::problem::Kind;
-use crate::api::problem::Problem;
-use crate::app::App;
+use crate::ops::app::App;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
 use files::File;
 
 /// No inline script or style, and no text becomes markup but the templates of lit-html.

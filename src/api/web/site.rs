@@ -10,13 +10,13 @@ use serde::Serialize;
 use super::Answer;
 use super::dev;
 use super::switched_off;
-use crate::access::config::Level;
-use crate::access::config::Source;
 use crate::access::credential;
 use crate::access::origin::Sibling;
 use crate::api::json_of;
-use crate::app::App;
-use crate::listen::Remote;
+use crate::config::access::Level;
+use crate::config::access::Source;
+use crate::net::Remote;
+use crate::ops::app::App;
 
 #[derive(Debug, Serialize)]
 struct Site<'a> {

@@ -15,9 +15,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 use super::behind::Behind;
-use crate::api::problem::Problem;
-use crate::api::problem::Subject;
-use crate::app::App;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
 use crate::delivery::Reading;
@@ -25,13 +22,16 @@ use crate::delivery::Subscription;
 use crate::delivery::encode::Framing;
 use crate::delivery::encode::named;
 use crate::delivery::follow;
+use crate::delivery::websocket::FLUSH_BYTES_MAX;
+use crate::ops::app::App;
 use crate::presence::Notice;
+use crate::protocol::frames;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 use crate::socket::channels::Out;
-use crate::socket::frames;
 use crate::socket::sender::Sender;
 use crate::socket::sender::Target;
 use crate::socket::sender::scope_of;
-use crate::socket::wire::FLUSH_BYTES_MAX;
 
 pub type Page = Result<Vec<Message>, ReadError>;
 

@@ -26,17 +26,17 @@ use crate::access::Caller;
 use crate::access::Refusal;
 use crate::access::rates::Act;
 use crate::access::rates::Counted;
-use crate::access::rights::Right;
 use crate::access::rights::Scope;
-use crate::api::problem::Kind;
-use crate::api::problem::Problem;
-use crate::api::problem::Subject;
-use crate::app::App;
+use crate::config::rights::Right;
 use crate::delivery::Subscription;
-use crate::socket::request::Parsed;
-use crate::socket::request::Request;
+use crate::ops::app::App;
+use crate::ops::subscribe::subscribe;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
+use crate::protocol::request::Parsed;
+use crate::protocol::request::Request;
 use crate::socket::sender::Sender;
-use crate::socket::subscribe::subscribe;
 
 /// Joins of all sockets that ask other nodes at once. Each takes some kilobytes meanwhile, and one that waits far less.
 static RUNNING: Semaphore = Semaphore::const_new(1_024);

@@ -38,7 +38,7 @@ fn no_route_answers_without_its_right() {
         let elsewhere = it.user(1, &format!("ada --allow manage --server {NOBODY}"));
         let banned = it.user(1, "eve --allow manage");
         it.rule("PUT", "/api/bans/eve", &[]).await;
-        let routes: Vec<_> = include_str!("../../../src/api/routes.rs")
+        let routes: Vec<_> = include_str!("../../../src/server/routes.rs")
             .split(".add(Method::")
             .skip(1)
             .collect();

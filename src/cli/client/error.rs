@@ -1,0 +1,124 @@
+//! Why a command failed, and the exit code for it (docs/command-line.md).
+
+use std::io;
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::cli::probe::TOKEN_VARIABLE;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// An argument or a file cannot be used.
+    #[error("{0}")]
+    Input(String),
+    #[error("{0}")]
+    NotFound(String),
+    /// No connection was made, so nothing was sent.
+    #[error("{0}")]
+    Unreachable(String),
+    /// No answer came; a write may have happened.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{}{}", .0.detail, .0.advice())]
+    Refused(Problem),
+    #[error("the answer is not that of an Accord node: {0}")]
+    Protocol(String),
+    #[error("the cluster serves, but is degraded")]
+    Degraded,
+    /// The reader of standard output has had enough, as `head` does.
+    #[error("standard output is closed")]
+    OutputClosed,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0}: {1}")]
+    Context(String, Box<Error>),
+}
+
+/// An error answer of a node, or of a proxy in front of it.
+#[derive(Debug, Deserialize)]
+pub struct Problem {
+    pub status: u16,
+    pub detail: String,
+    /// An error frame has it in `problem`.
+    #[serde(default, rename = "type", alias = "problem")]
+    pub kind: String,
+    #[serde(skip)]
+    pub retry_after: Option<Duration>,
+}
+
+impl Error {
+    pub fn context(self, context: impl Into<String>) -> Error {
+        Error::Context(context.into(), Box::new(self))
+    }
+
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Error::Refused(problem) => Some(problem.status),
+            _ => None,
+        }
+    }
+
+    /// Whether the channel has been recovered since its era was read.
+    pub fn is_era_change(&self) -> bool {
+        matches!(self, Error::Refused(problem) if problem.kind == "/problems/era-changed")
+    }
+
+    /// Whether the same request may succeed later, or on another node.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Error::Unreachable(_) | Error::Unavailable(_))
+            || matches!(self.status(), Some(408 | 429 | 500 | 502..=504 | 507))
+    }
+
+    /// Whether a write may have happened all the same. A 503 may be a proxy's, so it proves nothing.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Error::Unavailable(_) | Error::Protocol(_))
+            || matches!(self.status(), Some(408 | 500 | 502..=504))
+    }
+
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Error::OutputClosed => 0,
+            Error::Io(_) | Error::Protocol(_) => 1,
+            Error::Input(_) => 2,
+            Error::Unreachable(_) | Error::Unavailable(_) => 3,
+            Error::NotFound(_) => 5,
+            Error::Degraded => 6,
+            Error::Refused(problem) => match problem.status {
+                400 | 413 | 422 => 2,
+                408 | 429 | 500.. => 3,
+                401 | 403 => 4,
+                404 | 410 => 5,
+                _ => 1,
+            },
+            Error::Context(_, cause) => cause.exit_code(),
+        }
+    }
+}
+
+impl Problem {
+    fn advice(&self) -> String {
+        match self.status {
+            401 => format!(" Put it in {TOKEN_VARIABLE}."),
+            _ => String::new(),
+        }
+    }
+}
+
+impl From<hyper::Error> for Error {
+    fn from(error: hyper::Error) -> Error {
+        Error::Unavailable(error.to_string())
+    }
+}
+
+impl From<tokio::time::error::Elapsed> for Error {
+    fn from(_: tokio::time::error::Elapsed) -> Error {
+        Error::Unavailable("no answer in time".to_owned())
+    }
+}
+
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Error {
+        Error::Protocol(error.to_string())
+    }
+}

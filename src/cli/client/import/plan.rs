@@ -1,0 +1,142 @@
+//! Which records of a file the channel still lacks, and the post for each of them.
+
+use std::collections::HashMap;
+use std::collections::VecDeque;
+
+use data_encoding::HEXLOWER;
+use sha2::Digest as _;
+use sha2::Sha256;
+use uuid::Uuid;
+
+use super::record::Record;
+use crate::cli::client::channel::Channel;
+use crate::cli::client::channel::Message;
+use crate::cli::client::error::Error;
+use crate::cli::client::http::Call;
+use crate::cli::client::progress::Progress;
+
+/// Records are named by their index.
+pub struct Plan<'a> {
+    pub records: &'a [Record],
+    pub pending: VecDeque<usize>,
+    /// The channel's head, for as long as the import is its only writer.
+    pub exclusive_head: Option<u64>,
+    /// The seq after which the import begins.
+    base: u64,
+    /// For each record, the earlier one that it replies to.
+    parents: Vec<Option<usize>>,
+    /// For each record, its id in the channel once it is there.
+    ids: Vec<Option<Uuid>>,
+}
+
+impl<'a> Plan<'a> {
+    pub async fn new(
+        channel: &Channel<'_>,
+        records: &'a [Record],
+        after: Option<u64>,
+    ) -> Result<Plan<'a>, Error> {
+        let (base, head) = (after.unwrap_or(0), channel.head().await?);
+        let (ids, is_prefix) = find_present(channel, records, base, head).await?;
+        let pending: VecDeque<_> = (0..records.len())
+            .filter(|index| ids[*index].is_none())
+            .collect();
+        if after.is_none() && !is_prefix && !pending.is_empty() {
+            return Err(Error::Input(format!(
+                "the channel has other messages; --after {head} adds the whole file behind them, \
+                 --after 0 only what the channel lacks"
+            )));
+        }
+        Ok(Plan {
+            records,
+            pending,
+            exclusive_head: after.is_none().then_some(head),
+            base,
+            parents: parents(records),
+            ids,
+        })
+    }
+
+    /// `None` for a reply whose parent has no id yet.
+    pub fn call(&self, channel: &Channel<'_>, index: usize) -> Option<Call> {
+        let record = &self.records[index];
+        let reply_to = match self.parents[index] {
+            Some(parent) => Some(self.ids[parent]?),
+            None => None,
+        };
+        // The same in every run: a post of an interrupted run may still be on its way.
+        let digest = HEXLOWER.encode(&Sha256::digest(&record.message)[..8]);
+        let key = format!("import-{}-{index}-{digest}", self.base);
+        Some(channel.post_call(&key, &record.post(reply_to)))
+    }
+
+    /// The first pending record has become this message.
+    pub fn acknowledge(&mut self, message: &Message) {
+        let index = self
+            .pending
+            .pop_front()
+            .expect("only pending records are posted");
+        self.ids[index] = Some(message.id);
+        self.exclusive_head = self.exclusive_head.map(|_| message.seq);
+    }
+}
+
+/// The ids of the records that the channel has, and whether it holds the beginning of the file and nothing else.
+/// Each message stands for one record at most, so repeated texts keep their number.
+async fn find_present(
+    channel: &Channel<'_>,
+    records: &[Record],
+    base: u64,
+    head: u64,
+) -> Result<(Vec<Option<Uuid>>, bool), Error> {
+    let mut unmatched: HashMap<_, Vec<usize>> = HashMap::new();
+    for (index, record) in records.iter().enumerate().rev() {
+        unmatched
+            .entry(fingerprint(&record.username, &record.message))
+            .or_default()
+            .push(index);
+    }
+    let mut ids = vec![None; records.len()];
+    let mut is_prefix = true;
+    let mut compared = 0;
+    let mut progress = Progress::new("compared", head.saturating_sub(base));
+    let compare = |message: &Message| {
+        let index = unmatched
+            .get_mut(&fingerprint(&message.username, &message.message))
+            .and_then(Vec::pop);
+        if let Some(index) = index {
+            ids[index] = Some(message.id);
+        }
+        is_prefix &= index == Some(compared);
+        compared += 1;
+        progress.update(compared as u64);
+        Ok(())
+    };
+    channel.read(base, head, compare).await?;
+    Ok((ids, is_prefix))
+}
+
+fn fingerprint(username: &str, message: &str) -> [u8; 32] {
+    let hash = Sha256::new().chain_update(username.len().to_le_bytes());
+    hash.chain_update(username)
+        .chain_update(message)
+        .finalize()
+        .into()
+}
+
+/// A reply to a message that does not precede it in the file becomes an ordinary message.
+fn parents(records: &[Record]) -> Vec<Option<usize>> {
+    let mut seen = HashMap::new();
+    let mut parents = Vec::with_capacity(records.len());
+    for (index, record) in records.iter().enumerate() {
+        parents.push(
+            record
+                .reply_to
+                .as_ref()
+                .and_then(|id| seen.get(id).copied()),
+        );
+        if let Some(id) = &record.id {
+            seen.insert(id, index);
+        }
+    }
+    parents
+}

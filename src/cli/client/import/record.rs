@@ -1,0 +1,131 @@
+//! A message of a file, whatever the format, and the names under which files keep its fields.
+
+use std::fmt;
+
+use accord_raft::names::Username;
+use uuid::Uuid;
+
+use crate::cli::client::channel::Post;
+use crate::cli::client::error::Error;
+
+/// In order of preference: Accord's name, then those of other chat systems' exports.
+pub const MESSAGE_NAMES: &[&str] = &["message", "text", "content", "body"];
+pub const AUTHOR_NAMES: &[&str] = &[
+    "username",
+    "user_profile",
+    "user",
+    "author",
+    "sender",
+    "from",
+    "name",
+];
+const ID_NAMES: &[&str] = &["id", "ts"];
+const REPLY_NAMES: &[&str] = &["reply_to", "reference", "thread_ts"];
+
+pub struct Record {
+    pub place: Place,
+    pub username: String,
+    pub message: String,
+    /// This id and the next are the file's own; the cluster gives new ones.
+    pub id: Option<String>,
+    pub reply_to: Option<String>,
+    pub seq: Option<u64>,
+}
+
+/// Where a record stands in its file, counted from 1.
+#[derive(Clone, Copy)]
+pub enum Place {
+    Line(usize),
+    /// In a JSON array, which may well be all on one line.
+    Item {
+        line: usize,
+        item: usize,
+    },
+}
+
+#[derive(Default)]
+pub struct Contents<'a> {
+    pub default_user: Option<&'a str>,
+    pub records: Vec<Record>,
+    /// Exports have such records for attachments and for users who joined.
+    pub without_text: usize,
+}
+
+impl Contents<'_> {
+    /// `field` gives the value of the first of some names that the record has.
+    pub fn add(
+        &mut self,
+        place: Place,
+        field: impl Fn(&[&str]) -> Result<Option<String>, String>,
+    ) -> Result<(), Error> {
+        let required = |names| field(names).map_err(|cause| place.error(cause));
+        let optional = |names| {
+            let value = field(names).ok()??;
+            Some(value.trim().to_owned()).filter(|value| !value.is_empty())
+        };
+        let message = required(MESSAGE_NAMES)?
+            .ok_or_else(|| place.error("the field \"message\" is missing"))?;
+        if message.trim().is_empty() {
+            self.without_text += 1;
+            return Ok(());
+        }
+        let username = required(AUTHOR_NAMES)?
+            .filter(|name| !name.is_empty())
+            .or_else(|| self.default_user.map(str::to_owned))
+            .ok_or_else(|| {
+                place.error("the field \"username\" is missing or empty; --user gives a default")
+            })?;
+        Username::parse(&username).map_err(|cause| place.error(cause))?;
+        self.records.push(Record {
+            place,
+            username,
+            message,
+            id: optional(ID_NAMES),
+            reply_to: optional(REPLY_NAMES),
+            seq: optional(&["seq"]).and_then(|seq| seq.parse().ok()),
+        });
+        Ok(())
+    }
+}
+
+/// "User Name", "userName" and "user_name" are one name.
+pub fn is_same_name(one: &str, other: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        name.chars()
+            .filter(|char| char.is_alphanumeric())
+            .map(|char| char.to_ascii_lowercase())
+    }
+    letters(one).eq(letters(other))
+}
+
+impl Record {
+    pub fn post(&self, reply_to: Option<Uuid>) -> Post<'_> {
+        Post {
+            username: Some(&self.username),
+            message: &self.message,
+            reply_to,
+        }
+    }
+}
+
+impl Place {
+    pub fn error(self, cause: impl fmt::Display) -> Error {
+        Error::Input(format!("{self}: {cause}"))
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::Line(line) => write!(formatter, "line {line}"),
+            Place::Item { line, item } => {
+                write!(formatter, "item {item} of the list from line {line}")
+            }
+        }
+    }
+}
+
+/// Lines end with LF, CR, or both.
+pub fn line_breaks(text: &str) -> usize {
+    text.matches(['\r', '\n']).count() - text.matches("\r\n").count()
+}

@@ -1,0 +1,92 @@
+//! `accord token`: signs a token with the cluster's shared secret.
+
+use std::error::Error;
+use std::io::Write as _;
+use std::time::Duration;
+
+use accord_raft::names::Username;
+use serde_json::Value;
+use serde_json::json;
+use tokio_rustls::rustls::pki_types::UnixTime;
+use uuid::Uuid;
+
+use crate::access::token;
+use crate::access::token::keyring::read_secret;
+use crate::cli::target::ConfigFile;
+use crate::config::access::Auth;
+use crate::config::rights::Right;
+use crate::telemetry::logging;
+
+const NO_SECRET: &str = "there is no secret to sign with: put hmac_secret_file = \"token.secret\" under [auth], and this command makes it";
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    file: ConfigFile,
+    /// Whose token it is
+    #[arg(long, value_name = "NAME")]
+    user: String,
+    /// Its rights, with commas [default: only what the user was granted]
+    #[arg(long, value_name = "RIGHTS", value_delimiter = ',', num_args = 1..)]
+    allow: Vec<Right>,
+    /// The rights hold in this server only
+    #[arg(long, value_name = "ID", requires = "allow")]
+    server: Option<Uuid>,
+    /// The rights hold in this channel of it only
+    #[arg(long, value_name = "ID", requires = "server")]
+    channel: Option<Uuid>,
+    /// For how long, such as 90s, 12h or 30d
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
+    valid: Duration,
+}
+
+pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
+    let user = Username::parse(options.user)?;
+    let auth = options.file.load()?.access.auth.ok_or(NO_SECRET)?;
+    let path = auth.hmac_secret_file.as_ref().ok_or(NO_SECRET)?;
+    if !path.try_exists()? {
+        super::write(
+            path,
+            &format!("{}\n", super::random_text()?),
+            super::PRIVATE,
+        )?;
+        logging::say(&format!(
+            "accord: made the secret {}; every node needs this same file",
+            path.display()
+        ));
+    }
+    let [server, channel] =
+        [options.server, options.channel].map(|id| id.map_or("*".to_owned(), String::from));
+    let grant = json!({ "server": server, "channel": channel, "allow": options.allow });
+    Ok(writeln!(
+        std::io::stdout(),
+        "{}",
+        sign(&auth, user.as_str(), grant, options.valid)?
+    )?)
+}
+
+/// A token that nodes of this configuration take.
+pub fn sign(
+    auth: &Auth,
+    user: &str,
+    grant: Value,
+    valid: Duration,
+) -> Result<String, Box<dyn Error>> {
+    let secret = read_secret(auth.hmac_secret_file.as_ref().ok_or(NO_SECRET)?)?;
+    let now = UnixTime::now().as_secs();
+    let mut claims =
+        json!({ "iat": now, "exp": now.saturating_add(valid.as_secs()), "accord": [grant] });
+    let named = [
+        (auth.username_claim.as_str(), Some(user)),
+        ("iss", auth.issuer.as_deref()),
+        ("aud", auth.audience.as_deref()),
+    ];
+    for (claim, value) in named.into_iter().filter(|(_, value)| value.is_some()) {
+        claims[claim] = value.into();
+    }
+    let token = auth
+        .algorithms
+        .iter()
+        .find_map(|algorithm| token::sign(&claims, *algorithm, &secret));
+    Ok(token.ok_or("auth.algorithms lacks HS256, so the nodes would refuse the token")?)
+}

@@ -1,0 +1,165 @@
+//! One node's process.
+
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+
+use rustix::process::Pid;
+use rustix::process::Signal;
+use rustix::process::kill_process_group;
+use tokio::io::AsyncBufReadExt as _;
+use tokio::io::AsyncRead;
+use tokio::io::BufReader;
+use tokio::process::Command;
+use tokio::sync::mpsc;
+
+use super::Event;
+use crate::config::node::NodeConfig;
+use crate::config::supervisor;
+use crate::config::supervisor::Order;
+use crate::server::READY;
+
+/// Keys of a single node that would otherwise be replaced for all of them alike.
+const NOT_INHERITED: [&str; 6] = [
+    "ACCORD_API",
+    "ACCORD_API_LISTEN",
+    "ACCORD_PEER",
+    "ACCORD_PEER_LISTEN",
+    "ACCORD_DATA_DIR",
+    "ACCORD_ZONE",
+];
+
+/// A process that is running, or has ended without the supervisor having heard yet.
+#[derive(Debug)]
+pub struct Child {
+    pid: u32,
+    signals: mpsc::Sender<Signal>,
+}
+
+impl Child {
+    /// Starts a node; what becomes of it comes as events.
+    pub fn start(
+        config_path: &Path,
+        node: &NodeConfig,
+        events: mpsc::Sender<Event>,
+    ) -> io::Result<Child> {
+        Child::start_with_orders(config_path, node, events, None)
+    }
+
+    /// The same. With `orders`, the node's page has buttons that kill and start nodes.
+    pub fn start_with_orders(
+        config_path: &Path,
+        node: &NodeConfig,
+        events: mpsc::Sender<Event>,
+        orders: Option<mpsc::Sender<Order>>,
+    ) -> io::Result<Child> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .arg("serve")
+            .arg("--config")
+            .arg(config_path)
+            .args(["--node", &node.id.to_string()])
+            .arg("--exit-with-parent")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            // Ctrl-C on the terminal is for the supervisor, which then stops the nodes in order.
+            .process_group(0)
+            .kill_on_drop(true);
+        for name in NOT_INHERITED {
+            command.env_remove(name);
+        }
+        if orders.is_some() {
+            command.env(supervisor::VARIABLE, std::process::id().to_string());
+        }
+        let child = command.spawn()?;
+        let pid = child
+            .id()
+            .ok_or_else(|| io::Error::other("it ended at once"))?;
+        // One signal to kill is as good as many.
+        let (signals, signalled) = mpsc::channel(4);
+        tokio::spawn(watch(child, pid, node.id, signalled, events, orders));
+        Ok(Child { pid, signals })
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    /// At once, as a crash would.
+    pub fn kill(&self) {
+        let _ = self.signals.try_send(Signal::KILL);
+    }
+
+    /// Please.
+    pub fn terminate(&self) {
+        let _ = self.signals.try_send(Signal::TERM);
+    }
+}
+
+async fn watch(
+    mut child: tokio::process::Child,
+    pid: u32,
+    node: u64,
+    mut signalled: mpsc::Receiver<Signal>,
+    events: mpsc::Sender<Event>,
+    orders: Option<mpsc::Sender<Order>>,
+) {
+    // Held open: its end is how the child learns that the supervisor has gone.
+    let _stdin = child.stdin.take();
+    let out = child
+        .stdout
+        .take()
+        .map(|out| pass_on(node, out, &events, orders));
+    // The log may quote a client, so no line of it is an order.
+    let err = child
+        .stderr
+        .take()
+        .map(|err| pass_on(node, err, &events, None));
+    let status = loop {
+        tokio::select! {
+            status = child.wait() => break status.ok(),
+            Some(signal) = signalled.recv() => send(pid, signal),
+        }
+    };
+    // What it said last should be shown before it is said to have ended.
+    for lines in [out, err].into_iter().flatten() {
+        let _ = lines.await;
+    }
+    let _ = events.send(Event::Ended { node, status }).await;
+}
+
+/// The child is not reaped while this can be called, so the id is still its own.
+fn send(pid: u32, signal: Signal) {
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    if let Some(pid) = pid {
+        // It fails only when the process has ended, which is heard of in any case.
+        let _ = kill_process_group(pid, signal);
+    }
+}
+
+fn pass_on(
+    node: u64,
+    stream: impl AsyncRead + Unpin + Send + 'static,
+    events: &mpsc::Sender<Event>,
+    orders: Option<mpsc::Sender<Order>>,
+) -> tokio::task::JoinHandle<()> {
+    let events = events.clone();
+    tokio::spawn(async move {
+        let mut lines = BufReader::new(stream).lines();
+        while let Ok(Some(text)) = lines.next_line().await {
+            if let Some((orders, order)) = orders.as_ref().zip(Order::parse(&text)) {
+                // Dropped if too many wait: the node must never block on its pipe.
+                let _ = orders.try_send(order);
+                continue;
+            }
+            let event = match text.as_str() {
+                READY => Event::Ready { node },
+                _ => Event::Line { node, text },
+            };
+            if events.send(event).await.is_err() {
+                return;
+            }
+        }
+    })
+}

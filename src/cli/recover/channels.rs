@@ -1,0 +1,146 @@
+//! `accord recover --channels`: repairs the channels that lost their majority while the other nodes run.
+//!
+//! The command starts the stopped node without its client port, and reaches the other nodes as their peer.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_raft::LostChannel;
+use accord_raft::NoClients;
+use accord_raft::NoExecutor;
+use accord_raft::Node;
+use accord_raft::OpenError;
+use accord_raft::RecoverError;
+use accord_raft::RepairError;
+use accord_raft::StartError;
+use accord_raft::check_data_dir;
+use accord_raft::nodes_named;
+use accord_raft::pause;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::confirm::confirm;
+use crate::cli::data_owner;
+use crate::cli::probe::Probe;
+use crate::cli::rejoin::consult;
+use crate::cli::target::Target;
+use crate::config::Config;
+use crate::config::node::NodeConfig;
+use crate::net::tls::Tls;
+use crate::server::listen::address;
+use crate::telemetry::logging;
+use crate::telemetry::logging::LogFormat;
+
+/// How long the other nodes may take to connect, and later to store the repair.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// Channels whose messages are counted in the plan, which wakes them. The others are only listed.
+const COUNTED_MAX: usize = 100;
+
+pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
+    let (config, own) = target.load()?;
+    let tls = Tls::load(&config.tls, &own)?;
+    let probe = Probe::new(&config);
+    data_owner::assume(&own.data_dir)?;
+    if !check_data_dir(&own.data_dir, &config.cluster, own.id)? {
+        return Err(RecoverError::Nothing(own.data_dir).into());
+    }
+    // Shows why, if the node has to end the process. A rejoining node would also advise this very command.
+    logging::start(LogFormat::Human, Some("error,accord_raft::recovery=off"))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(async {
+        let others: Vec<_> = config.nodes.iter().filter(|it| it.id != own.id).collect();
+        if let Some(witness) = consult::connected_to(&probe, &others, &config.cluster, own.id).await {
+            let id = own.id;
+            return Err(format!("node {witness} is connected to node {id}. Stop node {id}, and only this node, first").into());
+        }
+        let node = start(&config, &own, &tls).await?;
+        let result = repair(&node, yes).await;
+        node.drain().await;
+        node.stop().await;
+        result
+    });
+    runtime.shutdown_background();
+    result
+}
+
+async fn start(config: &Config, own: &NodeConfig, tls: &Tls) -> Result<Node, Box<dyn Error>> {
+    let listen = address::for_peers(config, own).await?;
+    let options = config.node_options(own, listen, &config.memory(own), tls.between_nodes());
+    match Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor)).await {
+        Err(error @ StartError::Storage(OpenError::Locked { .. })) => {
+            Err(format!("{error}. Stop node {}, and only this node, first", own.id).into())
+        }
+        started => Ok(started?),
+    }
+}
+
+#[expect(
+    clippy::print_stdout,
+    reason = "the plan and what was done are the command's output"
+)]
+async fn repair(node: &Node, yes: bool) -> Result<(), Box<dyn Error>> {
+    let plan = plan(node).await?;
+    let next = format!("Start node {} again with `accord serve`.", node.id());
+    if plan.is_empty() {
+        println!("No channel has lost its majority, so nothing was changed. {next}");
+        return Ok(());
+    }
+    println!(
+        "Channels that lost the majority of their replicas: {}",
+        plan.len()
+    );
+    for (index, lost) in plan.iter().enumerate() {
+        let kept = match lost.has_copy && index < COUNTED_MAX {
+            true => node.messages_kept(lost).await,
+            false => None,
+        };
+        println!("  {}", describe(lost, kept));
+    }
+    println!(
+        "\nIf you go on, messages that only the lost disks held are lost for good, and the listeners of these \
+         channels are told so. No other channel changes."
+    );
+    if !yes {
+        confirm()?;
+    }
+    node.repair(&plan).await?;
+    let deadline = Instant::now() + WAIT_MAX;
+    while !node.unaware_of_repairs().is_empty() && Instant::now() < deadline {
+        pause(LOOK_AGAIN).await;
+    }
+    match node.unaware_of_repairs().as_slice() {
+        [] => println!("\nDone. {next} The repair is complete when all nodes are ready."),
+        unaware => println!(
+            "\nThe repair is recorded, but has not reached {}. It begins when all nodes run. {next}",
+            nodes_named(unaware)
+        ),
+    }
+    Ok(())
+}
+
+/// Makes the plan as soon as the node, which has just started, reaches the others.
+async fn plan(node: &Node) -> Result<Vec<LostChannel>, RepairError> {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        match node.plan_repair().await {
+            Err(RepairError::Down(_) | RepairError::Directory(_) | RepairError::Read(_))
+                if Instant::now() < deadline => {}
+            planned => return planned,
+        }
+        pause(LOOK_AGAIN).await;
+    }
+}
+
+fn describe(lost: &LostChannel, kept: Option<u64>) -> String {
+    let (id, name) = (Uuid::from_bytes(lost.channel.id), &lost.channel.name);
+    let source = lost.source;
+    match kept {
+        _ if !lost.has_copy => format!("{id} {name:?}: NO COPY IS LEFT, it will be empty"),
+        Some(kept) => format!("{id} {name:?}: from node {source}, with at least {kept} messages"),
+        None => format!("{id} {name:?}: from node {source}"),
+    }
+}

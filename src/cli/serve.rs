@@ -1,0 +1,48 @@
+//! `accord serve`: loads the configuration, starts the runtimes and runs one node.
+
+use super::init;
+use super::target::Target;
+use crate::server;
+use crate::telemetry::logging;
+use crate::telemetry::logging::LogFormat;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    pub target: Target,
+    /// How log lines look
+    #[arg(long, env = "ACCORD_LOG_FORMAT", value_enum, default_value_t = LogFormat::Human)]
+    log_format: LogFormat,
+    /// What is logged: a level, or targets with levels, such as "info,accord_raft=debug"
+    #[arg(long, env = "ACCORD_LOG", value_name = "FILTER")]
+    log: Option<String>,
+    /// For a supervisor: stop when standard input ends, and write the line "ready" to standard output
+    /// once the node can serve
+    #[arg(long)]
+    exit_with_parent: bool,
+}
+
+pub fn run(serve: Options) -> Result<(), Box<dyn std::error::Error>> {
+    let (config, own) = serve.target.load().map_err(init::explain)?;
+    logging::start(serve.log_format, serve.log.as_deref())?;
+    #[cfg(feature = "planted-bugs")]
+    crate::socket::planted::plant()?;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    accord_raft::Beat::begin();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(config.worker_threads(&own, cores))
+        .enable_all()
+        .build()?;
+    // They have a message to write to thousands, for which all processors are welcome, also where nodes share them.
+    let writers = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(cores)
+        .thread_name("fan-out")
+        .build()?;
+    let handle = writers.handle().clone();
+    let serving = server::serve(config, own, serve.exit_with_parent, handle);
+    let result = runtime.block_on(accord_raft::vital::task("node", serving));
+    // Whatever still runs was cut off on purpose; a thread that hangs must not hold the process.
+    runtime.shutdown_background();
+    writers.shutdown_background();
+    Ok(result?)
+}

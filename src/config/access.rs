@@ -1,0 +1,392 @@
+//! The sections `[auth]`, `[[api_key]]`, `[rates]` and `[audit]` of `cluster.toml`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use accord_raft::names::Username;
+use axum::http::HeaderName;
+use data_encoding::HEXLOWER_PERMISSIVE;
+use ipnet::IpNet;
+use serde::Deserialize;
+use serde::Serialize;
+
+use super::algorithm::Algorithm;
+use super::endpoint::Endpoint;
+use super::error::ConfigError;
+use super::error::invalid;
+use super::error::within;
+use super::origins::Origins;
+use super::proxies::Proxies;
+use super::rights::Right;
+use super::rights::Rights;
+
+/// All four, checked.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AccessConfig {
+    /// Without it nobody is asked who they are.
+    pub auth: Option<Auth>,
+    pub jwks: Option<Endpoint>,
+    /// Without them `Origin` is not looked at.
+    pub origins: Option<Origins>,
+    pub api_keys: Vec<ApiKey>,
+    pub rates: Option<RatesSection>,
+    pub proxies: Option<Proxies>,
+    pub audit_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Auth {
+    pub anonymous: Level,
+    pub anonymous_from: Source,
+    /// What every user with a valid token may do everywhere.
+    pub authenticated: Level,
+    pub issuer: Option<String>,
+    pub audience: Option<String>,
+    pub jwks_url: Option<String>,
+    pub public_key_file: Option<PathBuf>,
+    pub hmac_secret_file: Option<PathBuf>,
+    pub algorithms: Vec<Algorithm>,
+    pub username_claim: String,
+    pub leeway_ms: u64,
+    pub cookie: Option<String>,
+    pub allowed_origins: Option<Vec<String>>,
+    pub public_metrics: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    None,
+    Read,
+    Write,
+}
+
+/// From where `anonymous` counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Source {
+    Anywhere,
+    Loopback,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ApiKeySection {
+    name: String,
+    sha256: String,
+    allow: Vec<Right>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct ApiKey {
+    pub name: Username,
+    pub sha256: [u8; 32],
+    pub rights: Rights,
+}
+
+/// All of one node; 0 is no limit.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RatesSection {
+    enabled: bool,
+    pub user_messages_per_second: u32,
+    pub user_requests_per_second: u32,
+    pub user_connections_per_second: u32,
+    pub user_connections_max: u32,
+    pub address_messages_per_second: u32,
+    pub address_requests_per_second: u32,
+    pub address_connections_per_second: u32,
+    pub address_connections_max: u32,
+    address_header: Option<String>,
+    trusted_proxies: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AuditSection {
+    pub file: Option<PathBuf>,
+}
+
+impl Default for Auth {
+    fn default() -> Auth {
+        Auth {
+            anonymous: Level::None,
+            anonymous_from: Source::Anywhere,
+            authenticated: Level::None,
+            issuer: None,
+            audience: None,
+            jwks_url: None,
+            public_key_file: None,
+            hmac_secret_file: None,
+            algorithms: Vec::new(),
+            username_claim: "sub".to_owned(),
+            leeway_ms: 10_000,
+            cookie: None,
+            allowed_origins: None,
+            public_metrics: true,
+        }
+    }
+}
+
+impl Default for RatesSection {
+    /// A user is a person with some tabs of thirty channels; an address is an office of them.
+    fn default() -> RatesSection {
+        RatesSection {
+            enabled: true,
+            user_messages_per_second: 10,
+            user_requests_per_second: 50,
+            user_connections_per_second: 20,
+            user_connections_max: 200,
+            address_messages_per_second: 100,
+            address_requests_per_second: 200,
+            address_connections_per_second: 50,
+            address_connections_max: 1_000,
+            address_header: None,
+            trusted_proxies: Vec::new(),
+        }
+    }
+}
+
+impl Level {
+    pub fn rights(self) -> Rights {
+        match self {
+            Level::None => Rights::default(),
+            Level::Read => Rights::from_iter([Right::Read]),
+            Level::Write => Rights::from_iter([Right::Read, Right::Write]),
+        }
+    }
+}
+
+impl AccessConfig {
+    pub fn check(
+        auth: Option<Auth>,
+        api_keys: Vec<ApiKeySection>,
+        rates: Option<RatesSection>,
+        audit: AuditSection,
+    ) -> Result<AccessConfig, ConfigError> {
+        let mut config = AccessConfig {
+            auth: auth.map(Auth::check).transpose()?,
+            jwks: None,
+            origins: None,
+            api_keys: check_keys(api_keys)?,
+            rates: None,
+            proxies: rates
+                .as_ref()
+                .map(RatesSection::proxies)
+                .transpose()?
+                .flatten(),
+            audit_file: audit.file,
+        };
+        let is_open = config.is_open();
+        let usual = || (!is_open).then(RatesSection::default);
+        config.rates = rates.or_else(usual).filter(|rates| rates.enabled);
+        let Some(auth) = &config.auth else {
+            return match config.api_keys.is_empty() {
+                true => Ok(config),
+                false => Err(invalid(
+                    "api_key",
+                    "needs an [auth] section: without one anybody may do anything",
+                )),
+            };
+        };
+        if auth.anonymous == Level::None && !config.has_credentials() {
+            let reason = "lets nobody in: give jwks_url, public_key_file, hmac_secret_file or an [[api_key]], or set anonymous";
+            return Err(invalid("auth", reason));
+        }
+        let jwks = auth.jwks_url.as_deref().map(Endpoint::parse).transpose();
+        config.jwks = jwks.map_err(|error| invalid("auth.jwks_url", error.to_string()))?;
+        if auth.allowed_origins.is_some() || auth.cookie.is_some() || !is_open {
+            config.origins = Some(Origins::parse(
+                auth.allowed_origins.as_deref().unwrap_or_default(),
+            )?);
+        }
+        Ok(config)
+    }
+
+    /// Whether anybody who can connect may write, and nobody is expected to show more: strangers are not meant to
+    /// get here.
+    pub fn is_open(&self) -> bool {
+        self.auth.as_ref().is_none_or(|auth| {
+            auth.anonymous == Level::Write
+                && (auth.anonymous_from == Source::Anywhere || !self.has_credentials())
+        })
+    }
+
+    /// Whether there can be a valid token or key.
+    pub fn has_credentials(&self) -> bool {
+        !self.api_keys.is_empty()
+            || self
+                .auth
+                .as_ref()
+                .is_some_and(|auth| !auth.algorithms.is_empty())
+    }
+
+    /// What the operator of a node that listens beyond loopback should know.
+    pub fn exposure(&self, has_tls: bool) -> Option<&'static str> {
+        let auth = self.auth.as_ref();
+        match (
+            auth.map(|auth| (auth.anonymous, auth.anonymous_from)),
+            self.has_credentials(),
+        ) {
+            (None, _) => Some(
+                "there is no [auth] section: anybody who can connect may read and write, under any name",
+            ),
+            (Some((Level::Write, Source::Anywhere)), _) => {
+                Some("auth.anonymous lets anybody who can connect read and write, under any name")
+            }
+            (Some((_, Source::Loopback)), false) => Some(
+                "clients of other machines are refused: auth.anonymous_from is \"loopback\", and there are no tokens",
+            ),
+            (_, true) if !has_tls => {
+                Some("there is no [tls] section: tokens come in the clear, unless a proxy encrypts")
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Auth {
+    fn check(mut self) -> Result<Auth, ConfigError> {
+        within("auth.leeway_ms", self.leeway_ms, 0..=300_000)?;
+        if self.jwks_url.is_some() && self.audience.is_none() {
+            let reason =
+                "is needed with jwks_url: the provider signs the tokens of other applications too";
+            return Err(invalid("auth.audience", reason));
+        }
+        let has_public = self.jwks_url.is_some() || self.public_key_file.is_some();
+        let has_key = |algorithm: &Algorithm| match algorithm.is_shared() {
+            true => self.hmac_secret_file.is_some(),
+            false => has_public,
+        };
+        if self.algorithms.is_empty() {
+            self.algorithms = Algorithm::USUAL.into_iter().filter(has_key).collect();
+        }
+        match self.algorithms.iter().find(|algorithm| !has_key(algorithm)) {
+            Some(shared) if shared.is_shared() => Err(invalid(
+                "auth.algorithms",
+                format!("has {shared:?}, which needs hmac_secret_file"),
+            )),
+            Some(public) => Err(invalid(
+                "auth.algorithms",
+                format!("has {public:?}, which needs jwks_url or public_key_file"),
+            )),
+            None => Ok(self),
+        }
+    }
+}
+
+impl RatesSection {
+    fn proxies(&self) -> Result<Option<Proxies>, ConfigError> {
+        if self.address_header.is_some() == self.trusted_proxies.is_empty() {
+            let reason = "and rates.trusted_proxies go together: anybody can send a header";
+            return Err(invalid("rates.address_header", reason));
+        }
+        let Some(header) = &self.address_header else {
+            return Ok(None);
+        };
+        let header = HeaderName::try_from(header)
+            .ok()
+            .filter(|name| name != "forwarded");
+        let reason = "must name a header that holds bare addresses, such as X-Forwarded-For";
+        let header = header.ok_or_else(|| invalid("rates.address_header", reason))?;
+        let networks = self.trusted_proxies.iter().map(|text| {
+            let network = text
+                .parse()
+                .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+            let reason =
+                format!("must be addresses, or networks such as \"10.0.0.0/8\", not {text:?}");
+            network.map_err(|_| invalid("rates.trusted_proxies", reason))
+        });
+        Ok(Some(Proxies {
+            header,
+            networks: networks.collect::<Result<_, _>>()?,
+        }))
+    }
+}
+
+fn check_keys(sections: Vec<ApiKeySection>) -> Result<Vec<ApiKey>, ConfigError> {
+    let mut keys: Vec<ApiKey> = Vec::new();
+    for section in sections {
+        let key = format!("api_key {:?}:", section.name);
+        let name = Username::parse(section.name)
+            .map_err(|_| invalid(&key, "name must have 1 to 64 characters"))?;
+        let sha256 = HEXLOWER_PERMISSIVE.decode(section.sha256.trim().as_bytes());
+        let Some(sha256) = sha256.ok().and_then(|bytes| bytes.try_into().ok()) else {
+            let reason = "sha256 must be the 64 hexadecimal digits that `accord key new` prints, not the key";
+            return Err(invalid(&key, reason));
+        };
+        if keys.iter().any(|known| known.sha256 == sha256) {
+            return Err(invalid(&key, "sha256 is that of another key"));
+        }
+        keys.push(ApiKey {
+            name,
+            sha256,
+            rights: section.allow.into_iter().collect(),
+        });
+    }
+    Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    fn parse(sections: &str) -> Result<AccessConfig, ConfigError> {
+        let text =
+            format!("[[node]]\nid = 1\napi = 'h:1'\npeer = 'h:2'\ndata_dir = 'd'\n{sections}");
+        Config::parse(&text, "test.toml", 1, &Default::default()).map(|config| config.access)
+    }
+
+    #[test]
+    fn strangers_meet_limits_and_the_check_of_origins() {
+        let local = "[auth]\nanonymous = 'write'\nanonymous_from = 'loopback'\n";
+        for (sections, is_guarded) in [
+            ("", false),
+            (local, false),
+            (&format!("{local}hmac_secret_file = 's'"), true),
+            ("[auth]\nanonymous = 'read'", true),
+        ] {
+            let config = parse(sections).unwrap();
+            assert_eq!(
+                [config.rates.is_some(), config.origins.is_some()],
+                [is_guarded; 2],
+                "{sections}"
+            );
+        }
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (sections, named) in [
+            ("[auth]", "lets nobody in"),
+            ("[auth]\njwks_url = 'https://id.test'", "auth.audience"),
+            (
+                "[auth]\njwks_url = 'id.test'\naudience = 'a'",
+                "absolute URL",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nalgorithms = ['HS256']",
+                "hmac_secret_file",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nalgorithms = ['none']",
+                "ES256",
+            ),
+            (
+                "[auth]\nanonymous = 'read'\nallowed_origins = ['chat.test']",
+                "https://",
+            ),
+            (
+                "[auth]\n[[api_key]]\nname = 'b'\nsha256 = 'acc_x'\nallow = []",
+                "not the key",
+            ),
+            ("[rates]\naddress_header = 'X-Real-IP'", "trusted_proxies"),
+            ("[tls]\ncert_file = 'c'", "key_file"),
+        ] {
+            let error = parse(sections).unwrap_err().to_string();
+            assert!(error.contains(named) && !error.contains("acc_x"), "{error}");
+        }
+    }
+}

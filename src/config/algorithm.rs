@@ -1,0 +1,31 @@
+//! Signature algorithms of tokens.
+
+use serde::Deserialize;
+use serde::Serialize;
+
+/// By their names in RFC 7518 and 8037.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Algorithm {
+    EdDSA,
+    ES256,
+    ES384,
+    RS256,
+    RS384,
+    RS512,
+    PS256,
+    PS384,
+    PS512,
+    HS256,
+    HS384,
+    HS512,
+}
+
+impl Algorithm {
+    /// Where the configuration names none, as far as it has keys for them.
+    pub const USUAL: [Algorithm; 4] = [Self::EdDSA, Self::ES256, Self::RS256, Self::HS256];
+
+    /// Whether signer and verifier share a secret.
+    pub fn is_shared(self) -> bool {
+        matches!(self, Self::HS256 | Self::HS384 | Self::HS512)
+    }
+}

@@ -1,0 +1,70 @@
+//! The rights that keys, tokens and grants can give.
+
+use std::ops::BitOr;
+
+use serde::Deserialize;
+use serde::Serialize;
+
+/// The numbers are the bits that the directory stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Right {
+    /// Messages, lists, jobs and live streams
+    Read = 1,
+    /// Post, and cancel what one has posted
+    Write = 2,
+    /// Create, grant, ban, operate; includes read and write
+    Manage = 4,
+    /// Write under any user's name
+    Impersonate = 8,
+}
+
+impl Right {
+    pub const ALL: [Right; 4] = [Right::Read, Right::Write, Right::Manage, Right::Impersonate];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Right::Read => "read",
+            Right::Write => "write",
+            Right::Manage => "manage",
+            Right::Impersonate => "impersonate",
+        }
+    }
+}
+
+/// A set of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rights(pub u8);
+
+impl Rights {
+    pub fn allow(self, right: Right) -> bool {
+        let is_included = matches!(right, Right::Read | Right::Write);
+        self.names(right) || is_included && self.names(Right::Manage)
+    }
+
+    /// Those that were named, without what they include.
+    pub fn named(self) -> Vec<Right> {
+        Right::ALL
+            .into_iter()
+            .filter(|right| self.names(*right))
+            .collect()
+    }
+
+    fn names(self, right: Right) -> bool {
+        self.0 & right as u8 != 0
+    }
+}
+
+impl FromIterator<Right> for Rights {
+    fn from_iter<I: IntoIterator<Item = Right>>(rights: I) -> Rights {
+        Rights(rights.into_iter().fold(0, |bits, right| bits | right as u8))
+    }
+}
+
+impl BitOr for Rights {
+    type Output = Rights;
+
+    fn bitor(self, other: Rights) -> Rights {
+        Rights(self.0 | other.0)
+    }
+}

@@ -1,0 +1,219 @@
+//! TLS on the node's two ports, from files that may change while it runs.
+//!
+//! Invariants: files that cannot be used leave the last good ones in force; a new certificate is for new
+//! connections, and ends none that is open.
+
+mod files;
+mod peer;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::Mutex;
+
+use accord_raft::Encryption;
+use accord_raft::Node;
+use accord_raft::lock;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::config::node::NodeConfig;
+use crate::config::node::is_everywhere;
+use crate::config::tls::TlsConfig;
+use files::Files;
+use files::Loaded;
+pub use files::TlsError;
+pub use files::certificates;
+use peer::Mutual;
+
+/// A connection of a client.
+pub type Stream = accord_raft::Stream<TlsStream<TcpStream>>;
+
+/// The first byte of a client's hello (RFC 8446, section 5.1).
+const HANDSHAKE_RECORD: u8 = 22;
+/// An end that is nearer is among the cluster's problems.
+const EXPIRY_WARNING_S: i64 = 7 * 86_400;
+
+pub struct Tls {
+    pub clients: Option<Arc<Port>>,
+    peers: Option<Arc<Mutual>>,
+}
+
+/// The certificate of one port.
+#[derive(Debug)]
+pub struct Port {
+    /// `api` or `peer`.
+    pub name: &'static str,
+    files: Files,
+    state: Mutex<PortState>,
+    /// Held during a reload, so that a slow one cannot overwrite a later one.
+    reloading: Mutex<()>,
+}
+
+#[derive(Debug)]
+struct PortState {
+    loaded: Loaded,
+    /// Of the files that it was made of.
+    digest: Vec<u8>,
+    /// Of those that are there now, if they cannot be used.
+    failure: Option<Vec<u8>>,
+}
+
+impl Tls {
+    pub fn load(config: &TlsConfig, own: &NodeConfig) -> Result<Tls, TlsError> {
+        let mut tls = Tls {
+            clients: None,
+            peers: None,
+        };
+        if let Some((cert, key)) = config.cert_file.clone().zip(config.key_file.clone()) {
+            tls.clients = Some(Port::load(
+                "api",
+                Files {
+                    cert,
+                    key,
+                    mutual: None,
+                },
+            )?);
+        }
+        if let Some(peer) = config.peer.clone() {
+            let host = peer::name_of(&own.peer)
+                .ok()
+                .filter(|_| !is_everywhere(&own.peer));
+            let files = Files {
+                cert: peer.cert_file,
+                key: peer.key_file,
+                mutual: Some((peer.ca_file, host)),
+            };
+            tls.peers = Some(Arc::new(Mutual {
+                port: Port::load("peer", files)?,
+                allows_plain: peer.allow_plain,
+            }));
+        }
+        Ok(tls)
+    }
+
+    pub fn between_nodes(&self) -> Option<Arc<dyn Encryption>> {
+        self.peers.clone().map(|peers| peers as _)
+    }
+
+    pub fn ports(&self) -> impl Iterator<Item = &Arc<Port>> {
+        self.clients
+            .iter()
+            .chain(self.peers.as_ref().map(|peers| &peers.port))
+    }
+
+    /// What an operator should mend, in sentences.
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for port in self.ports() {
+            let (name, hours) = (port.name, port.seconds_left().max(0) / 3_600);
+            if port.is_failing() {
+                problems.push(format!(
+                    "the new certificate of this node's {name} port cannot be used: see its log"
+                ));
+            }
+            if port.seconds_left() < EXPIRY_WARNING_S {
+                problems.push(format!(
+                    "the certificate of this node's {name} port has {hours} hours left"
+                ));
+            }
+        }
+        if self.peers.as_ref().is_some_and(|peers| peers.allows_plain) {
+            problems.push("tls.peer.allow_plain lets nodes in that show no certificate".to_owned());
+        }
+        problems
+    }
+
+    /// Reloads changed files at each beat, for ever if there are any.
+    pub async fn watch(&self, node: &Node) {
+        let ports: Vec<_> = self.ports().cloned().collect();
+        if ports.is_empty() {
+            return;
+        }
+        loop {
+            tokio::time::sleep_until(node.next_beat()).await;
+            reload(&ports).await;
+        }
+    }
+}
+
+/// Reloads the certificates whose files have changed.
+pub async fn reload(ports: &[Arc<Port>]) {
+    let ports = ports.to_vec();
+    // A panic over a file has been logged, and leaves the old certificate.
+    let _ = tokio::task::spawn_blocking(move || ports.iter().for_each(|port| port.reload())).await;
+}
+
+impl Port {
+    /// Makes the handshake, if the other end begins one.
+    pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
+        let mut first = [0];
+        match (tcp.peek(&mut first).await?, first) {
+            (0, _) => Err(io::ErrorKind::UnexpectedEof.into()),
+            (_, [HANDSHAKE_RECORD]) => {
+                let handshake = Box::pin(TlsAcceptor::from(self.loaded().server).accept(tcp));
+                Ok(Stream::Encrypted(Box::new(handshake.await?)))
+            }
+            _ => Ok(Stream::Plain(tcp)),
+        }
+    }
+
+    pub fn seconds_left(&self) -> i64 {
+        self.loaded().seconds_left()
+    }
+
+    /// Whether the files have changed and cannot be used.
+    pub fn is_failing(&self) -> bool {
+        lock(&self.state).failure.is_some()
+    }
+
+    fn load(name: &'static str, files: Files) -> Result<Arc<Port>, TlsError> {
+        let state = PortState {
+            digest: files.digest(),
+            loaded: files.load()?,
+            failure: None,
+        };
+        Ok(Arc::new(Port {
+            name,
+            files,
+            state: Mutex::new(state),
+            reloading: Mutex::default(),
+        }))
+    }
+
+    fn loaded(&self) -> Loaded {
+        lock(&self.state).loaded.clone()
+    }
+
+    fn reload(&self) {
+        let _reloading = lock(&self.reloading);
+        let digest = self.files.digest();
+        if lock(&self.state).digest == digest {
+            lock(&self.state).failure = None;
+            return;
+        }
+        let loaded = self
+            .files
+            .load()
+            .and_then(|loaded| match loaded.seconds_left() > 0 {
+                true => Ok(loaded),
+                false => Err(TlsError::Expired(self.files.cert.clone())),
+            });
+        let mut state = lock(&self.state);
+        match loaded {
+            Ok(loaded) => {
+                *state = PortState {
+                    loaded,
+                    digest,
+                    failure: None,
+                };
+                tracing::info!(port = self.name, "a new certificate is in use");
+            }
+            Err(error) => {
+                if state.failure.replace(digest.clone()) != Some(digest) {
+                    tracing::warn!(port = self.name, %error, "the old certificate stays in use");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Operations that REST and sockets share.
+
+pub mod app;
+pub mod subscribe;

@@ -1,0 +1,93 @@
+//! Ids and JSON objects, as clients write them in requests, frames and tokens.
+
+pub mod query;
+
+use serde::de::DeserializeOwned;
+use uuid::Uuid;
+
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// The hyphenated form only: it is what we mint and show, and one thing has one name.
+pub fn parse_id(text: &str) -> Option<Uuid> {
+    let hyphenated = text.len() == uuid::fmt::Hyphenated::LENGTH;
+    hyphenated.then(|| Uuid::try_parse(text).ok()).flatten()
+}
+
+/// Reads a JSON object. Errors are sentences that say what is wrong and where.
+pub fn object<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    // As some editors and PowerShell begin a file; JSON itself lets a reader pass over it (RFC 8259, 8.1).
+    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+    // Serde would also take an array as the fields in their order, which nobody was promised.
+    let first = bytes.iter().find(|byte| !byte.is_ascii_whitespace());
+    if first.is_some_and(|byte| *byte != b'{')
+        && serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok()
+    {
+        return Err("A JSON object is needed.".to_owned());
+    }
+    if std::str::from_utf8(bytes).is_err() {
+        return Err("The JSON is not valid UTF-8.".to_owned());
+    }
+    serde_json::from_slice(bytes).map_err(|error| {
+        use serde_json::error::Category;
+        match error.classify() {
+            Category::Data => format!("The JSON object does not fit: {error}."),
+            Category::Syntax | Category::Eof | Category::Io => {
+                format!("This is not valid JSON: {error}.")
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use serde::Deserialize;
+
+    #[derive(Debug, Deserialize, PartialEq)]
+    struct Named {
+        name: String,
+    }
+
+    #[track_caller]
+    fn refused(text: &[u8], part: &str) {
+        let error = object::<Named>(text).expect_err("it should be refused");
+        assert!(error.contains(part), "{error:?} does not say {part:?}");
+    }
+
+    #[test]
+    fn objects_are_strict_about_types_and_lax_about_the_rest() {
+        let named = object::<Named>(br#" {"name":"a","more":{"x":[1,null]}} "#).unwrap();
+        assert_eq!(named.name, "a");
+        let marked = object::<Named>("\u{feff}{\"name\":\"a\"}".as_bytes());
+        assert_eq!(marked, Ok(named));
+        refused(b"", "not valid JSON");
+        refused(b"{\"name\":\"a\"", "not valid JSON");
+        refused(b"{\"name\":\"a\"} x", "not valid JSON");
+        refused(b"[\"a\"]", "object is needed");
+        refused(b"\"a\"", "object is needed");
+        refused(b"{\"name\":3}", "invalid type");
+        refused(b"{\"name\":null}", "invalid type");
+        refused(b"{}", "missing field `name`");
+        refused(b"{\"name\":\"a\",\"name\":\"b\"}", "duplicate field `name`");
+        refused(b"{\"name\":\"\xff\"}", "UTF-8");
+        refused(b"{\"name\":\"\\ud800\"}", "not valid JSON");
+    }
+
+    #[test]
+    fn ids_have_one_form() {
+        let id = "01900000-0000-7000-8000-00000000ABCD";
+        assert!(parse_id(id).is_some());
+        assert_eq!(parse_id(&id.replace('-', "")), None);
+        assert_eq!(parse_id(&format!("{{{id}}}")), None);
+        assert_eq!(parse_id(""), None);
+        assert_eq!(parse_id("zzzzzzzz-0000-7000-8000-000000000000"), None);
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+            let _ = object::<Named>(&bytes);
+        }
+    }
+}

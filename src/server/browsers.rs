@@ -1,0 +1,93 @@
+//! What browsers are told with every answer: which pages may read it (CORS), and that it is no page itself.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::http::HeaderName;
+use axum::http::HeaderValue;
+use axum::http::Method;
+use axum::http::StatusCode;
+use axum::http::header;
+use axum::middleware::Next;
+use axum::response::IntoResponse as _;
+use axum::response::Response;
+
+use crate::access::Refusal;
+use crate::access::origin::Origin;
+use crate::ops::app::App;
+use crate::protocol::problem::Problem;
+
+const EXPOSED: &str = "Accord-Era, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
+
+pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+    let origin = origin(&app, request.headers());
+    let page = request.headers().get(header::ORIGIN).cloned();
+    let is_preflight = request.method() == Method::OPTIONS
+        && request
+            .headers()
+            .contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let mut response = match (is_preflight, origin) {
+        (true, Origin::Trusted | Origin::Any) => preflight(request.headers()),
+        (true, Origin::Foreign) => Problem::from(Refusal::Origin).into_response(),
+        (false, _) | (_, Origin::Absent) => next.run(request).await,
+    };
+    let headers = response.headers_mut();
+    fill(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+    fill(
+        headers,
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; frame-ancestors 'none'",
+    );
+    fill(headers, header::REFERRER_POLICY, "no-referrer");
+    if app.access.config.has_credentials() {
+        // A shared cache does not know that a cookie is a credential.
+        fill(headers, header::CACHE_CONTROL, "no-store");
+    }
+    if app.access.config.origins.is_some() || page.is_some() {
+        fill(headers, header::VARY, "Origin");
+    }
+    if let (Some(page), Origin::Trusted | Origin::Any) = (page, origin) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, page);
+        fill(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+    }
+    if origin == Origin::Trusted {
+        fill(headers, header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
+    }
+    response
+}
+
+/// Where origins are not looked at it is as if there were none, but for the nodes' own pages, which need CORS.
+pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
+    let origins = app.access.config.origins.as_ref();
+    let listed = origins.map_or(Origin::Absent, |origins| {
+        origins.judge(headers, app.tls.clients.is_some())
+    });
+    match listed {
+        Origin::Absent | Origin::Foreign if app.siblings.served_page_of(headers) => Origin::Any,
+        listed => listed,
+    }
+}
+
+fn preflight(asked: &HeaderMap) -> Response {
+    let mut response = StatusCode::NO_CONTENT.into_response();
+    let headers = response.headers_mut();
+    fill(
+        headers,
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        "GET, POST, PUT, DELETE",
+    );
+    fill(headers, header::ACCESS_CONTROL_MAX_AGE, "7200");
+    if let Some(names) = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+    }
+    response
+}
+
+/// Unless the answer says otherwise.
+fn fill(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
+    headers
+        .entry(name)
+        .or_insert(HeaderValue::from_static(value));
+}

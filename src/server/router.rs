@@ -1,0 +1,59 @@
+//! The router, and the middleware that every response passes through.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::extract::State;
+use axum::middleware;
+use axum::middleware::Next;
+use axum::response::IntoResponse;
+use axum::response::Response;
+
+use super::browsers;
+use super::routes;
+use crate::api::events;
+use crate::ops::app::App;
+use crate::protocol::path;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+
+/// All paths of the node.
+pub fn router(app: Arc<App>) -> Router {
+    routes::all(&app)
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(middleware::from_fn_with_state(app.clone(), finish))
+        .layer(middleware::from_fn_with_state(app.clone(), browsers::mind))
+        .with_state(app)
+}
+
+async fn unknown_path() -> Problem {
+    Problem::new(Kind::UnknownPath, "There is nothing at this path.")
+}
+
+/// The router adds `Allow`.
+async fn method_not_allowed() -> Problem {
+    Problem::new(
+        Kind::MethodNotAllowed,
+        "This path exists, but not for this method; see the header Allow.",
+    )
+}
+
+/// What every answer has in common: it is counted, and says what is wrong with the cluster if that is why it
+/// is an error.
+async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+    let uri = request.uri().clone();
+    let mut response = next.run(request).await;
+    if let Some(problem) = response.extensions_mut().remove::<Problem>() {
+        let problem = problem.explained(&app.node, path::channel_in(uri.path()));
+        app.counters.http_answered(problem.status().as_u16());
+        let is_final = problem.is_refusal() && !problem.passes();
+        return match events::is_stream(uri.path()) && !is_final {
+            true => events::later(&problem),
+            false => problem.into_response(),
+        };
+    }
+    app.counters.http_answered(response.status().as_u16());
+    response
+}

@@ -1,0 +1,107 @@
+//! Every route, with what its caller needs. There is no other way into the router, so no route lacks a guard.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::handler::Handler;
+use axum::middleware::from_fn_with_state;
+use axum::routing::MethodFilter as Method;
+use axum::routing::on;
+
+use super::guard;
+use super::guard::Need;
+use super::memory;
+use crate::api::agents;
+use crate::api::channels;
+use crate::api::cluster;
+use crate::api::events;
+use crate::api::health;
+use crate::api::jobs;
+use crate::api::messages;
+use crate::api::metrics;
+use crate::api::presence;
+use crate::api::rules;
+use crate::api::scheduled;
+use crate::api::servers;
+use crate::api::web;
+use crate::ops::app::App;
+use crate::socket;
+
+/// A line for each: `tests/it/access` reads them here, and tries each with every right.
+#[rustfmt::skip]
+pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
+    Routes(app, Router::new())
+        .add(Method::GET, "/api", Need::Nothing, crate::api::root)
+        .add(Method::GET, "/", Need::Nothing, web::page)
+        .add(Method::GET, "/docs", Need::Nothing, web::docs)
+        .add(Method::GET, "/web/{*file}", Need::Nothing, web::asset)
+        .add(Method::GET, "/openapi.json", Need::Nothing, web::openapi)
+        .add(Method::GET, "/accord.js", Need::Nothing, web::client)
+        .add(Method::GET, "/accord.d.ts", Need::Nothing, web::client_types)
+        .add(Method::GET, "/api/web", Need::Nothing, web::site::show)
+        .add(Method::GET, "/livez", Need::Nothing, health::live)
+        .add(Method::GET, "/readyz", Need::Nothing, health::ready)
+        .add(Method::GET, "/metrics", Need::Monitor, metrics::show)
+        .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview)
+        .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
+        .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::end_upgrade)
+        .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
+        .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
+        .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)
+        .add(Method::GET, "/api/agents", Need::List, agents::list)
+        .add(Method::GET, "/api/servers", Need::List, servers::list)
+        .add(Method::POST, "/api/servers", Need::Operate, servers::create)
+        .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list)
+        .add(Method::POST, "/api/servers/{server}/channels", Need::Operate, channels::create)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages", Need::Read, messages::list)
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs", Need::Read, jobs::list)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Read, jobs::show)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Write, jobs::cancel)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled", Need::Read, scheduled::list)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Read, scheduled::show)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Write, scheduled::cancel)
+        .add(Method::GET, "/api/grants", Need::Manage, rules::grants)
+        .add(Method::PUT, "/api/grants/{user}", Need::Manage, rules::grant)
+        .add(Method::DELETE, "/api/grants/{user}", Need::Manage, rules::revoke)
+        .add(Method::GET, "/api/bans", Need::Manage, rules::bans)
+        .add(Method::PUT, "/api/bans/{user}", Need::Manage, rules::ban)
+        .add(Method::DELETE, "/api/bans/{user}", Need::Manage, rules::lift_ban)
+        .add(Method::GET, "/api/servers/{server}/grants", Need::Manage, rules::grants)
+        .add(Method::PUT, "/api/servers/{server}/grants/{user}", Need::Manage, rules::grant)
+        .add(Method::DELETE, "/api/servers/{server}/grants/{user}", Need::Manage, rules::revoke)
+        .add(Method::GET, "/api/servers/{server}/bans", Need::Manage, rules::bans)
+        .add(Method::PUT, "/api/servers/{server}/bans/{user}", Need::Manage, rules::ban)
+        .add(Method::DELETE, "/api/servers/{server}/bans/{user}", Need::Manage, rules::lift_ban)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/grants", Need::Manage, rules::grants)
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::grant)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::revoke)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/bans", Need::Manage, rules::bans)
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::lift_ban)
+        .1
+}
+
+struct Routes<'a>(&'a Arc<App>, Router<Arc<App>>);
+
+impl Routes<'_> {
+    fn add<T: 'static>(
+        self,
+        method: Method,
+        path: &str,
+        need: Need,
+        handler: impl Handler<T, Arc<App>>,
+    ) -> Self {
+        let Routes(app, router) = self;
+        let mut route = on(method, handler);
+        // An operator asks those of a node that has no memory left.
+        if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
+            route = route.route_layer(from_fn_with_state(app.clone(), memory::bound));
+        }
+        let guard = from_fn_with_state((app.clone(), need), guard::guard);
+        Routes(app, router.route(path, route.route_layer(guard)))
+    }
+}

@@ -1,0 +1,4 @@
+//! Logging and counters.
+
+pub mod counters;
+pub mod logging;
