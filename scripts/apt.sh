@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# apt-get for the scripts that install something. It is meant to be sourced.
+# Helpers for the scripts that install system packages. Source this file.
 
-# How apt-get may be run without a question being asked: prints the prefix, or
-# fails when it may not.
+# Prints the command prefix that runs apt-get as root without a password.
+# Fails if there is none, or if ACCORD_NO_INSTALL is set.
 privilege() {
     if [[ -n "${ACCORD_NO_INSTALL:-}" ]]; then
         return 1
@@ -14,6 +14,21 @@ privilege() {
         return 1
     fi
 }
+
+# confirm QUESTION: asks the user and succeeds on "y" or "yes". Succeeds without asking if standard input is not a
+# terminal, as in CI.
+confirm() {
+    local reply
+    [[ -t 0 ]] || return 0
+    # The user must see the question even if the output is redirected.
+    printf '%s [y/N] ' "$1" 2>/dev/null >/dev/tty || printf '%s [y/N] ' "$1" >&2
+    read -r reply && [[ "$reply" == [yY] || "$reply" == [yY][eE][sS] ]]
+}
+
+confirm_install() { confirm "Install these system packages with apt-get, as root: $*?"; }
+
+# Prints the command with which the user can install these packages.
+install_command() { echo "sudo apt-get update && sudo apt-get install --no-install-recommends $*"; }
 
 apt() { # apt PREFIX ARGUMENT...
     local prefix="$1"

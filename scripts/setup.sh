@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Makes sure that this machine can build Accord. Called by `make run`, `make
-# test` and `make check`; quick, silent and without network when nothing is
-# missing. What is missing is installed with apt where that is possible without
-# asking (as root, or with sudo that wants no password); everywhere else the
-# script says which command to run and stops.
+# Checks that this machine can build Accord. Every make target that builds calls this script. It prints nothing
+# and uses no network if nothing is missing.
 #
-# ACCORD_NO_INSTALL=1 never installs anything: it only says what is missing.
+# As root, or with passwordless sudo, the script installs missing packages with apt-get. It asks first if a terminal
+# is attached. Otherwise, or if the user declines, it prints the command to run and fails.
+#
+# With ACCORD_NO_INSTALL=1 it only reports the missing packages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
@@ -21,7 +21,7 @@ stop() {
 
 # ---- Rust ------------------------------------------------------------------
 
-# The oldest Rust that builds us stands in Cargo.toml, and only there.
+# Cargo.toml is the only place that states the minimum Rust version.
 check_rust() {
     local needed found
     needed="$(sed -n 's/^rust-version *= *"\([0-9.]*\)".*/\1/p' Cargo.toml | head -n 1)"
@@ -34,21 +34,18 @@ check_rust() {
     fi
 }
 
-# at_least FOUND NEEDED: is the dotted version FOUND not older than NEEDED?
+# at_least FOUND NEEDED: succeeds if the dotted version FOUND is NEEDED or newer.
 at_least() {
     [[ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" == "$2" ]]
 }
 
-# ---- what RocksDB needs ----------------------------------------------------
+# ---- RocksDB's build dependencies ------------------------------------------
 
-# `c++` is what cargo's `cc` crate runs unless CXX says otherwise; RocksDB is
-# written in C++20, and Rust links with `cc`.
+# RocksDB is written in C++20. The `cc` crate runs `c++` unless CXX is set, and rustc links with `cc`.
 have_cxx() { command -v "${CXX:-c++}" >/dev/null && command -v "${CC:-cc}" >/dev/null; }
 
-# bindgen reads RocksDB's C header through libclang, which it loads at run time:
-# it needs the shared library, and beside it the headers that belong to the
-# compiler itself (stddef.h and its like). The folders are those where
-# bindgen's clang-sys looks.
+# bindgen parses RocksDB's C header with libclang, which it loads at run time. It needs the shared library and
+# the compiler's own headers, such as stddef.h. The directories are those that clang-sys searches.
 have_libclang() {
     local library folder
     for library in $(libclang_libraries); do
@@ -86,9 +83,8 @@ any_file() {
     return 1
 }
 
-# Debian and Ubuntu name libclang's packages after its version, and each release
-# offers several: take the one that the release itself prefers, else the newest
-# that is complete. Prints nothing when apt knows none.
+# Debian and Ubuntu offer several versions of libclang, with the version in the package name. Prints the packages
+# of the release's default version, else those of the newest version, or nothing if apt lists none.
 libclang_packages() {
     local version
     version="$(apt-cache show libclang-dev 2>/dev/null |
@@ -102,8 +98,8 @@ libclang_packages() {
     fi
 }
 
-# What rocksdb/prebuilt.sh fetches RocksDB with. The build can do without: then it compiles RocksDB.
-# Debian keeps a part of Python's own venv in a package of its own.
+# Succeeds if rocksdb/prebuilt.sh has no tool to download RocksDB with. The build then compiles RocksDB instead.
+# Debian ships part of Python's venv module in a separate package.
 lacks_fetcher() {
     [[ ! -s "$ROCKSDB_LIB_DIR/librocksdb.a" && "${ACCORD_ROCKSDB:-}" != source && "$(uname -sm)" == "Linux x86_64" ]] &&
         ! command -v micromamba >/dev/null && ! python3 -c 'import ensurepip, venv' 2>/dev/null
@@ -119,7 +115,7 @@ missing_reasons() {
         echo "  make: it runs this project's commands, and builds jemalloc"
     fi
     if ! have_libclang; then
-        echo "  libclang and its headers: they read RocksDB's C header to make the Rust bindings"
+        echo "  libclang and its headers: they generate the Rust bindings from RocksDB's C header"
     fi
 }
 
@@ -132,7 +128,7 @@ missing_packages() {
         packages+=(make)
     fi
     if ! have_libclang; then
-        # libclang-dev brings both and far more: only for an apt that knows no better.
+        # libclang-dev includes both packages and much more, so it is only the fallback.
         read -r -a clang <<<"$(libclang_packages)"
         packages+=("${clang[@]:-libclang-dev}")
     fi
@@ -144,7 +140,7 @@ missing_packages() {
 
 install_packages() { # PREFIX
     local packages
-    # Before the names are chosen: a new machine's package lists are empty.
+    # A new machine's package lists are empty. After the update, two of its dependencies may replace libclang-dev.
     say "apt-get update"
     apt "$1" update -qq
     packages="$(missing_packages)"
@@ -155,13 +151,16 @@ install_packages() { # PREFIX
 
 install_missing() {
     local prefix
-    say "this machine lacks what the build needs:"
+    say "the build needs tools that are not installed:"
     missing_reasons
     if ! command -v apt-get >/dev/null; then
-        stop "there is no apt-get here to install it with; use the system's own package manager (Fedora, for example: dnf install gcc-c++ make clang-devel). Set LIBCLANG_PATH if libclang lies in an unusual place."
+        stop "apt-get was not found. Install them with your system's package manager (on Fedora: dnf install gcc-c++ make clang-devel). Set LIBCLANG_PATH if libclang is in a non-standard directory."
     fi
     if ! prefix="$(privilege)"; then
-        stop "run this, then try again:  sudo apt-get update && sudo apt-get install --no-install-recommends $(missing_packages)"
+        stop "run this, then try again:  $(install_command "$(missing_packages)")"
+    fi
+    if ! confirm_install "$(missing_packages)"; then
+        stop "nothing was installed. Run this, then try again:  $(install_command "$(missing_packages)")"
     fi
     install_packages "$prefix"
     if [[ -n "$(missing_reasons)" ]]; then
@@ -176,5 +175,9 @@ check_rust
 if [[ -n "$(missing_reasons)" ]]; then
     install_missing
 elif lacks_fetcher && command -v apt-get >/dev/null && prefix="$(privilege)"; then
-    install_packages "$prefix" || say "without python3-venv, RocksDB is compiled here"
+    if ! confirm_install "$(missing_packages)"; then
+        say "nothing was installed, so RocksDB must be compiled (10 to 40 minutes). To download it instead, run this and start again:  $(install_command "$(missing_packages)")"
+    elif ! install_packages "$prefix"; then
+        say "python3-venv could not be installed, so RocksDB must be compiled"
+    fi
 fi

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Gets what some tests need and the product does not: nginx and Chromium. Where that
-# is not possible without asking, those tests say that they are skipped.
+# Installs the tools that only tests need: Chromium as a system package, and nginx under $ACCORD_CACHE. Asks first
+# if a terminal is attached. Tests that need a missing tool report that they are skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
@@ -18,17 +18,30 @@ lacks_browser() { ! have chromium && ! have google-chrome; }
 if ! have apt-get || { ! lacks_nginx && ! lacks_browser; }; then
     exit 0
 fi
-if prefix="$(privilege)"; then
+
+confirm_changes() {
+    if lacks_browser; then
+        confirm_install chromium
+    else
+        confirm "Run apt-get update as root, to download nginx to $folder?"
+    fi
+}
+
+if prefix="$(privilege)" && ! confirm_changes; then
+    say "no system package was installed. Set ACCORD_NO_INSTALL=1 to skip this question."
+    prefix=""
+fi
+if [[ -n "$prefix" ]]; then
     # A new machine's package lists are empty.
     apt "$prefix" update -qq || true
 fi
 if lacks_nginx; then
-    # Unpacked, not installed: Debian's package would start a server on port 80.
+    # Only unpack the package: installing it would start a server on port 80.
     rm -rf "$folder"
     mkdir -p "$folder"
     (cd "$folder" && apt-get download -qq nginx && dpkg-deb -x nginx_*.deb .) >/dev/null 2>&1 || true
     if lacks_nginx; then
-        say "nginx cannot be fetched; its tests are skipped"
+        say "nginx could not be downloaded, so its tests are skipped. Run this, then try again:  sudo apt-get update"
     fi
 fi
 if lacks_browser; then
@@ -37,6 +50,6 @@ if lacks_browser; then
         apt "$prefix" install -qq -y --no-install-recommends chromium >/dev/null || true
     fi
     if lacks_browser; then
-        say "there is no Chromium; its test is skipped"
+        say "Chromium is not installed, so the browser tests are skipped. To install it:  $(install_command chromium)"
     fi
 fi
