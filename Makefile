@@ -1,26 +1,26 @@
-# The commands of this project. `make` or `make help` lists them.
+# Project commands. `make` or `make help` lists them.
 #
-# All checkouts share one RocksDB; scripts/env.sh says where it is, and keeps the values of
-# ACCORD_CACHE, CARGO_TARGET_DIR and ROCKSDB_LIB_DIR that you set.
+# All checkouts share one RocksDB archive. scripts/env.sh locates it, and respects ACCORD_CACHE,
+# CARGO_TARGET_DIR and ROCKSDB_LIB_DIR if you set them.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
-# Every recipe that calls cargo starts with this, so that all of them agree.
+# Every recipe that calls cargo starts with this, so that all recipes use the same environment.
 WITH_ENV := . scripts/env.sh;
 
-# Cargo.lock decides what is built; CI must not change it unseen.
+# CI fails if Cargo.lock is out of date.
 LOCKED := $(if $(CI),--locked)
 
 ARGS ?=
 
-# tokio lets its own dice be seeded only where this is set; the simulation needs that. It has a
-# directory of its own, since other flags mean other builds of everything.
+# The simulation seeds Tokio's random number generator, which requires `tokio_unstable`. The product and all other
+# tests use stable Tokio. A separate target directory lets the simulation compile while those tests run.
 SIMULATED := RUSTFLAGS="$${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/sim"
 SEEDS ?= 0..24
-# Of `make jepsen`; docs/fault-tests.md says what they mean. Without a SEED one is chosen and told.
+# Options of `make jepsen` (docs/fault-tests.md). Without SEED, a random seed is chosen and printed.
 SEED ?=
 NEMESIS ?= all
 TIME ?= 60s
@@ -33,80 +33,110 @@ help: ## List the targets and variables
 	@echo
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 	@echo
-	@echo "Variables, also from the environment:"
-	@echo "  ARGS              more arguments: of accord dev (run), of cargo install (install), of cargo test"
-	@echo "                    (test), of accord bench (bench), of criterion (bench-micro), of accord-jepsen"
-	@echo "                    (jepsen), of accord-load (bench-channels, -distance, -gap, -overload, -timers, -users),"
-	@echo "                    of benches/peers (bench-peers)"
-	@echo "  CASES, ROUNDS     what to measure, and how often [all, 3] (bench, bench-peers)"
+	@echo "Variables (also read from the environment), with defaults in brackets:"
+	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), cargo test (test),"
+	@echo "                    accord bench (bench), criterion (bench-micro), accord-jepsen (jepsen),"
+	@echo "                    accord-load (bench-channels, -distance, -gap, -overload, -timers, -users)"
+	@echo "                    or benches/peers (bench-peers). With ARGS, make test runs only cargo test"
+	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
-	@echo "                    of jepsen [chosen, all, 60s, 3, best]; SEED also of bench-channels"
-	@echo "  N, JSON           how many channels to measure, and the file to which the result is added"
+	@echo "                    fault test options (jepsen) [random, all, 60s, 3, best]; bench-channels also uses SEED"
+	@echo "  N, JSON           number of channels, and the file to append the result to"
 	@echo "                    (bench-channels) [100000, bench-out/channels.jsonl]"
-	@echo "  TARGET, TIME      fuzz targets, and seconds for each [all, 60s] (fuzz)"
-	@echo "  SEEDS             which lives to simulate, from..to (sim, same-lives) [0..24]"
-	@echo "  INSTANCE          the bounds of the search (schedules) [those of make test]"
-	@echo "  BASE              the commit to compare with (same-lives) [HEAD]"
+	@echo "  TARGET, TIME      fuzz targets, and seconds per target (fuzz) [all, 60s]"
+	@echo "  SEEDS             range of simulation seeds, as from..to (sim, same-lives) [0..24]"
+	@echo "  INSTANCE          bounds of the search (schedules) [as in make test]"
+	@echo "  BASE              commit to compare with (same-lives) [HEAD]"
 	@echo "  ACCORD_OLD_COMMIT, ACCORD_OLD_BIN"
-	@echo "                    the commit to upgrade from, and its program (test-upgrade) [84c9db9, built once]"
-	@echo "  ACCORD_CACHE      what all checkouts share [~/.cache/accord]"
-	@echo "  CARGO_TARGET_DIR  what cargo builds [target]"
-	@echo "  ROCKSDB_LIB_DIR   a librocksdb.a to link [made once under \$$ACCORD_CACHE/rocksdb]"
-	@echo "  ACCORD_ROCKSDB=source  compile RocksDB here, rather than take conda-forge's build"
-	@echo "  ACCORD_NO_INSTALL=1  never install missing system packages, only name them"
+	@echo "                    commit to upgrade from, and its binary (test-upgrade) [84c9db9, built once]"
+	@echo "  ACCORD_CACHE      cache shared by all checkouts [~/.cache/accord]"
+	@echo "  CARGO_TARGET_DIR  cargo's build directory [target]"
+	@echo "  ROCKSDB_LIB_DIR   directory of the librocksdb.a to link [created once under \$$ACCORD_CACHE/rocksdb]"
+	@echo "  ACCORD_ROCKSDB=source  compile RocksDB instead of downloading conda-forge's build"
+	@echo "  ACCORD_NO_INSTALL=1  list missing system packages, but never install them"
 
 .PHONY: run
-run: setup ## Build what runs soonest, and start a local three-node cluster (accord dev)
+run: setup ## Build with the quick profile and start a local three-node cluster (accord dev)
 	@$(WITH_ENV) cargo build --profile quick --no-default-features $(LOCKED) --bin accord
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/quick/accord" dev $(ARGS)
 
 .PHONY: install
-install: setup ## Build with every optimisation, and put accord on the PATH (cargo install)
+install: setup ## Build an optimised accord and install it on the PATH (cargo install)
 	@$(WITH_ENV) cargo install --path . --locked $(ARGS)
 
-# Where the tests leave samples of what nodes answered, for tests/openapi.
-ANSWERS := "$$CARGO_TARGET_DIR/answers"
+PHASE := scripts/phase.sh
 
-# Real clusters mostly wait, and the simulation has a clock of its own: it takes what they leave of the processors.
+# The single build of all tests except the simulation. Another selection of packages or features would compile
+# everything again. Planted bugs are inactive unless ACCORD_PLANTED is set; `make check` covers the build without them.
+# An empty MAKEFLAGS keeps make's job limit from applying to cargo.
+CARGO_TEST := env MAKEFLAGS= cargo test --workspace --features accord/planted-bugs $(LOCKED)
+# The tests record sample responses here, and tests/openapi validates them.
+ANSWERS := "$$CARGO_TARGET_DIR/answers"
+RECORDED := PATH="$$PATH:$$ACCORD_CACHE/tools/nginx/usr/sbin" ACCORD_ANSWERS=$(ANSWERS)
+
+# Tests of real clusters mostly wait, but have deadlines, so their suites run one at a time. The simulation has a
+# virtual clock, so it runs beside them at the lowest CPU priority.
 .PHONY: test test-clusters test-simulation
-test: setup ## Run every test: units, properties, real clusters, clients, the page, faults, simulation, planted bugs
+test: setup ## Run all tests: unit, property, cluster, fault, planted-bug, client, web page and simulation
 	@scripts/test-tools.sh
-	@$(MAKE) --no-print-directory --jobs=2 test-clusters test-simulation
+	@$(MAKE) --no-print-directory --jobs=2 test-clusters $(if $(ARGS),,test-simulation)
 test-clusters:
 	@$(WITH_ENV) rm -rf $(ANSWERS) && mkdir -p $(ANSWERS)
-	@$(WITH_ENV) PATH="$$PATH:$$ACCORD_CACHE/tools/nginx/usr/sbin" ACCORD_ANSWERS=$(ANSWERS) MAKEFLAGS= cargo test --workspace $(LOCKED) $(ARGS)
-	@$(WITH_ENV) $(if $(ARGS),,ACCORD_ANSWERS=$(ANSWERS) ACCORD="$$CARGO_TARGET_DIR/debug/accord" scripts/test-clients.sh)
-	@MAKEFLAGS= make --no-print-directory planted ARGS=
+ifneq ($(ARGS),)
+	@$(WITH_ENV) $(RECORDED) $(PHASE) "Rust tests" $(CARGO_TEST) $(ARGS)
+else
+	@$(WITH_ENV) $(PHASE) "test build" $(CARGO_TEST) --no-run
+	@$(WITH_ENV) $(RECORDED) $(PHASE) "Rust tests" $(CARGO_TEST) -- --skip planted
+# The tests skipped above. A node with a planted bug need not follow the API description, so nothing is recorded.
+	@$(WITH_ENV) $(PHASE) "planted bugs" $(CARGO_TEST) planted
+	@$(WITH_ENV) ACCORD_ANSWERS=$(ANSWERS) ACCORD="$$CARGO_TARGET_DIR/debug/accord" scripts/test-clients.sh
+endif
 test-simulation:
-	@MAKEFLAGS= nice -n 19 make --no-print-directory sim ARGS= 2>&1 | sed -u 's/^/sim | /'
+	@MAKEFLAGS= $(PHASE) simulation nice -n 19 make --no-print-directory sim ARGS= 2>&1 | sed -u '/^== /!s/^/sim | /'
 
-# Of the whole workspace, as `test` is: with fewer packages their dependencies would have other features, and be built again.
-PLANTED := cargo test --workspace --features accord/planted-bugs $(LOCKED)
+# These modules of tests/it use only the shared three-node cluster.
+ONE_CLUSTER := any_node:: idempotency:: paging:: plain_socket:: posting:: rich_socket::
+.PHONY: test-quick
+test-quick: setup ## Run the unit tests, the architecture tests and the basic tests on one real cluster
+	@$(WITH_ENV) $(PHASE) "test build" $(CARGO_TEST) --lib --bins --test architecture --test it --no-run
+	@$(WITH_ENV) $(PHASE) "unit tests" $(CARGO_TEST) --lib --bins --test architecture -- --skip core::tests::checker::
+	@$(WITH_ENV) $(PHASE) "one cluster" $(CARGO_TEST) --test it -- $(ONE_CLUSTER)
+
 .PHONY: planted
 planted: setup ## Check that the fault tests catch planted bugs
-	@$(WITH_ENV) $(PLANTED) --test planted
-	@$(WITH_ENV) $(PLANTED) --test it --test faults planted $(ARGS)
+	@$(WITH_ENV) $(CARGO_TEST) --test planted
+	@$(WITH_ENV) $(CARGO_TEST) --test it --test faults planted $(ARGS)
 
 .PHONY: sim
-sim: setup ## Simulate clusters under faults, one life for each seed of SEEDS
+sim: setup ## Simulate clusters under faults, one run for each seed in SEEDS
 	@$(WITH_ENV) $(SIMULATED) ACCORD_SIM_SEEDS=$(SEEDS) cargo test -p accord-raft --features sim --test sim $(LOCKED) -- --nocapture $(ARGS)
 
 INSTANCE ?=
 .PHONY: schedules
-schedules: setup ## Check the fast path in every schedule: make schedules INSTANCE='entries=2 elections=2'
+schedules: setup ## Model-check the fast path: make schedules INSTANCE='entries=2 elections=2'
 	@$(WITH_ENV) ACCORD_CHECKER='$(INSTANCE)' cargo test -p accord-consensus --lib $(LOCKED) every_schedule -- --nocapture
 
 BASE ?= HEAD
 .PHONY: same-lives
-same-lives: setup ## See that a change of form leaves every simulated event where it was in BASE
+same-lives: setup ## Check that a refactoring leaves the simulation's traces equal to those of BASE
 	@ACCORD_SIM_SEEDS=$(SEEDS) scripts/same-lives.sh $(BASE)
 
+# Both clippy runs share their dependencies: they select the whole workspace, and flags after `--` apply only to our
+# crates. The flags must be equal in both, or each run would invalidate the other's results.
+CLIPPY := cargo clippy --workspace --locked
+CLIPPY_FLAGS := --deny warnings --cfg tokio_unstable
 .PHONY: check
-check: setup ## Format, lints, documentation, dependencies; changes nothing
+check: setup ## Check formatting, lints, documentation and dependencies; changes no files
 	@$(WITH_ENV) cargo fmt --all --check
-	@$(WITH_ENV) cargo clippy --workspace --all-targets --locked -- --deny warnings
-	@$(WITH_ENV) $(SIMULATED) cargo clippy -p accord-raft --features sim --lib --test sim --locked -- --deny warnings
-	@$(WITH_ENV) RUSTDOCFLAGS="--deny warnings" cargo doc --workspace --features accord-load/scenarios --no-deps --document-private-items --locked
+	@$(WITH_ENV) $(PHASE) clippy $(CLIPPY) --all-targets -- $(CLIPPY_FLAGS)
+	@$(WITH_ENV) $(PHASE) "clippy of the simulation" $(CLIPPY) --features accord-raft/sim --test sim -- $(CLIPPY_FLAGS)
+	@$(WITH_ENV) RUSTDOCFLAGS="--deny warnings" $(PHASE) rustdoc \
+		cargo doc --workspace --features accord-load/scenarios --no-deps --document-private-items --locked
+# tests/architecture checks that all planted code, including the read of ACCORD_PLANTED, is behind this feature.
+	@$(WITH_ENV) features="$$(cargo tree --locked --package accord --edges no-dev --prefix none --format '{p} {f}')"; \
+	if grep -E '[ ,]planted-bugs(,| |$$)' <<<"$$features"; then \
+		echo "check: the default build must not enable the feature planted-bugs"; exit 1; \
+	fi
 	@if cargo deny --version >/dev/null 2>&1; then \
 		cargo deny --locked check; \
 	else \
@@ -115,26 +145,26 @@ check: setup ## Format, lints, documentation, dependencies; changes nothing
 	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run; fi
 
 .PHONY: fix
-fix: setup ## Format the code and apply what clippy can mend by itself
+fix: setup ## Format the code and apply clippy's automatic fixes
 	@$(WITH_ENV) cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	@$(WITH_ENV) cargo fmt --all
 
-# The figures of one machine at one time are comparable; those beside a build are not.
+# Compare only results from the same machine and session. Do not run a build during a benchmark.
 CASES ?=
 ROUNDS ?= 3
 .PHONY: bench
-bench: setup ## Measure a cluster of its own (accord bench): make bench CASES='a f' ROUNDS=3
+bench: setup ## Benchmark a temporary local cluster (accord bench): make bench CASES='a f' ROUNDS=3
 	@$(WITH_ENV) cargo build --release $(LOCKED) --bin accord
 	@mkdir -p bench-out
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord" bench --rounds $(ROUNDS) --json bench-out/bench.jsonl $(ARGS) $(CASES)
 
 .PHONY: bench-micro
-bench-micro: setup ## Time codecs, state machine and fan-out encoding by themselves
+bench-micro: setup ## Run microbenchmarks of codecs, the state machine and fan-out encoding
 	@$(WITH_ENV) cargo bench $(LOCKED) --package accord-machine --bench machine -- $(ARGS)
 	@$(WITH_ENV) cargo bench $(LOCKED) --package accord --bench edge -- $(ARGS)
 
 .PHONY: bench-peers
-bench-peers: setup ## Measure NATS JetStream and etcd in turns with Accord; needs Go
+bench-peers: setup ## Benchmark NATS JetStream, etcd and Accord in alternating rounds; needs Go
 	@$(WITH_ENV) cd benches/peers && go build -o "$$ACCORD_CACHE/peers/" . tool
 	@$(WITH_ENV) cargo build --release $(LOCKED) --bin accord
 	@$(WITH_ENV) exec "$$ACCORD_CACHE/peers/peers" --accord "$$CARGO_TARGET_DIR/release/accord" --rounds $(ROUNDS) $(ARGS) $(CASES)
@@ -143,7 +173,7 @@ WITH_LOAD := --package accord --package accord-load --features accord-load/scena
 N ?= 100000
 JSON ?= bench-out/channels.jsonl
 .PHONY: bench-channels
-bench-channels: setup ## Measure what many channels cost: make bench-channels N=100000 ARGS='--data DIR'
+bench-channels: setup ## Measure the cost of many channels: make bench-channels N=100000 ARGS='--data DIR'
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" channels $(if $(SEED),--seed $(SEED)) \
 		--channels $(N) --json $(JSON) $(ARGS)
@@ -151,15 +181,15 @@ bench-channels: setup ## Measure what many channels cost: make bench-channels N=
 .PHONY: bench-distance bench-gap bench-overload bench-timers bench-users
 bench-distance: ## Measure latency, throughput and failover at round trips of 2, 30 and 150 ms
 bench-overload: ## Measure overload, catch-up and a slow node on 10 Mbit/s links
-bench-gap: ## Measure how long channels cannot be written to after their leader was lost
-bench-timers: ## Measure how punctual scheduled messages are
-bench-users: ## Measure what connected users cost, with one channel on a socket and with many
+bench-gap: ## Measure write downtime after the loss of a leader
+bench-timers: ## Measure the delivery delay of scheduled messages
+bench-users: ## Measure the cost of connected users, with one or many channels per socket
 bench-distance bench-gap bench-overload bench-timers bench-users: bench-%: setup
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" $* $(ARGS)
 
 .PHONY: jepsen
-jepsen: setup ## Fault tests on real clusters: make jepsen SEED=7 NEMESIS=kill,power_loss TIME=60s
+jepsen: setup ## Run fault tests on real clusters: make jepsen SEED=7 NEMESIS=kill,power_loss TIME=60s
 	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" run $(if $(SEED),--seed $(SEED)) \
 		--nemesis $(NEMESIS) --time $(TIME) --nodes $(NODES) --network $(NETWORK) $(ARGS)
@@ -170,8 +200,8 @@ test-upgrade: setup ## Upgrade from an earlier commit, roll back and finalize, u
 	@$(WITH_ENV) exec scripts/test-upgrade.sh "$$CARGO_TARGET_DIR/release/accord-jepsen" \
 		$(if $(SEED),--seed $(SEED)) --nodes $(NODES) $(ARGS)
 
-# Nightly, because libFuzzer needs its sanitizers. What is found besides crashes goes to fuzz/grown,
-# which is not kept; `cargo fuzz tmin` makes a find small enough for fuzz/corpus.
+# libFuzzer's sanitizers need nightly Rust. New inputs other than crashes go to fuzz/grown, which is not committed.
+# Minimise an input with `cargo fuzz tmin` before adding it to fuzz/corpus.
 TARGET ?= $(notdir $(basename $(wildcard fuzz/fuzz_targets/*.rs)))
 .PHONY: fuzz
 fuzz: setup ## Run fuzz targets (TARGET, all by default) for TIME each; needs nightly and cargo-fuzz
@@ -183,14 +213,14 @@ fuzz: setup ## Run fuzz targets (TARGET, all by default) for TIME each; needs ni
 	done
 
 .PHONY: env
-env: ## Print where builds are kept, as lines that a shell can evaluate
+env: ## Print the build environment as shell export commands
 	@scripts/env.sh
 
 .PHONY: setup
-setup: ## Install what the build needs, if missing, and fetch or compile RocksDB once
+setup: ## Install missing build dependencies, and download or compile RocksDB once
 	@scripts/setup.sh
 	@scripts/rocksdb.sh
 
 .PHONY: clean
-clean: ## Delete the builds of our own crates (not of dependencies, not RocksDB)
-	@$(WITH_ENV) cargo clean $(addprefix --package ,accord accord-consensus accord-jepsen accord-load accord-machine accord-os accord-raft accord-runtime accord-storage accord-transport)
+clean: ## Delete the build output of our own crates; keep dependencies and RocksDB
+	@$(WITH_ENV) cargo clean $(addprefix --package ,accord accord-consensus accord-jepsen accord-load accord-machine accord-os accord-raft accord-runtime accord-storage accord-transport accord-types)

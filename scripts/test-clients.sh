@@ -1,29 +1,29 @@
 #!/usr/bin/env bash
-# Lints and tests what is not Rust against the program $ACCORD: the API's description, both clients, the page.
-# A part whose tools this machine lacks is skipped; in CI that is a failure.
+# Lints the API description, both clients and the web page, and tests them against the binary $ACCORD.
+# A suite is skipped if its tools are missing. In CI, a skipped suite is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 skip() {
-    echo "test-clients: $1 not tested: that needs $2"
+    echo "test-clients: $1 not tested; install $2"
     [[ -z "${CI:-}" ]]
 }
 
 if python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-    tests/openapi/check
-    clients/python/check
+    scripts/phase.sh "API description" tests/openapi/check
+    scripts/phase.sh "Python client" clients/python/check
     tools="${ACCORD_CACHE:-$HOME/.cache/accord}/python-client/bin"
     "$tools/ruff" format --no-cache --config clients/python/pyproject.toml --check tests/upgrade
     "$tools/ruff" check --no-cache --config clients/python/pyproject.toml tests/upgrade
     MYPYPATH=clients/python/src "$tools/mypy" --cache-dir /dev/null --strict tests/upgrade/client.py
 else
-    skip "the API's description and the Python client are" "Python 3.11 with venv"
+    skip "the API description and the Python client are" "Python 3.11 with venv"
 fi
-# import.meta.dirname came with Node.js 20.11.
+# import.meta.dirname requires Node.js 20.11.
 if command -v chromium >/dev/null && node -e 'const [a, b] = process.versions.node.split("."); process.exit(+(a * 100 + +b < 2011))' 2>/dev/null; then
-    clients/js/check
+    scripts/phase.sh "JavaScript client" clients/js/check
     clients/js/node_modules/.bin/biome ci --error-on-warnings --config-path clients/js tests/upgrade/client.mjs
-    web/check
+    scripts/phase.sh "web page" web/check
 else
-    skip "the JavaScript client and the page are" "Chromium and Node.js 20.11"
+    skip "the JavaScript client and the web page are" "Chromium and Node.js 20.11"
 fi
