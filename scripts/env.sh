@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# The environment in which cargo works on this project. It is meant to be
-# sourced by the Makefile and the other scripts; run by itself (`make env`) it
-# prints export lines for a developer who wants to call cargo directly.
+# The build environment. The Makefile and the other scripts source this file. Run directly (`make env`), it prints
+# export commands for developers who call cargo themselves.
 #
-#   $CARGO_TARGET_DIR   what cargo builds: a folder of each checkout's own
-#   $ACCORD_CACHE       what all checkouts share: RocksDB
-#   $ROCKSDB_LIB_DIR    the RocksDB that every profile links
-# Each of the three variables keeps the value that the caller has given it.
+#   $CARGO_TARGET_DIR   cargo's build directory, separate for each checkout
+#   $ACCORD_CACHE       the cache that all checkouts share: RocksDB and test tools
+#   $ROCKSDB_LIB_DIR    the directory of the RocksDB archive that every profile links
+# A variable that is already set keeps its value.
 
 ACCORD_ROOT="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 : "${ACCORD_CACHE:=${XDG_CACHE_HOME:-$HOME/.cache}/accord}"
@@ -17,17 +16,16 @@ accord_rocksdb_version() {
          found { gsub(/"/, "", $3); print $3; exit }' "$ACCORD_ROOT/Cargo.lock"
 }
 
-# Cargo does not notice that an archive has changed, so other content gets another
-# folder: its name carries everything that decides what is in it. That is the
-# version of the source (out of Cargo.lock), the compression that is compiled in,
-# and the kind of machine; and for an archive made of packages, how it is made.
+# Cargo does not detect a changed archive, so the directory name includes everything that determines the content:
+# the RocksDB version in Cargo.lock, the compression library and the platform. For a prebuilt archive it also
+# includes a hash of the files that assemble it.
 ACCORD_ROCKSDB_SOURCE="$ACCORD_CACHE/rocksdb/$(accord_rocksdb_version)-lz4-$(uname -s)-$(uname -m)"
 ACCORD_ROCKSDB_PREBUILT="$ACCORD_ROCKSDB_SOURCE-prebuilt-$(
     cat "$ACCORD_ROOT"/scripts/rocksdb/{prebuilt.sh,snappy-shim.cc} | sha256sum | cut -c 1-8
 )"
 
-# A shell that took over `make env` before there was an archive names a folder of
-# ours that stays empty if the archive was made in the other way.
+# A shell that evaluated `make env` before the first build may point to a cache directory that stays empty,
+# because the archive was then downloaded instead of compiled. Such a value is replaced.
 if [[ -z "${ROCKSDB_LIB_DIR:-}" ]] ||
     [[ "$ROCKSDB_LIB_DIR" == "$ACCORD_CACHE"/rocksdb/* && ! -s "$ROCKSDB_LIB_DIR/librocksdb.a" ]]; then
     ROCKSDB_LIB_DIR="$ACCORD_ROCKSDB_SOURCE"

@@ -3,8 +3,8 @@
 # with that commit's client libraries (docs/fault-tests.md). Options go to `accord-jepsen upgrade`.
 #
 #   ACCORD_OLD_COMMIT   the commit to upgrade from [84c9db9]
-#   ACCORD_OLD_BIN      its program [built once under $ACCORD_CACHE/upgrade]
-#   ACCORD_BIN          the program to upgrade to [the one beside ACCORD_JEPSEN]
+#   ACCORD_OLD_BIN      its binary [built once under $ACCORD_CACHE/upgrade]
+#   ACCORD_BIN          the binary to upgrade to [accord in the directory of ACCORD_JEPSEN]
 set -euo pipefail
 jepsen="$(realpath "${1:?the path of accord-jepsen}")"
 shift
@@ -15,12 +15,12 @@ cd "$(dirname "$0")/.."
 
 name="${ACCORD_OLD_COMMIT:-84c9db9}"
 if ! commit="$(git rev-parse --quiet --verify "$name^{commit}")"; then
-    echo "test-upgrade: this clone has no commit $name; a shallow one needs git fetch --unshallow" >&2
+    echo "test-upgrade: this clone has no commit $name; in a shallow clone, run git fetch --unshallow" >&2
     exit 2
 fi
 old="$ACCORD_CACHE/upgrade/$commit"
 
-# Each step ends by creating the path that it tests for, so an interrupted one is done again.
+# Each step ends by creating the path that it tests for, so an interrupted step is repeated.
 if [[ ! -d "$old/source" ]]; then
     rm -rf "$old/unpacking"
     mkdir -p "$old/unpacking"
@@ -32,7 +32,7 @@ if [[ -z "$old_bin" ]]; then
     old_bin="$old/accord"
     if [[ ! -x "$old_bin" ]]; then
         echo "test-upgrade: building $name"
-        # The old commit may need another RocksDB; its own scripts find or make it.
+        # The old commit may need another RocksDB; its own scripts provide it.
         (
             cd "$old/source"
             unset ROCKSDB_LIB_DIR

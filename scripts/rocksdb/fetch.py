@@ -1,6 +1,6 @@
-"""fetch.py FOLDER: fetches packages of conda-forge with py-rattler, and unpacks each in FOLDER.
+"""fetch.py FOLDER: downloads conda-forge packages with py-rattler, and unpacks each in FOLDER.
 
-Standard input names them, one a line: the archive's SHA-256, and its path in the channel.
+Standard input lists one package per line: the archive's SHA-256 and its path in the channel.
 """
 
 import asyncio
@@ -20,9 +20,9 @@ async def fetch(folder: pathlib.Path, packages: list[str]) -> None:
         sha256, path = package.split()
         archive = folder / pathlib.Path(path).name
         await download_to_path(client, channel + path, archive)
-        # Looked at before anything in it is: the library itself does not refuse another archive.
+        # Verify the checksum before unpacking, because py-rattler does not.
         if hashlib.sha256(archive.read_bytes()).hexdigest() != sha256:
-            sys.exit(f"{path} is not the package that was asked for")
+            sys.exit(f"{path} does not have the expected SHA-256")
         extract(archive, archive.with_suffix(""))
 
 

@@ -1,4 +1,4 @@
-/* Opens a database with the archive that is on trial, writes to it, and reads that back. */
+/* Opens a database with the archive under test, writes a value, and reads it back. */
 #include <stddef.h>
 #include <stdlib.h>
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # trial.sh FOLDER: links a small program with FOLDER/librocksdb.a, as cargo will link the
-# product, and runs it. Prints what is wrong, and fails, if it does not work.
+# product, and runs it. On failure, prints the reason.
 set -euo pipefail
 
 trial="$1/trial"
@@ -8,10 +8,10 @@ mkdir "$trial"
 trap 'rm -rf "$trial"' EXIT
 cp "$(dirname "$0")/trial.c" "$trial"
 
-# LZ4 comes with a crate of its own; functions without content stand in for it here.
+# A separate crate provides LZ4. Empty functions replace it here.
 nm -u "$1/librocksdb.a" 2>/dev/null | sed -n 's/.* \(LZ4_.*\)/void \1(void) {}/p' | sort -u >"$trial/lz4.c"
 if [[ ! -s "$trial/lz4.c" ]]; then
-    echo "the archive was made without LZ4 (see the features of rocksdb in Cargo.toml)"
+    echo "the archive was built without LZ4 (see the features of rocksdb in Cargo.toml)"
     exit 1
 fi
 if ! "${CC:-cc}" -o "$trial/program" "$trial"/*.c -L "$1" -lrocksdb -lstdc++ -lm -lpthread -ldl 2>>"$1.log" ||

@@ -1,5 +1,5 @@
-//! The planted bugs are really there, each seen by the least that shows it: `cargo test --features
-//! planted-bugs planted`. That the fault tests find them as well is their own matter.
+//! Checks that each planted bug takes effect, with a minimal scenario. Run with `make planted`.
+//! `tests/faults/planted.rs` checks that the fault tests detect them.
 
 use std::time::Instant;
 
@@ -45,7 +45,7 @@ fn stream_off_by_one_misses_a_message() {
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         fill(std::slice::from_ref(&api), &channel, "before", 5).await;
-        // Whatever is in memory of them goes.
+        // The restart drops the cached messages, so the socket reads them from storage.
         cluster.restart(1).await.unwrap();
         let resumed = ConnectOptions::plain("ann").after(2);
         let mut socket = api.connect_with(&channel, &resumed).await.unwrap();
@@ -71,10 +71,10 @@ fn dedup_forgotten_on_snapshot_posts_twice() {
         let first = first.unwrap();
         fill(&others, &channel, "away", 300).await;
         cluster.restart(victim).await.unwrap();
-        // A snapshot that is taken after the retry would cover it.
+        // Catch up first: a snapshot taken after the retry would hide the duplicate.
         let whole = read_whole(&others[0], &channel).await;
         wait_caught_up(&cluster.api(victim), &channel, &whole).await;
-        // The others remember the key, the one that installed a snapshot does not.
+        // Only the node that installed a snapshot has lost the key.
         let again = others[0].post_keyed(&channel, "ann", "once", "key").await;
         assert_eq!(again.unwrap().seq, first.seq);
         accord_jepsen::wait_until("the message to be there twice", SOON, || async {

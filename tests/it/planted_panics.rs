@@ -1,7 +1,7 @@
-//! A panic in any task or thread that a node cannot do without ends the node's process with the code of fatal
-//! failures, and its log says where: `cargo test --features planted-bugs planted`.
+//! A panic in any vital task or thread makes the node exit with the fatal exit code and log the task's name.
+//! Run with `make planted`.
 //!
-//! The names of those tasks are read from the source, where each stands at its start; so none can be forgotten here.
+//! The test reads the task names from the source code, so it covers new tasks automatically.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -16,18 +16,18 @@ use crate::copies::copy;
 use crate::rejoin::rejoin;
 use crate::support::{SOON, options, run};
 
-/// EX_SOFTWARE: what a node ends with that must not go on.
+/// EX_SOFTWARE, the exit code after a fatal error.
 const FATAL: i32 = 70;
-/// Enough for a channel that some node holds no replica of.
+/// One more than the replicas of a channel, so that one node has no replica.
 const NODES: u64 = 4;
-/// In this time a cluster lives through all that [`live`] does to it, several times over.
-const LIVES_WITHIN: Duration = Duration::from_secs(150);
-/// A channel that does not sleep by then is left to itself here.
+/// Long enough for several rounds of [`exercise`].
+const PANICS_WITHIN: Duration = Duration::from_secs(150);
+/// The maximum wait for a channel to hibernate. The test continues either way.
 const ASLEEP_WITHIN: Duration = Duration::from_secs(5);
-/// What stands before the name of a vital task.
+/// The calls whose first argument is the name of a vital task.
 const STARTS: [&str; 3] = ["vital::run(", "vital::task(", "lifelong("];
 
-/// This task starts only when the fast path itself switches to full Raft. `live` does not cause that reliably.
+/// This task starts only when the fast path itself switches to full Raft. `exercise` does not cause that reliably.
 const RARE: &str = "takeover";
 
 #[test]
@@ -59,21 +59,21 @@ async fn ends_with_a_panic_in(task: &str) {
             && log.contains(&reason)
     };
     let what = format!("a panic in {task}");
-    let ended = wait_until(&what, LIVES_WITHIN, || async {
+    let ended = wait_until(&what, PANICS_WITHIN, || async {
         let mut nodes = cluster.ids().into_iter();
         let is_seen = nodes.any(|node| has_panicked(&node));
         is_seen
             .then_some(())
-            .ok_or_else(|| "none has ended so".to_owned())
+            .ok_or_else(|| "no node has exited with that panic".to_owned())
     });
     tokio::select! {
         ended = ended => ended.unwrap(),
-        never = live(&cluster) => match never {},
+        never = exercise(&cluster) => match never {},
     }
 }
 
-/// Has the nodes do all that they ever do. Any of them may end at any moment, so nothing has to succeed.
-async fn live(cluster: &Cluster) -> Infallible {
+/// Triggers every vital task. Any node may exit at any moment, so errors are ignored.
+async fn exercise(cluster: &Cluster) -> Infallible {
     let apis = cluster.apis(&cluster.ids());
     loop {
         for victim in cluster.ids() {
@@ -98,9 +98,9 @@ async fn live(cluster: &Cluster) -> Infallible {
                 drop(api.post(&channel, "ann", "one is gone").await);
             }
             match victim {
-                // What it had is lost.
+                // This node loses its data.
                 2 => drop(rejoin(cluster, victim)),
-                3 => go_back(cluster, victim, &channel).await,
+                3 => roll_back_data(cluster, victim, &channel).await,
                 _ => {}
             }
             drop(cluster.start_node(victim));
@@ -108,8 +108,8 @@ async fn live(cluster: &Cluster) -> Infallible {
     }
 }
 
-/// Starts a node on an older copy of its data, which the others refuse.
-async fn go_back(cluster: &Cluster, node: u64, channel: &ChannelRef) {
+/// Starts a node on an older copy of its data, which its peers reject.
+async fn roll_back_data(cluster: &Cluster, node: u64, channel: &ChannelRef) {
     let (data, older) = (cluster.data_dir(node), cluster.directory().join("older"));
     copy(data, &older);
     drop(cluster.restart(node).await);
@@ -125,7 +125,7 @@ async fn go_back(cluster: &Cluster, node: u64, channel: &ChannelRef) {
     drop(rejoin(cluster, node));
 }
 
-/// The names of all vital tasks.
+/// Returns the names of all vital tasks.
 fn tasks() -> BTreeSet<String> {
     let mut tasks = BTreeSet::new();
     for folder in ["src", "raft", "storage/src"] {
