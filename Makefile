@@ -88,7 +88,7 @@ else
 	@$(WITH_ENV) $(PHASE) "test build" $(CARGO_TEST) --no-run
 	@$(WITH_ENV) $(RECORDED) $(PHASE) "Rust tests" $(CARGO_TEST) -- --skip planted
 # The tests skipped above. A node with a planted bug need not follow the API description, so nothing is recorded.
-	@$(WITH_ENV) $(PHASE) "planted bugs" $(CARGO_TEST) planted
+	@$(WITH_ENV) $(PHASE) "planted bugs" $(CARGO_TEST) --tests planted
 	@$(WITH_ENV) ACCORD_ANSWERS=$(ANSWERS) ACCORD="$$CARGO_TARGET_DIR/debug/accord" scripts/test-clients.sh
 endif
 test-simulation:
