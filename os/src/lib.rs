@@ -1,4 +1,4 @@
-//! What both the node and the load programs need of Linux. Nothing here knows of Accord.
+//! Linux interfaces shared by the node and the load programs. This crate depends on no other Accord crate.
 
 pub mod process;
 pub mod transfers;

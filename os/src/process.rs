@@ -1,7 +1,7 @@
-//! What the operating system knows of a process: memory, time, open files.
+//! Process resource usage: memory, CPU time and open files.
 //!
-//! Read from `/proc` when `/metrics` asks, and by `accord bench` of the nodes that it measures;
-//! anything that cannot be read is left out, so that the node also runs where there is no `/proc`.
+//! The values come from `/proc`. They are used by `/metrics`, and by `accord bench` for the nodes that it
+//! measures. Unreadable values are omitted, so that the node also runs without `/proc`.
 
 use std::fs;
 use std::sync::LazyLock;
@@ -11,8 +11,8 @@ use rustix::process::Rlimit;
 use rustix::process::getrlimit;
 use rustix::process::setrlimit;
 
-/// Ticks per second in `/proc/self/stat`: fixed by Linux towards user space, whatever the kernel's
-/// own rate.
+/// The clock ticks per second in `/proc/self/stat` (`USER_HZ`). The value does not depend on the kernel's
+/// internal tick rate.
 pub const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Fields of `/proc/PID/stat`, numbered as in proc_pid_stat(5).
@@ -22,29 +22,30 @@ const THREADS: usize = 20;
 const START_TICKS: usize = 22;
 const VIRTUAL_BYTES: usize = 23;
 
-/// Read once: the kernel's boot time moves when the clock is set, which would look like a restart.
+/// The process start time. It is read once, because setting the clock shifts the kernel's boot time, which
+/// would look like a restart.
 static START_SECONDS: LazyLock<Option<f64>> = LazyLock::new(|| {
     let read = |path| fs::read_to_string(path).ok();
     start_seconds(&read("/proc/stat")?, &read("/proc/self/stat")?)
 });
 
-/// The resources that a process uses, in base units.
+/// The resource usage of a process, in base units.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 pub struct Usage {
     pub resident_bytes: Option<u64>,
     pub virtual_bytes: Option<u64>,
-    /// `u64::MAX` without a limit.
+    /// The address space limit, or `u64::MAX` if unlimited.
     pub virtual_bytes_max: Option<u64>,
     pub cpu_seconds: Option<f64>,
     pub threads: Option<u64>,
     pub open_fds: Option<u64>,
     pub max_fds: Option<u64>,
-    /// Unix time.
+    /// The process start time, in Unix seconds.
     pub start_seconds: Option<f64>,
 }
 
 impl Usage {
-    /// Of this process.
+    /// Reads the resource usage of the current process.
     pub fn read() -> Usage {
         Usage {
             open_fds: fs::read_dir("/proc/self/fd")
@@ -57,7 +58,7 @@ impl Usage {
         }
     }
 
-    /// Memory, CPU time and threads of the process with this id.
+    /// Reads the memory, CPU time and thread count of the process with the given id.
     pub fn of(process: &str) -> Usage {
         let read = |file| fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default();
         let stat = read("stat");
@@ -71,8 +72,8 @@ impl Usage {
     }
 }
 
-/// Raises the soft limit of open files to the hard one: each socket is a file, and the usual soft
-/// limit of 1,024 is far below what one node is meant to hold. Returns the limit that then holds.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit. Each socket needs
+/// a file descriptor, and the usual soft limit of 1,024 is far too low for a node.
 pub fn raise_open_files() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -106,8 +107,8 @@ fn start_seconds(system_stat: &str, stat: &str) -> Option<f64> {
 }
 
 fn field(stat: &str, number: usize) -> Option<u64> {
-    // The second field is the program's name in parentheses and may hold anything, so counting
-    // begins after the last one.
+    // The second field is the program name in parentheses and may contain any character, so count from the
+    // last closing parenthesis.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace();
     fields.nth(number - 3)?.parse().ok()

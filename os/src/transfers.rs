@@ -1,9 +1,10 @@
-//! Sends and receives on many sockets by one system call, where the kernel has `io_uring` and lets us use it.
+//! Batches sends and receives on many sockets into one system call, using `io_uring` where available.
 //!
-//! A client on the same machine that has slept wakes at its first byte, and may take the processor when the sender
-//! leaves the kernel: after each `send` if there is one for each socket, after all of them if they go together.
+//! A sleeping client on the same machine wakes on its first byte, and may preempt the sender when the system
+//! call returns. With one `send` per socket, that can happen after every send; with batching, only once per
+//! batch.
 //!
-//! Containers are often denied `io_uring`. Then it is one system call after the other.
+//! Containers often block `io_uring`. The fallback is one system call per socket.
 
 use std::array;
 use std::cell::RefCell;
@@ -20,28 +21,28 @@ use rustix::io::Errno;
 use rustix::net::RecvFlags;
 use rustix::net::SendFlags;
 
-/// Most sockets at once.
+/// The maximum number of transfers in a batch.
 pub const AT_ONCE_MAX: usize = 32;
-/// What does not fit the socket's buffer is left over, and a client that has gone is no signal.
+/// Sends never block on a full socket buffer, and never raise `SIGPIPE`.
 const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 const RECEIVE: RecvFlags = RecvFlags::DONTWAIT;
 
 thread_local! {
-    /// Of this thread, from its first use on. None if the kernel denies it.
+    /// This thread's ring, created on first use. `None` if `io_uring` is unavailable.
     static URING: RefCell<Option<IoUring>> = RefCell::new(uring().ok());
 }
 
-/// What is done on one socket, as far as that is possible at once.
+/// A non-blocking send or receive on one socket. It may transfer only part of the buffer.
 #[derive(Debug)]
 pub enum Transfer<'a> {
     Send(BorrowedFd<'a>, &'a [u8]),
     Receive(BorrowedFd<'a>, &'a mut [u8]),
 }
 
-/// Bytes, or why there are none.
+/// The number of bytes transferred, or the error.
 pub type Transferred = Result<usize, Errno>;
 
-/// How many transfers this thread makes by one system call.
+/// Returns the number of transfers that this thread can batch into one system call.
 pub fn at_once() -> usize {
     match URING.with_borrow(Option::is_some) {
         true => AT_ONCE_MAX,
@@ -49,7 +50,7 @@ pub fn at_once() -> usize {
     }
 }
 
-/// Makes all transfers, at most `AT_ONCE_MAX` of them, and answers each in its place.
+/// Performs up to `AT_ONCE_MAX` transfers and returns their results in the same order.
 pub fn transfer_all<'a>(
     mut transfers: impl Iterator<Item = Transfer<'a>>,
 ) -> [Transferred; AT_ONCE_MAX] {
@@ -57,12 +58,12 @@ pub fn transfer_all<'a>(
     let mut results = [Ok(0); AT_ONCE_MAX];
     let count = transfers.iter().flatten().count();
     let mut done = 0;
-    // One alone would save nothing.
+    // Batching a single transfer saves nothing.
     if count > 1
         && let Some(mut ring) = URING.take()
     {
         done = by_uring(&mut ring, &mut transfers, &mut results);
-        // Otherwise it is gone, and with it what it has not looked at.
+        // After a partial submission, drop the ring to discard its unsubmitted entries.
         if done == count {
             URING.set(Some(ring));
         }
@@ -112,10 +113,11 @@ fn uring() -> io::Result<IoUring> {
     }
 }
 
-/// Returns how many the kernel has seen to: all, or the first ones if it refuses the others.
+/// Submits the transfers and returns the number completed. If the kernel rejects a submission, only a prefix
+/// completes.
 #[expect(
     unsafe_code,
-    reason = "the kernel is given pointers; there is no safe interface"
+    reason = "io_uring takes raw pointers and has no safe interface"
 )]
 fn by_uring(
     ring: &mut IoUring,
@@ -125,9 +127,9 @@ fn by_uring(
     let mut queued = 0;
     for transfer in transfers.iter_mut().flatten() {
         let entry = transfer.entry().user_data(queued as u64);
-        // SAFETY: The kernel reads or writes the bytes between taking a request and completing it. They are borrowed
-        // until this function returns, which it does when all that the kernel has taken are complete; the caller
-        // drops the ring if that is not all, or after a panic.
+        // SAFETY: The kernel accesses a buffer only between consuming its entry and completing it. The
+        // buffers stay borrowed until this function returns, and it returns only when every consumed entry
+        // is complete. The caller drops the ring if unconsumed entries remain, or after a panic.
         if unsafe { ring.submission().push(&entry) }.is_err() {
             break;
         }
@@ -135,7 +137,7 @@ fn by_uring(
     }
     let mut complete = 0;
     loop {
-        // Nothing waits here: what may not wait is complete when the kernel has taken it.
+        // This does not block: the transfers are non-blocking, so they complete on submission.
         let entered = ring.submit_and_wait(queued - complete);
         for completion in ring.completion() {
             let result = completion.result();

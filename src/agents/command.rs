@@ -1,24 +1,24 @@
-//! Which messages are commands, and of whom. Pure.
+//! Recognises slash commands and resolves the agent that they call. No I/O.
 //!
-//! A message is a command if it begins with a slash and a word, and the word is the name of an
-//! agent of this node or, where there is a built-in agent, one of its own [`WORDS`]. Everything
-//! else that begins with a slash is an ordinary message, as in any chat: `/etc/hosts`, `/shrug`.
+//! A message is a command if it starts with a slash followed by the name of an agent on this node. If a
+//! built-in agent is configured, its [`WORDS`] are commands too. Any other message that starts with a slash,
+//! such as `/etc/hosts` or `/shrug`, is an ordinary message.
 
 use crate::config::agents::AgentConfig;
 use crate::config::agents::AgentKind;
 use crate::config::agents::NAME_CHARS_MAX;
 use crate::config::agents::WORDS;
 
-/// A message split after its first word.
+/// A slash command, split into its name and arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spoken<'a> {
-    /// Without the slash, as it was written.
+    /// The command name, without the slash and in its original case.
     pub word: &'a str,
-    /// What follows, without white space around it.
+    /// The arguments, with surrounding white space trimmed.
     pub rest: &'a str,
 }
 
-/// Splits a message that looks like a command.
+/// Parses a message as a slash command. Does not check that the command exists.
 pub fn spoken(body: &str) -> Option<Spoken<'_>> {
     let after = body.strip_prefix('/')?;
     let end = after.find(char::is_whitespace).unwrap_or(after.len());
@@ -33,7 +33,7 @@ pub fn spoken(body: &str) -> Option<Spoken<'_>> {
     })
 }
 
-/// The agent that a message calls. Words are understood in any case.
+/// Returns the agent that a message calls. Command names are case-insensitive.
 pub fn called<'a>(agents: &'a [AgentConfig], body: &str) -> Option<&'a AgentConfig> {
     let word = spoken(body)?.word;
     let named = |agent: &&AgentConfig| agent.name.eq_ignore_ascii_case(word);
@@ -44,13 +44,13 @@ pub fn called<'a>(agents: &'a [AgentConfig], body: &str) -> Option<&'a AgentConf
     })
 }
 
-/// The hint for the author of a message that looks like a command and is none: whom it may have been meant for, or
-/// where it says who is there.
+/// Returns a hint for the author of an unknown command. The hint suggests a similar command, or `/help` if
+/// available.
 pub fn hint(agents: &[AgentConfig], body: &str) -> Option<String> {
     let after = body.strip_prefix('/')?;
     let written = after.split(char::is_whitespace).next()?;
     let word = written.trim_end_matches(|c: char| c.is_ascii_punctuation());
-    // Whatever is longer was not meant as a name, and a path holds more than a word.
+    // Give no hint for file paths, or for words too long to be a name.
     let is_name = word.len() <= NAME_CHARS_MAX && spoken(&body[..=word.len()]).is_some();
     if !is_name || agents.is_empty() || called(agents, body).is_some() {
         return None;
@@ -59,7 +59,7 @@ pub fn hint(agents: &[AgentConfig], body: &str) -> Option<String> {
     let words = WORDS.into_iter().filter(|_| has_builtin);
     let names = agents.iter().map(|agent| agent.name.as_str());
     let typed = word.to_ascii_lowercase();
-    // One that is written right but for what follows it comes before any other.
+    // Prefer a name that matches exactly apart from trailing punctuation.
     let meant = names
         .chain(words)
         .filter(|name| is_near(&typed, name))
@@ -71,8 +71,7 @@ pub fn hint(agents: &[AgentConfig], body: &str) -> Option<String> {
     })
 }
 
-/// Whether two words of ASCII differ by one slip of the hand at most: a letter too many, too few or
-/// wrong, or two that changed places.
+/// Returns true if two ASCII words differ by at most one insertion, deletion, substitution or transposition.
 fn is_near(one: &str, other: &str) -> bool {
     let (mut one, mut other) = (one.as_bytes(), other.as_bytes());
     while let ([a, one_rest @ ..], [b, other_rest @ ..]) = (one, other)

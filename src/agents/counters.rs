@@ -1,30 +1,30 @@
-//! What is counted of each agent, for `/metrics`. There are as many as the configuration names.
+//! Per-agent counters for `/metrics`. The configuration bounds the number of series.
 
 use std::time::Duration;
 
 use super::retry::FailureKind;
 use crate::telemetry::counters::Counter;
 
-/// Upper bounds of the buckets of attempts' times, in seconds: from the built-in agent's
-/// milliseconds to a large model's minutes.
+/// The upper bounds of the attempt duration histogram, in seconds. They range from milliseconds for the
+/// built-in agent to minutes for a large model.
 pub const SECONDS_BOUNDS: [f64; 13] = [
     0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 180.0, 600.0,
 ];
 
-/// All since the process started.
+/// The counters of one agent since the process started.
 #[derive(Debug, Default)]
 pub struct AgentCounters {
-    /// Attempts that were begun.
+    /// Attempts started.
     pub attempts: Counter,
-    /// Attempts that ended with a reply in the channel.
+    /// Attempts that posted a reply.
     pub replies: Counter,
-    /// Jobs that were given up.
+    /// Jobs that failed permanently.
     pub given_up: Counter,
-    /// Attempts that failed, as [`FailureKind::NAMES`].
+    /// Failed attempts, indexed like [`FailureKind::NAMES`].
     pub failures: [Counter; FailureKind::NAMES.len()],
-    /// Attempts that were cut short: cancelled, or this node led the channel no longer.
+    /// Attempts aborted by cancellation or loss of leadership.
     pub stopped: Counter,
-    /// Attempts that took this long or less, not cumulative; the last bucket has no bound.
+    /// The attempt duration histogram. Buckets are not cumulative, and the last one is unbounded.
     pub seconds: [Counter; SECONDS_BOUNDS.len() + 1],
     pub micros_sum: Counter,
 }
@@ -34,7 +34,7 @@ impl AgentCounters {
         self.failures[kind.index()].one();
     }
 
-    /// An attempt has ended, whatever came of it.
+    /// Records the duration of an attempt, regardless of its outcome.
     pub fn took(&self, time: Duration) {
         let seconds = time.as_secs_f64();
         let bucket = SECONDS_BOUNDS.iter().position(|bound| seconds <= *bound);

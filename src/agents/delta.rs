@@ -1,6 +1,7 @@
-//! The frame `agent_delta`: a piece of an answer that is not committed yet. It goes to all nodes as
-//! an ephemeral event and from there to rich sockets and event streams, so it is text from outside
-//! to the node that gets it.
+//! The `agent_delta` frame, which carries a chunk of an uncommitted reply.
+//!
+//! A delta is broadcast to all nodes as an ephemeral event, and each node forwards it to its rich sockets and
+//! event streams. The receiving node treats it as untrusted input.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -9,34 +10,34 @@ use uuid::Uuid;
 
 use super::partial::Piece;
 
-/// What the frame begins with, so that other events need not be parsed.
+/// The prefix of every delta frame. Checking it avoids parsing other events.
 const PREFIX: &[u8] = b"{\"type\":\"agent_delta\",";
 
-/// See the module.
+/// A chunk of an agent's reply, or the marker that ends an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
-    /// The id of the command, which the reply's `reply_to` names.
+    /// The id of the command, which becomes the reply's `reply_to`.
     pub job: Uuid,
     pub agent: String,
-    /// Counted from 1. A higher one than before means that the text begins anew.
+    /// The attempt number, starting at 1. A higher number restarts the text.
     pub attempt: u32,
-    /// Where the text goes, in UTF-16 code units from the beginning.
+    /// The offset of `text` in the reply, in UTF-16 code units.
     pub offset: u64,
     pub text: String,
-    /// Nothing more of this attempt comes.
+    /// Set on the last delta of an attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Ended>,
 }
 
-/// Why nothing more comes.
+/// The reason why an attempt's deltas ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Ended {
-    /// The reply is in the channel.
+    /// The reply was committed.
     Done,
-    /// There will be another attempt.
+    /// The job will be retried.
     Retry,
-    /// It was cancelled, or its leader lost the channel.
+    /// The job was cancelled, or its node lost leadership of the channel.
     Stopped,
 }
 
@@ -75,11 +76,11 @@ impl Delta {
             delta: self,
         };
         serde_json::to_vec(&frame)
-            .expect("texts and numbers have a JSON form")
+            .expect("strings and numbers always serialize")
             .into()
     }
 
-    /// The delta in an event, if it is one.
+    /// Parses an event as a delta. Returns `None` for other events.
     pub fn parse(event: &[u8]) -> Option<Delta> {
         if !event.starts_with(PREFIX) {
             return None;

@@ -1,15 +1,18 @@
-//! Runs jobs on the channel's leader: a slot, a connection, a claim, an attempt, a settlement.
+//! Runs jobs on the channel's leader. Each job acquires a slot, connects to the agent, claims an attempt,
+//! runs it, and settles it (commits its result).
 //!
-//! An attempt begins only when the agent can be reached. As long as an agent cannot be reached its jobs wait, without
-//! a slot, and try to connect again; that costs no attempt and writes nothing.
+//! An attempt starts only once the agent is reachable. Until then, the job waits without a slot and retries
+//! the connection. This consumes no attempt and writes nothing to the log.
 //!
-//! The store says which jobs are due and which are no longer ours; the slots say who may run; each
-//! attempt is a task of its own. Whatever ends a task, its slot is free again and the next one
-//! begins. A claim or a settlement whose outcome is not known is asked for again, a bounded number
-//! of times, a claim fewer times: while it cannot succeed it is in others' way, and the store offers
-//! the job again. An attempt that could not be settled is left behind. The store offers it as one that
-//! runs here; since no task has it, it is settled as one to be made again, by its number, so that an
-//! offer that comes late does nothing.
+//! The store reports which jobs are due and which this node no longer owns. The scheduler decides which jobs
+//! run. Each attempt runs in its own task, and its slot is freed however the task ends.
+//!
+//! A claim or settlement with an unknown outcome is retried a bounded number of times. Claims get fewer
+//! retries, because a failing claim occupies a slot and the store offers the job again anyway.
+//!
+//! An attempt that cannot be settled is abandoned. The store later offers the job as running on this node.
+//! Since no task owns it, the executor settles it as a retry. That settlement carries the attempt number, so
+//! a stale offer has no effect.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -54,20 +57,22 @@ use reach::Missed;
 
 mod reach;
 
-/// Between two deltas of a job: often enough for the eye, and a bound on what nodes send each other.
+/// The minimum interval between a job's deltas. It looks smooth to users and bounds the traffic between
+/// nodes.
 const DELTA_PAUSE: Duration = Duration::from_millis(30);
-/// How often a settlement is asked for, and how far apart at first. The pause doubles, so this is most of
-/// a minute: an election takes less.
+/// The maximum number of tries for a settlement. The backoff starts at `ASK_PAUSE` and doubles, for a total
+/// of about 25 s, which is longer than an election.
 const SETTLE_TRIES_MAX: u32 = 8;
 const ASK_PAUSE: Duration = Duration::from_millis(200);
-/// How often a claim is asked for, if it may have been taken: nothing is lost yet if it was not.
+/// The maximum number of tries for a claim. It is low because no work is lost if a claim fails.
 const CLAIM_TRIES_MAX: u32 = 3;
-/// How long an attempt that nobody here can make waits for another node or configuration.
+/// The retry delay for a job whose agent is not configured here. The leader or the configuration may change
+/// in the meantime.
 const UNKNOWN_AGENT_BACKOFF: Duration = Duration::from_secs(5);
-/// Attempts at jobs of agents that this node does not know, at a time.
+/// The maximum number of concurrent attempts for agents that are not configured on this node.
 const UNKNOWN_AGENT_CONCURRENCY: usize = 8;
 
-/// See the module. A cheap handle.
+/// A cheaply cloneable handle to the job executor.
 #[derive(Clone)]
 pub struct Executor {
     shared: Arc<Shared>,
@@ -77,11 +82,11 @@ struct Shared {
     agents: Arc<Agents>,
     this_node: u64,
     message_bytes_max: usize,
-    /// Set once the node has started; nothing runs before.
+    /// Set once the node has started. No job runs before then.
     node: OnceLock<Node>,
     runtime: Handle,
     state: Mutex<Jobs>,
-    /// For jitter only.
+    /// The PRNG state for jitter.
     random: AtomicU64,
 }
 
@@ -89,34 +94,34 @@ struct Jobs {
     slots: Slots<Kept>,
     away: Away<Kept>,
     tasks: HashMap<Uuid, Task>,
-    /// A thread is starting the jobs that may run, and will look again before it is done.
+    /// Whether a thread is spawning runnable jobs. That thread rechecks the queue before it returns.
     is_starting: bool,
 }
 
 type Kept = (Arc<Channel>, JobTask);
 
-/// What is kept of a job until it runs. Not its command, which may be long and is in the channel.
+/// A queued job. It omits the command's text, which may be large and can be read from the channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct JobTask {
     job: Uuid,
     seq: u64,
     person: Arc<str>,
-    /// Since when it waits for this attempt, Unix milliseconds; `None` if another node made the one before
-    /// until now.
+    /// The time at which this attempt became due, in Unix milliseconds. `None` if the previous attempt was
+    /// still marked as running.
     since_ms: Option<u64>,
-    /// How often nobody could be reached.
+    /// The number of failed connection attempts.
     missed: u32,
-    /// Its place among all, or behind them if it is not known here.
+    /// The agent's index, or the number of agents if it is not configured here.
     agent: usize,
-    /// The one to make, or to give up.
+    /// The number of the attempt to run, or of the abandoned attempt to settle.
     attempt: u32,
     attempts_max: u32,
-    /// It was begun by this node, and nobody makes it any more.
+    /// Whether this node claimed the attempt and then abandoned it.
     is_left: bool,
 }
 
 impl JobTask {
-    /// What there is to do about a job on this node.
+    /// Determines this node's next action for a due job.
     fn of(job: &Job, agent: usize, this_node: u64) -> JobTask {
         let is_running = matches!(job.state, JobState::Running { .. });
         let is_left = matches!(job.state, JobState::Running { node, .. } if node == this_node);
@@ -142,15 +147,15 @@ impl JobTask {
     }
 }
 
-/// An attempt that runs, as others see it.
+/// The handle for cancelling a running attempt.
 struct Task {
     stop: Arc<Notify>,
-    /// It is being settled, which nobody needs to stop: if it is not welcome it is refused, and the
-    /// store may say that a job has ended before the settlement that has ended it is answered.
+    /// Whether the attempt is being settled. It is then not cancelled, for two reasons: the store rejects a
+    /// stale settlement anyway, and may report the job as ended before the settlement that ended it returns.
     is_settling: bool,
 }
 
-/// An attempt that runs; whatever ends it, its place is free again.
+/// A guard that frees an attempt's slot on drop.
 struct Running {
     shared: Weak<Shared>,
     channel: Arc<Channel>,
@@ -170,26 +175,27 @@ impl Drop for Running {
     }
 }
 
-/// What came of running a job, as far as its next run goes.
+/// The result of running a job, which determines how it is rescheduled.
 #[derive(Debug, PartialEq, Eq)]
 enum Ran {
-    /// The store need not offer it again soon.
+    /// The store does not need to offer the job again soon.
     Done,
-    /// It was left, and the store is to offer it again.
+    /// The job was abandoned, and the store must offer it again.
     Left,
-    /// Its agent could not be reached; it waits here.
+    /// The agent was unreachable. The executor keeps the job and retries the connection.
     Away(JobTask),
 }
 
 impl Executor {
-    /// Of the node with this id. Must be called within a runtime, on which attempts then run.
+    /// Creates the executor for node `this_node`. Must be called within a Tokio runtime, which then runs the
+    /// attempts.
     pub fn new(agents: Arc<Agents>, this_node: u64, message_bytes_max: usize) -> Executor {
         let mut bounds: Vec<(usize, bool)> = agents
             .all
             .iter()
             .map(|agent| (agent.config.concurrency, !agent.is_builtin()))
             .collect();
-        // The last place is that of agents that only other nodes know.
+        // The last queue is for agents that are not configured on this node.
         bounds.push((UNKNOWN_AGENT_CONCURRENCY, true));
         let away = Away::new(bounds.len());
         Executor {
@@ -210,14 +216,14 @@ impl Executor {
         }
     }
 
-    /// The node is up: what waits may run.
+    /// Starts running queued jobs. Call this once the node has started.
     pub fn started(&self, node: Node) {
-        // A second node of one executor would be a mistake of ours; the first stays.
+        // A second call would be a bug. Keep the first node.
         let _ = self.shared.node.set(node);
         self.shared.start_waiting();
     }
 
-    /// What this node's agents have to do.
+    /// Returns the number of running and waiting jobs.
     pub fn load(&self) -> Load {
         let state = self.shared.state();
         let all = 0..self.shared.agents.all.len();
@@ -229,14 +235,14 @@ impl Executor {
     }
 }
 
-/// See [`Executor::load`]; lists are in the order of the agents.
+/// The job counts returned by [`Executor::load`]. The vectors are indexed by agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
-    /// Attempts that run.
+    /// Running attempts.
     pub running: Vec<usize>,
-    /// Jobs that wait because the agent cannot be reached.
+    /// Jobs waiting for an unreachable agent.
     pub away: Vec<usize>,
-    /// Jobs that wait for a slot.
+    /// Jobs waiting for a slot.
     pub waiting: usize,
 }
 
@@ -246,7 +252,7 @@ impl accord_raft::Executor for Executor {
         let found = agents.find(job.agent.as_str()).map(|(index, _)| index);
         let agent = found.unwrap_or(agents.all.len());
         let job_task = JobTask::of(&job, agent, self.shared.this_node);
-        // One that waits for an agent to come back tries again soon enough.
+        // A job that waits for an unreachable agent already has a retry scheduled.
         let is_away = self.shared.state().away.has(job.id);
         is_away || self.shared.enter(channel, job_task)
     }
@@ -255,7 +261,7 @@ impl accord_raft::Executor for Executor {
         let mut state = self.shared.state();
         state.slots.forget(job);
         state.away.take(job);
-        // Its slot is freed by the task's end.
+        // The task frees its slot when it exits.
         if state.tasks.get(&job).is_some_and(|task| !task.is_settling)
             && let Some(task) = state.tasks.remove(&job)
         {
@@ -266,11 +272,11 @@ impl accord_raft::Executor for Executor {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, Jobs> {
-        // Nothing panics while holding it; if something did, the slots would still be whole.
+        // Ignore poisoning: no lock holder panics, and a panic would leave the slots consistent.
         self.state.lock().unwrap_or_else(|error| error.into_inner())
     }
 
-    /// A job waits for a slot from now on, and may have it at once. False if there is no place for it.
+    /// Enqueues a job and starts it if a slot is free. Returns false if the queue is full.
     fn enter(self: &Arc<Self>, channel: &Arc<Channel>, job_task: JobTask) -> bool {
         let (job, attempt, place) = (job_task.job, job_task.attempt, job_task.place(channel));
         let kept = (Arc::clone(channel), job_task);
@@ -279,9 +285,11 @@ impl Shared {
         has_place
     }
 
-    /// Begins what may run. Tasks are spawned without the lock, since one that a runtime does not take any more is
-    /// dropped at once and frees its slot; a thread that comes meanwhile leaves the rest to the one that is starting
-    /// jobs already.
+    /// Spawns a task for each runnable job.
+    ///
+    /// The lock is released before spawning, because a runtime that is shutting down drops the task
+    /// immediately, which takes the lock to free its slot. A concurrent or reentrant call returns at once and
+    /// leaves the work to the first caller.
     fn start_waiting(self: &Arc<Self>) {
         let Some(node) = self.node.get() else {
             return;
@@ -310,7 +318,7 @@ impl Shared {
             };
             let (shared, node) = (Arc::clone(self), node.clone());
             self.runtime.spawn(async move {
-                // All of it, whose end is to be that of the task.
+                // Capture the whole guard, not just one field, so that it drops with the task.
                 let mut running = running;
                 let run = Box::pin(shared.run(&node, &channel, &job_task));
                 tokio::select! {
@@ -347,7 +355,7 @@ impl Shared {
         self.start_waiting();
     }
 
-    /// One attempt from its connection to its settlement.
+    /// Runs one attempt, from connecting to settling.
     async fn run(&self, node: &Node, channel: &Arc<Channel>, job_task: &JobTask) -> Ran {
         if job_task.is_left {
             return self.give_up(node, channel, job_task).await;
@@ -367,14 +375,14 @@ impl Shared {
         let (job, attempt) = (job_task.job, job_task.attempt);
         let claimed = ask_again(Asked::Claim, || node.claim(channel, job, attempt)).await;
         if let Err(error) = claimed {
-            tracing::debug!(%job, attempt, %error, "an attempt was not claimed");
+            tracing::debug!(%job, attempt, %error, "failed to claim agent attempt");
             return left_if(may_be_offered(&error));
         }
         let log = Log::begin(channel, job_task, agent);
         let mut stream = Stream::new(node, channel, job_task, agent);
         let counting = agent.map(|agent| Counting::begin(agent, log.began));
         let result = match agent {
-            // Left behind often enough by nodes that died meanwhile, perhaps of it.
+            // The attempts ran out because their nodes died mid-attempt, possibly because of this job.
             _ if attempt > job_task.attempts_max => Err(Failure::new(
                 FailureKind::Internal,
                 "no attempt was finished by the node that made it",
@@ -408,21 +416,21 @@ impl Shared {
         left_if(settled.is_err_and(|error| may_be_offered(&error)))
     }
 
-    /// Makes a job free whose attempt was begun by this node and not settled: its outcome could not be
-    /// written, or its claim was taken after all.
+    /// Settles an abandoned attempt as a retry. An attempt is abandoned if its result could not be committed,
+    /// or if its claim was committed after this node stopped waiting for it.
     async fn give_up(&self, node: &Node, channel: &Arc<Channel>, job_task: &JobTask) -> Ran {
         let settlement = Settlement::Retry {
             after: Duration::ZERO,
-            reason: "what came of the attempt could not be written".to_owned(),
+            reason: "the result of the attempt could not be committed".to_owned(),
         };
         let (job, attempt) = (job_task.job, job_task.attempt);
         match self.settle(node, channel, job_task, &settlement).await {
             Ok(_) => {
-                tracing::info!(%job, attempt, "an attempt that was left is to be made again");
+                tracing::info!(%job, attempt, "abandoned agent attempt will be retried");
                 Ran::Done
             }
             Err(error) => {
-                tracing::debug!(%job, attempt, %error, "an attempt that was left still is");
+                tracing::debug!(%job, attempt, %error, "failed to settle abandoned agent attempt");
                 left_if(may_be_offered(&error))
             }
         }
@@ -442,7 +450,7 @@ impl Shared {
         ask_again(Asked::Settlement, settle).await.map(|_| ())
     }
 
-    /// Asks the agent and streams what it says meanwhile.
+    /// Calls the agent and broadcasts its output as deltas.
     async fn attempt(
         &self,
         agent: &Agent,
@@ -495,14 +503,14 @@ impl Shared {
                 reason: failure.in_full(),
             },
             Next::GiveUp => Settlement::Fail {
-                // One more was begun to say so, if it was the last one that was left.
+                // If the last attempt was abandoned, an extra one reports the failure. Do not count it.
                 body: self.failed(job_task.attempt.min(job_task.attempts_max), failure),
                 reason: failure.in_full(),
             },
         }
     }
 
-    /// What is said in the channel when nothing comes of a command.
+    /// Returns the message that is posted in the channel when a job fails permanently.
     fn failed(&self, attempt: u32, failure: &Failure) -> MessageBody {
         let times = match attempt {
             1 => "1 attempt".to_owned(),
@@ -510,12 +518,12 @@ impl Shared {
         };
         let text = format!("{NO_ANSWER}after {times}: {}.", failure.detail);
         MessageBody::parse(text, self.message_bytes_max)
-            // Where messages may be very short.
+            // The message size limit may be too small for the text.
             .or_else(|_| MessageBody::parse("!", self.message_bytes_max))
-            .expect("a message may have one byte at least")
+            .expect("the message size limit is at least one byte")
     }
 
-    /// Numbers that differ between nodes and calls, nothing more (splitmix64).
+    /// Returns a non-cryptographic pseudorandom number (SplitMix64).
     fn random(&self) -> u64 {
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
         let mut mixed = self.random.fetch_add(STEP, Relaxed);
@@ -535,8 +543,7 @@ fn left_if(is_left: bool) -> Ran {
     if is_left { Ran::Left } else { Ran::Done }
 }
 
-/// Whether the store offers a job again although an attempt at it could not be begun or settled: it is
-/// still this node's business as far as is known.
+/// Returns true if the store may offer the job again after a claim or settlement failed with `error`.
 fn may_be_offered(error: &JobError) -> bool {
     match error {
         JobError::Superseded | JobError::NotFound => false,
@@ -544,7 +551,7 @@ fn may_be_offered(error: &JobError) -> bool {
     }
 }
 
-/// An attempt in the log.
+/// Logs the start and end of an attempt.
 struct Log<'a> {
     channel: Uuid,
     job_task: &'a JobTask,
@@ -561,7 +568,7 @@ impl<'a> Log<'a> {
             began: Instant::now(),
         };
         let (channel, job, attempt) = (log.channel, job_task.job, job_task.attempt);
-        tracing::info!(%channel, %job, agent = log.agent, attempt, "an attempt begins");
+        tracing::info!(%channel, %job, agent = log.agent, attempt, "agent attempt started");
         log
     }
 
@@ -571,34 +578,34 @@ impl<'a> Log<'a> {
         let (job, attempt) = (self.job_task.job, self.job_task.attempt);
         match (settled, settlement) {
             (Err(error), _) => {
-                tracing::info!(%channel, %job, agent, attempt, took_ms, %error, "an attempt was left");
+                tracing::info!(%channel, %job, agent, attempt, took_ms, %error, "agent attempt abandoned");
             }
             (Ok(()), Settlement::Reply { .. }) => {
-                tracing::info!(%channel, %job, agent, attempt, took_ms, "answered");
+                tracing::info!(%channel, %job, agent, attempt, took_ms, "agent replied");
             }
             (Ok(()), Settlement::Retry { reason, after }) => {
-                tracing::info!(%channel, %job, agent, attempt, took_ms, %reason, ?after, "to be tried again");
+                tracing::info!(%channel, %job, agent, attempt, took_ms, %reason, ?after, "agent attempt failed; will retry");
             }
             (Ok(()), Settlement::Fail { reason, .. }) => {
-                tracing::warn!(%channel, %job, agent, attempt, took_ms, %reason, "given up");
+                tracing::warn!(%channel, %job, agent, attempt, took_ms, %reason, "agent job failed permanently");
             }
         }
     }
 }
 
-/// As in the configuration; of an agent that is not there nobody says anything.
+/// Returns the agent's configured name, or "unknown" if it is not configured here.
 fn name_of(agent: Option<&Agent>) -> &str {
     agent.map_or("unknown", |agent| agent.config.name.as_str())
 }
 
-/// The deltas of one attempt on their way to all nodes.
+/// Broadcasts the deltas of one attempt to all nodes.
 struct Stream<'a> {
     node: &'a Node,
     channel: &'a Arc<Channel>,
     job: Uuid,
     agent: &'a str,
     attempt: u32,
-    /// Something went out, so an end has to.
+    /// Whether a delta was sent, in which case an end marker must follow.
     is_begun: bool,
     is_ended: bool,
 }
@@ -621,7 +628,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Broadcasts what is said, for as long as this is polled.
+    /// Broadcasts new output until the future is dropped.
     async fn follow(&mut self, partial: &Partial) -> std::convert::Infallible {
         loop {
             partial.grown().await;
@@ -629,7 +636,10 @@ impl<'a> Stream<'a> {
                 let delta = Delta::of(self.job, self.agent, self.attempt, piece);
                 self.is_begun = true;
                 self.node.broadcast(self.channel, delta.frame());
-                #[expect(clippy::disallowed_methods, reason = "this is what bounds the rate")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "this sleep limits the delta rate"
+                )]
                 tokio::time::sleep(DELTA_PAUSE).await;
             }
         }
@@ -644,13 +654,13 @@ impl<'a> Stream<'a> {
 }
 
 impl Drop for Stream<'_> {
-    /// The attempt was given up.
+    /// Sends the end marker if the attempt was aborted.
     fn drop(&mut self) {
         self.end(Ended::Stopped);
     }
 }
 
-/// An attempt as the counters see it.
+/// Records an attempt in the agent's counters. Dropping it early counts the attempt as stopped.
 struct Counting<'a> {
     agent: &'a Agent,
     began: Instant,
@@ -691,7 +701,7 @@ impl Drop for Counting<'_> {
     }
 }
 
-/// What is asked of the store about an attempt.
+/// The kind of write that is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asked {
     Claim,
@@ -699,8 +709,10 @@ enum Asked {
 }
 
 impl Asked {
-    /// How often it is asked for if this is the answer. A claim that was certainly not taken is left to
-    /// the store, which offers the job again when it can be taken; of a settlement an answer depends.
+    /// Returns the maximum number of tries for `error`.
+    ///
+    /// A claim that definitely failed is not retried, because the store offers the job again. A settlement is
+    /// retried for longer, because it may carry the agent's reply.
     fn tries_max(self, error: &JobError) -> u32 {
         let JobError::Write(error) = error else {
             return 1;
@@ -715,7 +727,7 @@ impl Asked {
                 | WriteError::NoLeader
                 | WriteError::NoRoom(_),
             ) => SETTLE_TRIES_MAX,
-            // Another node goes on with it; what else there is says no to something else.
+            // After `Stopping`, another node takes over. The other errors do not apply to these writes.
             (
                 Asked::Claim | Asked::Settlement,
                 WriteError::Stopping
@@ -731,7 +743,7 @@ impl Asked {
     }
 }
 
-/// Asks until the answer is one, a bounded number of times.
+/// Retries a write with exponential backoff until it succeeds, fails permanently, or runs out of tries.
 async fn ask_again<T, F>(asked: Asked, ask: impl Fn() -> F) -> Result<T, JobError>
 where
     F: Future<Output = Result<T, JobError>>,
@@ -743,7 +755,10 @@ where
             Err(error) if tries < asked.tries_max(&error) => {}
             answer => return answer,
         }
-        #[expect(clippy::disallowed_methods, reason = "a refused write says no when")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a rejected write has no event to wait for"
+        )]
         tokio::time::sleep(pause).await;
         pause *= 2;
         tries += 1;

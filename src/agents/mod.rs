@@ -1,20 +1,23 @@
-//! Agents: who answers commands, and how they are called.
+//! Runs the agents that reply to slash commands.
 //!
 //! ```text
-//! message "/ask why?" ─▶ command: whose? ─▶ job, in the channel's replicated state (accord_raft)
+//! message "/ask why?" ─▶ command: find agent ─▶ job, in the channel's replicated state (accord_raft)
 //!                                             │ due, on the leader
 //!                                             ▼
-//!              executor: a slot ─▶ connection ─▶ claim ─▶ runner: built-in, openai, webhook ─▶ settle
-//!                                             │ what it says meanwhile
+//!              executor: slot ─▶ connect ─▶ claim ─▶ runner: built-in, openai, webhook ─▶ settle
+//!                                             │ streamed output
 //!                                             ▼
 //!                                   deltas to all nodes, unreplicated ─▶ rich sockets, event streams
 //! ```
 //!
-//! Whatever is called outside may be called more than once; what comes of it enters the channel
-//! once, because claims and settlements are fenced by job and attempt (docs/agents.md).
+//! An external service may be called more than once for a job. The reply is posted to the channel only once,
+//! because claims and settlements are fenced by job id and attempt number (docs/agents.md).
 //!
-//! Invariants: nothing here runs in a channel's own task; an agent that hangs costs a slot, a task
-//! and a connection; URLs come from the configuration alone; no secret is ever shown.
+//! Invariants:
+//! - No code in this module runs in a channel's own task.
+//! - A hung agent call holds only one slot, one task and one connection.
+//! - URLs come only from the configuration.
+//! - Secrets never appear in any output.
 
 mod away;
 mod builtin;
@@ -47,7 +50,7 @@ use crate::config::agents::AgentConfig;
 use crate::config::secret::SecretError;
 use http::Client;
 
-/// Why an agent cannot be called; a sentence.
+/// An error that prevents an agent from starting.
 #[derive(Debug, thiserror::Error)]
 #[error("agent \"{agent}\": {source}")]
 pub struct AgentError {
@@ -55,23 +58,23 @@ pub struct AgentError {
     source: SecretError,
 }
 
-/// All agents that this node knows.
+/// The agents configured on this node.
 pub struct Agents {
-    /// In the order of the configuration.
+    /// The agents, in configuration order.
     pub all: Vec<Agent>,
     configs: Vec<AgentConfig>,
     client: Client,
-    /// Anybody may write under any name, so `/cancel` need not ask whose command it ends.
+    /// Whether any client may post under any username. If so, `/cancel` does not check the command's author.
     is_open: bool,
-    /// Summaries are work, not waiting: one at a time, so that one core at most is busy with them.
+    /// Allows one summary at a time. Summaries are CPU-bound, so this limits them to one core.
     summaries: Arc<Semaphore>,
 }
 
 impl Agents {
-    /// Reads the secrets.
+    /// Creates the agents and reads their secrets.
     ///
     /// # Errors
-    /// If one of them is not there, or can be none.
+    /// Fails if a secret is missing or invalid.
     pub fn start(configs: Vec<AgentConfig>, is_open: bool) -> Result<Arc<Agents>, AgentError> {
         let all = configs.iter().map(|config| {
             Agent::start(config.clone()).map_err(|source| AgentError {
@@ -88,7 +91,7 @@ impl Agents {
         }))
     }
 
-    /// What a message calls for, if it is a command.
+    /// Returns the agent call for a message, or `None` if the message is not a command.
     pub fn call(&self, body: &str) -> Option<Call> {
         let agent = command::called(&self.configs, body)?;
         Some(Call {
@@ -98,12 +101,12 @@ impl Agents {
         })
     }
 
-    /// The hint for the author of a message that calls no agent although it seems to.
+    /// Returns a hint for the author of an unknown command.
     pub fn hint(&self, body: &str) -> Option<String> {
         command::hint(&self.configs, body)
     }
 
-    /// The agent of this name, and its place among all.
+    /// Returns the index of the agent named `name`, and the agent.
     fn find(&self, name: &str) -> Option<(usize, &Agent)> {
         let mut all = self.all.iter().enumerate();
         all.find(|(_, agent)| agent.config.name == name)

@@ -1,21 +1,24 @@
-//! What an agent has said so far in one attempt: it grows, is cut into deltas, and becomes the reply.
+//! Buffers the output of one attempt, splits it into deltas, and produces the final reply.
 //!
-//! Invariants: never more than a message may hold; the deltas, one behind the other, are the text;
-//! each has at most [`DELTA_BYTES_MAX`] bytes once it is JSON, so that it fits into one event.
+//! Invariants:
+//! - The text never exceeds the message size limit.
+//! - Concatenating the deltas yields the text.
+//! - A delta's text is at most [`DELTA_BYTES_MAX`] bytes as JSON, so that it fits in one event.
 
 use std::sync::Mutex;
 use std::sync::MutexGuard;
 
 use tokio::sync::Notify;
 
-/// Most bytes of a delta's text as JSON. With what surrounds it, it is below what nodes pass on.
+/// The maximum JSON-encoded size of a delta's text. It keeps the whole frame below the size limit for
+/// ephemeral events.
 pub const DELTA_BYTES_MAX: usize = 2_048;
-/// What a reply that was too long ends with.
+/// The suffix of a reply that was truncated to the message size limit.
 const TOO_LONG_MARK: &str = " …";
-/// What one ends with whose agent was stopped: it may lack what matters most.
+/// The suffix of a reply whose generation stopped early. It warns that essential content may be missing.
 const CUT_OFF_MARK: &str = " … (cut off)";
 
-/// See the module.
+/// The output of an attempt so far.
 #[derive(Debug)]
 pub struct Partial {
     text: Mutex<Said>,
@@ -26,23 +29,23 @@ pub struct Partial {
 #[derive(Debug, Default)]
 struct Said {
     text: String,
-    /// Bytes of it that went out as deltas, and the same in the units that offsets count in.
+    /// The number of bytes already sent as deltas. `taken_units` is the same length in UTF-16 code units.
     taken: usize,
     taken_units: u64,
-    /// Something was left out at the end, which this says.
+    /// The suffix to append if the text was truncated.
     mark: Option<&'static str>,
 }
 
-/// A piece of the text and where it begins.
+/// A chunk of the text and its offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// In UTF-16 code units, which is how JavaScript counts.
+    /// The offset in UTF-16 code units, to match JavaScript string indices.
     pub offset: u64,
     pub text: String,
 }
 
 impl Partial {
-    /// For a reply of at most so many bytes.
+    /// Creates a buffer for a reply of at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Partial {
         Partial {
             text: Mutex::default(),
@@ -51,7 +54,7 @@ impl Partial {
         }
     }
 
-    /// The agent went on.
+    /// Appends agent output. Text beyond the size limit is discarded.
     pub fn push(&self, text: &str) {
         if text.is_empty() {
             return;
@@ -69,27 +72,27 @@ impl Partial {
         self.more.notify_one();
     }
 
-    /// Nothing more would be taken.
+    /// Returns true if further output would be discarded.
     pub fn is_full(&self) -> bool {
         self.said().mark.is_some()
     }
 
-    /// No word has been said yet.
+    /// Returns true if the text is empty or only white space.
     pub fn is_blank(&self) -> bool {
         self.said().text.trim().is_empty()
     }
 
-    /// The agent was stopped before it had said all.
+    /// Marks the reply as incomplete, because generation stopped early.
     pub fn cut_off(&self) {
         self.said().mark.get_or_insert(CUT_OFF_MARK);
     }
 
-    /// Returns when there may be a piece that was not taken.
+    /// Waits until new text may be available. Wakeups can be spurious.
     pub async fn grown(&self) {
         self.more.notified().await;
     }
 
-    /// The next piece that was not taken yet.
+    /// Takes the next unsent chunk, if any.
     pub fn take(&self) -> Option<Piece> {
         let mut said = self.said();
         let rest = &said.text[said.taken..];
@@ -112,7 +115,7 @@ impl Partial {
         Some(piece)
     }
 
-    /// The reply: all of the text, marked if it was cut.
+    /// Returns the final reply, with a suffix if it was truncated.
     pub fn into_text(self) -> String {
         let said = self.text.into_inner();
         let mut said = said.unwrap_or_else(|error| error.into_inner());
@@ -124,17 +127,17 @@ impl Partial {
     }
 
     fn said(&self) -> MutexGuard<'_, Said> {
-        // Nothing panics while holding it.
+        // Ignore poisoning: no lock holder panics.
         self.text.lock().unwrap_or_else(|error| error.into_inner())
     }
 }
 
-/// Length in UTF-16 code units.
+/// Returns the length of `text` in UTF-16 code units.
 pub fn units_of(text: &str) -> u64 {
     text.encode_utf16().count() as u64
 }
 
-/// Bytes of a character in a JSON text.
+/// Returns the encoded size of a character in a JSON string.
 fn json_bytes(character: char) -> usize {
     match character {
         '"' | '\\' | '\n' | '\r' | '\t' | '\u{8}' | '\u{c}' => 2,

@@ -1,4 +1,4 @@
-//! What an agent is asked: the command, and as much of the channel before it as fits. Pure.
+//! The input to an agent: the command, and as much preceding history as fits. No I/O.
 
 use std::collections::HashSet;
 
@@ -6,17 +6,17 @@ use uuid::Uuid;
 
 use crate::config::agents::ContextConfig;
 
-/// How the message begins that ends a command without an answer.
+/// The prefix of the message that reports a failed command.
 pub const NO_ANSWER: &str = "No answer ";
 
-/// What an agent that cannot be reached has said in a channel where a user waits for it.
+/// Returns the notice that is posted in a channel whose commands are waiting for an unreachable agent.
 pub fn away_notice(agent: &str) -> String {
     format!(
         "I cannot be reached at the moment. What you ask with /{agent} is kept, and answered when I can."
     )
 }
 
-/// One message, as agents are shown it.
+/// A message in an agent's input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub id: Uuid,
@@ -24,37 +24,37 @@ pub struct Line {
     pub timestamp_ms: u64,
     pub username: String,
     pub body: String,
-    /// The agent whose reply it is.
+    /// The agent that wrote the message, if any.
     pub agent: Option<String>,
     pub reply_to: Option<Uuid>,
-    /// It calls an agent.
+    /// Whether the message calls an agent.
     pub is_command: bool,
 }
 
-/// One attempt's question.
+/// The input to one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// The same in all attempts.
+    /// The job id, which is the same for every attempt.
     pub job: Uuid,
-    /// Counted from 1.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
     pub channel: Uuid,
-    /// Who is asked.
+    /// The name of the called agent.
     pub agent: String,
     pub command: Line,
-    /// What came before the command, oldest first.
+    /// The messages before the command, oldest first.
     pub history: Vec<Line>,
 }
 
-/// What tokens a text comes to, by estimate: one for each four bytes of UTF-8, rounded up, and four
-/// for the message around it. That is about right for English and too much for most other
-/// languages, so the bound errs on the side of sending less.
+/// Estimates the token count of a message: one token per four bytes of UTF-8, rounded up, plus four for
+/// message overhead. This is about right for English; the actual count depends on the language and the
+/// tokenizer.
 pub fn tokens_of(text: &str) -> usize {
     text.len().div_ceil(4) + 4
 }
 
-/// The conversation as it went: without commands that had no answer when the next one came, which a model
-/// would take for part of its question, and without the messages that say why.
+/// Filters the history for a model. Removes failure and outage notices, and unanswered commands, which a
+/// model would treat as part of the current prompt.
 pub fn conversation(history: &[Line]) -> Vec<&Line> {
     let is_excuse = |line: &Line| match line.agent {
         Some(_) => line.body.starts_with(NO_ANSWER),
@@ -70,7 +70,8 @@ pub fn conversation(history: &[Line]) -> Vec<&Line> {
         .collect()
 }
 
-/// The newest messages that fit beside what is sent in any case (`fixed_tokens`).
+/// Returns the newest messages that fit the context limits. `fixed_tokens` is reserved for the input that is
+/// always sent.
 pub fn fitting<'a, 'b>(
     history: &'b [&'a Line],
     fixed_tokens: usize,
@@ -80,7 +81,7 @@ pub fn fitting<'a, 'b>(
     let mut first = history.len();
     for line in history.iter().rev().take(config.messages_max) {
         let tokens = tokens_of(&line.body) + line.username.len().div_ceil(4);
-        // The first one that does not fit ends it: a conversation with holes misleads.
+        // Stop at the first message that does not fit, because gaps would mislead the model.
         let Some(rest) = left.checked_sub(tokens) else {
             break;
         };
@@ -94,7 +95,7 @@ pub fn fitting<'a, 'b>(
 pub mod testing {
     use super::*;
 
-    /// A message with this seq.
+    /// Returns a message with the given seq.
     pub fn line(seq: u64, username: &str, body: &str) -> Line {
         Line {
             id: Uuid::from_u128(seq.into()),
@@ -108,7 +109,7 @@ pub mod testing {
         }
     }
 
-    /// The answer of the agent "ask" to the command with this seq.
+    /// Returns a reply from the agent "ask" to the command with seq `to`.
     pub fn answer(seq: u64, to: u64, body: &str) -> Line {
         Line {
             agent: Some("ask".to_owned()),

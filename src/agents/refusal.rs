@@ -1,29 +1,29 @@
-//! What a server says of a request that it refuses. Pure.
+//! Extracts the error message from the body of an HTTP error response. No I/O.
 //!
-//! Everybody has a form for it: an `error` that is an object, a text, or all of the answer, in a list of one
-//! or not; a `detail`, of which there may be several. The first text that stands where one of them puts
-//! it is the reason.
+//! The format varies by provider. `error` can be an object or a string, its fields can be at the top level,
+//! the body can be wrapped in an array, and `detail` can be a list. The parser returns the first string that
+//! it finds in a known field.
 
 use serde_json::Value;
 
-/// Most bytes of an answer that are looked at: a reason is a sentence.
+/// The maximum number of body bytes to read. An error message is about one sentence.
 pub const BODY_BYTES_MAX: usize = 16 << 10;
-/// What is kept of a reason.
+/// The length to which an error message is truncated.
 const REASON_CHARS_MAX: usize = 400;
-/// Where the reason stands, the best place first.
+/// The fields that may hold the error message, in order of preference.
 const PLACES: [&str; 5] = ["error", "message", "detail", "msg", "title"];
-/// As `type` or `code` of an error: the account has nothing left to spend, which no pause changes.
+/// The values of an error's `type` or `code` that mean the account is out of credit. Retrying does not help.
 const BROKE: [&str; 3] = [
     "\"insufficient_quota\"",
     "\"credit_balance_exhausted\"",
     "\"billing_not_active\"",
 ];
 
-/// See the module.
+/// A parsed error response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Refusal {
     pub reason: Option<String>,
-    /// Nobody pays any more.
+    /// Whether the account is out of credit.
     pub is_broke: bool,
 }
 
@@ -33,7 +33,7 @@ impl Refusal {
         let reason = match serde_json::from_slice::<Value>(body) {
             Ok(value) => words(&value).and_then(shortened),
             Err(_) if media_type == "text/plain" => shortened(&text),
-            // A page was made for browsers.
+            // Ignore other formats, such as HTML error pages.
             Err(_) => None,
         };
         Refusal {
@@ -52,11 +52,12 @@ fn words(value: &Value) -> Option<&str> {
     }
 }
 
-/// One line of visible text, unless there is none.
+/// Collapses white space and control characters, and truncates the text. Returns `None` if the result is
+/// empty.
 fn shortened(text: &str) -> Option<String> {
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    let line: String = words.join(" ").chars().take(REASON_CHARS_MAX).collect();
+    let parts = text.split(|c: char| c.is_whitespace() || c.is_control());
+    let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
+    let line: String = parts.join(" ").chars().take(REASON_CHARS_MAX).collect();
     (!line.is_empty()).then_some(line)
 }
 

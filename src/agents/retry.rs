@@ -1,52 +1,52 @@
-//! When a failed attempt is made again. Pure: time and randomness are arguments.
+//! The retry policy for failed attempts. Time and randomness are arguments.
 //!
-//! Whatever may get better is tried again, after a pause that doubles and has jitter, so that many
-//! jobs that failed together do not come back together. What will not get better by itself, above
-//! all an answer 4xx, is not: each try may cost money.
+//! Transient failures are retried with exponential backoff and jitter, so that jobs that failed together do
+//! not retry together. Permanent failures, which include most 4xx responses, are not retried, because each
+//! call may cost money.
 
 use std::time::Duration;
 use std::time::SystemTime;
 
 use crate::config::agents::RetryPolicy;
 
-/// Most of a `Retry-After` that is honoured: a user waits for the answer in a chat.
+/// The cap on `Retry-After`. A user is waiting for the reply in a chat.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
-/// An attempt that gave no reply.
+/// A failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct Failure {
     pub kind: FailureKind,
-    /// For people, also in the channel: never with what the other side sent or a secret.
+    /// A description that may be posted in the channel. It must not contain response content or secrets.
     pub detail: String,
-    /// What the other side said about it, for those who look after the agent.
+    /// The service's own error message, for operators.
     pub reason: Option<String>,
-    /// What the other side asked for.
+    /// The delay that the service requested.
     pub retry_after: Option<Duration>,
-    /// Whether the same request may yet succeed.
+    /// Whether the failure is transient, so that a retry may succeed.
     pub is_passing: bool,
 }
 
-/// What went wrong.
+/// The category of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// No connection, or none that TLS accepts.
+    /// The connection or the TLS handshake failed.
     Connect,
-    /// Something took too long.
+    /// A timeout expired.
     Timeout,
-    /// An answer that is no success.
+    /// The response had a non-success HTTP status.
     Status(u16),
-    /// The answer ended before it was whole.
+    /// The response was truncated.
     Cut,
-    /// The answer makes no sense.
+    /// The response was malformed.
     Garbage,
-    /// More than is read.
+    /// The response exceeded the size limit.
     TooLarge,
-    /// This node: it does not know the agent, cannot read the channel, or has a bug.
+    /// A local error: an unknown agent, a failed channel read, or a bug.
     Internal,
 }
 
-/// What to do after a failure.
+/// The retry decision after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     RetryAfter(Duration),
@@ -64,7 +64,7 @@ impl Failure {
         }
     }
 
-    /// One that the same request would have again, although others of its kind pass.
+    /// Creates a permanent failure, even if `kind` is normally transient.
     pub fn lasting(kind: FailureKind, detail: impl Into<String>) -> Failure {
         Failure {
             is_passing: false,
@@ -72,7 +72,7 @@ impl Failure {
         }
     }
 
-    /// All that is known, for the log and the job.
+    /// Returns the description and the service's error message, for the log and the job record.
     pub fn in_full(&self) -> String {
         match &self.reason {
             Some(reason) => format!("{}: {reason}", self.detail),
@@ -82,7 +82,7 @@ impl Failure {
 }
 
 impl FailureKind {
-    /// All names, for metrics that are there from the start.
+    /// The metric labels of all kinds, so that every series exists from startup.
     pub const NAMES: [&'static str; 7] = [
         "connect",
         "timeout",
@@ -93,7 +93,7 @@ impl FailureKind {
         "internal",
     ];
 
-    /// Place in [`FailureKind::NAMES`].
+    /// Returns this kind's index in [`FailureKind::NAMES`].
     pub fn index(self) -> usize {
         match self {
             FailureKind::Connect => 0,
@@ -106,13 +106,13 @@ impl FailureKind {
         }
     }
 
-    /// Whether the same request may yet succeed, if nothing more is known.
+    /// Returns true if failures of this kind are transient by default.
     fn is_passing(self) -> bool {
         match self {
-            // Request Timeout, Too Early and Too Many Requests are 4xx only in name. Conflict is what a
-            // service answers that still works on the attempt before, whose key this one has.
+            // Request Timeout, Too Early and Too Many Requests are transient despite being 4xx. A service
+            // returns Conflict while it still processes the previous attempt with the same idempotency key.
             FailureKind::Status(status) => matches!(status, 408 | 409 | 425 | 429 | 500..=599),
-            // The same question would get as long an answer.
+            // A retry would produce an equally large response.
             FailureKind::TooLarge => false,
             FailureKind::Connect
             | FailureKind::Timeout
@@ -124,14 +124,14 @@ impl FailureKind {
 }
 
 impl RetryPolicy {
-    /// What follows on the failure of an attempt, counted from 1. `random` is any number.
+    /// Decides whether and when to retry. `attempt` starts at 1, and `random` provides the jitter.
     pub fn next(&self, attempt: u32, failure: &Failure, random: u64) -> Next {
         if attempt >= self.attempts_max || !failure.is_passing {
             return Next::GiveUp;
         }
         let pause = self.pause(attempt, random);
         let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-        // Not before the time that was asked for, and not all at that very time.
+        // Honour the requested delay, and add jitter so that jobs do not all retry at the same instant.
         let pause = match asked > pause {
             true => asked.saturating_add(pause / 4),
             false => pause,
@@ -139,7 +139,7 @@ impl RetryPolicy {
         Next::RetryAfter(pause)
     }
 
-    /// Between a half and the whole of the doubled pause.
+    /// Returns the exponential backoff for `attempt`, jittered to between 50% and 100% of its value.
     pub fn pause(&self, attempt: u32, random: u64) -> Duration {
         let doubled = 1_u32
             .checked_shl(attempt.saturating_sub(1))
@@ -151,18 +151,18 @@ impl RetryPolicy {
     }
 }
 
-/// How long a `Retry-After` asks to wait: whole seconds or an HTTP date. `None` if it is neither.
+/// Parses a `Retry-After` value, given as whole seconds or an HTTP date. Returns `None` if it is invalid.
 pub fn retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     let value = value.trim();
     if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
-        // More digits than a number has is a very long time.
+        // Saturate on overflow.
         return Some(Duration::from_secs(value.parse().unwrap_or(u64::MAX)));
     }
     let at = httpdate::parse_http_date(value).ok()?;
     Some(at.duration_since(now).unwrap_or_default())
 }
 
-/// The same in milliseconds, as some providers say it, more exactly than in seconds.
+/// Parses a retry delay in milliseconds, which some providers send for better precision.
 pub fn retry_after_ms(value: &str) -> Option<Duration> {
     let millis: f64 = value.trim().parse().ok()?;
     Duration::try_from_secs_f64(millis / 1000.0).ok()

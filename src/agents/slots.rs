@@ -1,13 +1,17 @@
-//! Who may run and who waits. No I/O, no tasks.
+//! A fair scheduler for agent jobs. No I/O, no tasks.
 //!
-//! Each agent has a queue of its own, in which channels take turns, and in each of them the people who ask: one that
-//! never answers holds up neither other agents nor, since a channel has at most half of its slots, other channels;
-//! and a person who asks twenty things at once does not hold up the next one.
+//! Each agent has its own queue, so an unresponsive agent does not block other agents. A queue is round-robin
+//! over channels and, within a channel, over users. A channel gets at most half of an agent's slots, so it
+//! cannot block other channels, and a user who sends twenty commands does not block the next user.
 //!
-//! Invariants: at most as many attempts of an agent run as its `concurrency` says, of those at most half, rounded up,
-//! and [`ATTEMPTS_PER_CHANNEL_MAX`] in a channel, and of these all but one for one person; of all that call an
-//! external service at most [`ATTEMPTS_MAX`] on the node, which holds up no agent that does not; at most
-//! [`WAITING_MAX`] jobs of an agent wait; a job runs once at a time, and waits once.
+//! Invariants:
+//! - An agent runs at most `concurrency` attempts.
+//! - A channel uses at most half of them, rounded up, and at most [`ATTEMPTS_PER_CHANNEL_MAX`].
+//! - If a channel has several slots, one user gets at most all but one of them.
+//! - At most [`ATTEMPTS_MAX`] attempts on the node call external services. Other agents are exempt from this
+//!   limit.
+//! - At most [`WAITING_MAX`] jobs are queued per agent.
+//! - A job has at most one running attempt and one queued attempt.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -15,54 +19,55 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-/// Most attempts of a node that call an external service: each has a connection and a text.
+/// The maximum number of concurrent attempts on a node that call an external service. Each holds a connection
+/// and a reply buffer.
 const ATTEMPTS_MAX: usize = 256;
-/// Most attempts of an agent in one channel.
+/// The maximum number of concurrent attempts per agent and channel.
 const ATTEMPTS_PER_CHANNEL_MAX: usize = 8;
-/// Most jobs of an agent that wait for a slot: as many as sixteen full channels have. Others are
-/// refused, and offered again.
+/// The maximum number of queued jobs per agent, equal to the job limit of 16 channels. Further jobs are
+/// rejected, and the store offers them again later.
 pub const WAITING_MAX: usize = 4_096;
 
-/// A job's place; `J` is what is kept of it meanwhile.
+/// The queued and running jobs of all agents. `J` is the caller's payload for a job.
 #[derive(Debug)]
 pub struct Slots<J> {
     queues: Vec<Queue<J>>,
-    /// Which queue is looked at first, so that none is always the last one.
+    /// The queue to check first. It rotates, so that no agent is starved.
     turn: usize,
     running: HashMap<Uuid, Running<J>>,
     running_outward: usize,
-    /// All jobs that wait.
+    /// The queued jobs of all agents.
     waiting: HashMap<Uuid, JobOrigin>,
 }
 
-/// Where a job belongs.
+/// The channel, user and agent under which a job is scheduled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOrigin {
     pub channel: Uuid,
-    /// Who wrote the command.
+    /// The author of the command.
     pub person: Arc<str>,
-    /// The agent's place among all.
+    /// The agent's index.
     pub agent: usize,
 }
 
-/// What an agent may do, and who waits for it.
+/// The limits and queued jobs of one agent.
 #[derive(Debug)]
 struct Queue<J> {
-    /// Attempts that may run.
+    /// The maximum number of concurrent attempts.
     concurrency: usize,
     /// Whether the agent calls an external service.
     is_outward: bool,
     running: usize,
-    /// By channel, and there by person.
+    /// The number of running attempts, by channel and user.
     running_in: HashMap<Uuid, HashMap<Arc<str>, usize>>,
-    /// By channel the people who wait, in the order of their turns.
+    /// The users with queued jobs, by channel, in round-robin order.
     waiting: HashMap<Uuid, VecDeque<Person<J>>>,
-    /// The channels in which a job waits, in the order of their turns.
+    /// The channels with queued jobs, in round-robin order.
     turns: VecDeque<Uuid>,
     waiting_count: usize,
 }
 
-/// A person with commands in a channel that wait, one at least.
+/// One user's queued jobs in a channel. The queue is never empty.
 #[derive(Debug)]
 struct Person<J> {
     name: Arc<str>,
@@ -79,14 +84,15 @@ struct Waiting<J> {
 #[derive(Debug)]
 struct Running<J> {
     place: JobOrigin,
-    /// The attempt that it is about. Zero once it is given up: whatever comes is newer then.
+    /// The running attempt's number. Set to zero on cancellation, so that any later offer counts as newer.
     attempt: u32,
-    /// What is to be done when this has ended.
+    /// A newer attempt to enqueue when this one ends.
     then: Option<(u32, J)>,
 }
 
 impl<J> Slots<J> {
-    /// For agents with these bounds, and whether each calls an external service.
+    /// Creates a scheduler. Each item gives an agent's concurrency limit and whether it calls an external
+    /// service.
     pub fn new(agents: impl IntoIterator<Item = (usize, bool)>) -> Slots<J> {
         let queues = agents.into_iter().map(|(concurrency, is_outward)| Queue {
             concurrency,
@@ -106,8 +112,8 @@ impl<J> Slots<J> {
         }
     }
 
-    /// A job is due, for this attempt. It waits from now on, unless the attempt runs already; one that
-    /// runs for an earlier attempt waits for its end. False if there is no place for it.
+    /// Enqueues an attempt, unless it is already running. If an earlier attempt of the job is running, the
+    /// new one is enqueued when that one ends. Returns false if the queue is full.
     pub fn due(&mut self, job: Uuid, place: JobOrigin, attempt: u32, kept: J) -> bool {
         if let Some(running) = self.running.get_mut(&job) {
             if attempt > running.attempt {
@@ -118,7 +124,7 @@ impl<J> Slots<J> {
         let waiting = Waiting { job, attempt, kept };
         let queue = &mut self.queues[place.agent];
         if self.waiting.contains_key(&job) {
-            // What is known of it may have changed.
+            // The attempt number or the payload may have changed.
             queue.replace(&place, waiting);
             return true;
         }
@@ -130,8 +136,8 @@ impl<J> Slots<J> {
         true
     }
 
-    /// Takes out a job that may run, which runs from now on: of each agent the oldest one of the
-    /// person and the channel whose turn it is.
+    /// Dequeues a runnable job and marks it as running. Picks the agent, channel and user in round-robin
+    /// order, then takes that user's oldest job.
     pub fn next(&mut self) -> Option<(Uuid, J)> {
         let count = self.queues.len();
         let outward_may = self.running_outward < ATTEMPTS_MAX;
@@ -162,7 +168,7 @@ impl<J> Slots<J> {
         None
     }
 
-    /// A job does not run any more. If it became due meanwhile it waits from now on.
+    /// Frees a job's slot. Enqueues its next attempt if that became due in the meantime.
     pub fn ended(&mut self, job: Uuid) {
         let Some(running) = self.running.remove(&job) else {
             return;
@@ -176,7 +182,7 @@ impl<J> Slots<J> {
         }
     }
 
-    /// A job is none of this node's business any more: it waits no longer, and if it runs it is given up.
+    /// Removes a job from the queue. A running job is marked as cancelled, and keeps its slot until it ends.
     pub fn forget(&mut self, job: Uuid) {
         if let Some(running) = self.running.get_mut(&job) {
             (running.attempt, running.then) = (0, None);
@@ -186,12 +192,12 @@ impl<J> Slots<J> {
         }
     }
 
-    /// How many attempts of an agent run.
+    /// Returns the number of running attempts of an agent.
     pub fn running_of(&self, agent: usize) -> usize {
         self.queues.get(agent).map_or(0, |queue| queue.running)
     }
 
-    /// How many jobs wait.
+    /// Returns the number of queued jobs.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -221,13 +227,13 @@ impl<J> Queue<J> {
         }
     }
 
-    /// The next one, with its channel and its person, who have their next turns after all others that wait.
+    /// Dequeues the next runnable job, and moves its channel and user to the back of their queues.
     fn next(&mut self) -> Option<(Uuid, Arc<str>, Waiting<J>)> {
         if self.running >= self.concurrency {
             return None;
         }
-        // Channels and people that have all that they may are passed over and keep their turn; since each
-        // has something running they are no more than the agent's concurrency.
+        // Channels and users at their limit are skipped but keep their position. Each has a running attempt,
+        // so the agent's concurrency bounds the number skipped.
         let (turn, at) = self.turns.iter().enumerate().find_map(|(turn, channel)| {
             let people = self.waiting.get(channel)?;
             let may = |person: &Person<J>| self.may_run(channel, &person.name);
@@ -252,11 +258,11 @@ impl<J> Queue<J> {
         Some((channel, name, waiting))
     }
 
-    /// Whether a channel has a slot left for this person.
+    /// Returns true if both the channel and the user are below their limits.
     fn may_run(&self, channel: &Uuid, person: &str) -> bool {
-        // Half of the slots: the other half is for the other channels, if there is more than one slot.
+        // Reserve half of the slots for other channels, unless there is only one slot.
         let of_channel = self.concurrency.div_ceil(2).min(ATTEMPTS_PER_CHANNEL_MAX);
-        // One of these slots is kept for other people.
+        // Reserve one of the channel's slots for other users.
         let of_person = of_channel.saturating_sub(1).max(1);
         self.running_in.get(channel).is_none_or(|running| {
             running.values().sum::<usize>() < of_channel

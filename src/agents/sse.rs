@@ -1,28 +1,29 @@
-//! Server-sent events as they come in, in pieces of any size. No I/O.
+//! An incremental parser for server-sent events. No I/O.
 //!
-//! Only what a stream of chat completions uses: the data of each event. Names, ids and retry times
-//! are skipped. Lines end with CR, LF or both, wherever the pieces were cut.
+//! The parser returns only the data of each event, which is all that chat completion streams use. It skips
+//! event names, ids and retry times. Lines end with CR, LF or CRLF, and a CRLF may span two chunks.
 //!
-//! Invariants: what is given out depends on the bytes alone, not on how they were cut; a line and an event are
-//! bounded, and a longer one is an error, not a growing buffer.
+//! Invariants:
+//! - The output does not depend on how the input is split into chunks.
+//! - Lines and events have a size limit. Exceeding it is an error.
 
-/// Most bytes of a line, and of the data of an event.
+/// The maximum size of a line, and of an event's data.
 pub const EVENT_BYTES_MAX: usize = 256 << 10;
 
-/// See the module.
+/// The parser state for one event stream.
 #[derive(Debug, Default)]
 pub struct Parser {
     line: Vec<u8>,
     data: Vec<u8>,
-    /// The event has at least one line of data, be it empty.
+    /// Whether the current event has a `data` line, even an empty one.
     has_data: bool,
-    /// The last byte was a CR: an LF that follows is part of the same line end.
+    /// Whether the last byte was a CR, in which case a following LF belongs to the same line ending.
     after_cr: bool,
-    /// A first line has been read; before it there may be a byte order mark.
+    /// Whether the first line has been read. Only that line may start with a byte order mark.
     begun: bool,
 }
 
-/// Why a stream cannot be read on.
+/// An unrecoverable error in an event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     #[error("an event has more than {EVENT_BYTES_MAX} bytes")]
@@ -32,7 +33,7 @@ pub enum ParseError {
 }
 
 impl Parser {
-    /// Takes the next bytes and appends the data of each event that they complete.
+    /// Parses a chunk and appends the data of each completed event to `events`.
     pub fn feed(&mut self, bytes: &[u8], events: &mut Vec<String>) -> Result<(), ParseError> {
         for &byte in bytes {
             let ended_by_cr = std::mem::replace(&mut self.after_cr, byte == b'\r');
@@ -67,7 +68,7 @@ impl Parser {
         Ok(())
     }
 
-    /// An event without data is none.
+    /// Emits the current event, unless it has no data.
     fn end_event(&mut self, events: &mut Vec<String>) -> Result<(), ParseError> {
         if std::mem::take(&mut self.has_data) {
             let data = std::mem::take(&mut self.data);
@@ -77,7 +78,7 @@ impl Parser {
     }
 }
 
-/// The value of a line's field if the line is of that field.
+/// Returns the line's value if its field name is `name`.
 fn field<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let rest = line.strip_prefix(name)?;
     let Some(value) = rest.strip_prefix(b":") else {

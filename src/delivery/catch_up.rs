@@ -1,7 +1,7 @@
-//! Reading history for a connection that is behind what its tail keeps, a page at a time.
+//! Reads history, one page at a time, for a connection whose cursor is older than the channel's tail.
 //!
-//! A client that does not read holds what it was last sent, for as long as it is put up with, so pages are
-//! small in bytes, however large the messages of a channel may be.
+//! A stalled client pins its last page in memory until it is disconnected. Pages therefore have a small byte
+//! limit, regardless of the maximum message size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,38 +21,38 @@ use super::Subscription;
 use super::encode;
 use crate::telemetry::counters::Counters;
 
-/// Messages read from storage at a time.
+/// The maximum number of messages per storage read.
 const MESSAGES_MAX: u8 = 128;
-/// Bytes of their texts that one connection may hold, if one message alone is not larger.
+/// The maximum size of the usernames and bodies in a page. A single message may exceed it.
 const PAGE_BYTES_MAX: usize = 64 << 10;
-/// What a page takes up in memory: its messages, and their frames.
+/// The memory reserved per page, for its messages and their frames.
 const PAGE_MEMORY_BYTES: usize = 2 * PAGE_BYTES_MAX;
-/// Pause before history is asked for again when it could not be read.
+/// The delay before a failed read is retried.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// A page, with the memory that it takes up.
+/// The result of a page read, with its memory reservation.
 type Page = (Hold, Result<Vec<Message>, ReadError>);
 
-/// Where pages come from, for all connections of a node.
+/// The source of history pages, shared by all connections of a node.
 pub struct History {
     pub node: Node,
-    /// What a page takes until its client has it.
+    /// The memory budget for pages. A page holds its reservation until it has been sent to the client.
     pub memory: Arc<Budget>,
     pub counters: Arc<Counters>,
     pub message_bytes_max: usize,
 }
 
-/// One connection's way through history. Small, since each idle socket has one.
+/// The catch-up state of one connection. Every idle socket has one, so it must stay small.
 pub struct CatchUp {
     state: Paging,
-    /// How many messages to ask for, as far as the last page tells.
+    /// The number of messages to request next, estimated from the previous page.
     limit: u8,
 }
 
 enum Paging {
     CaughtUp,
     Reading(BoxFuture<'static, Page>),
-    /// The client has yet to take the last page.
+    /// The last page has not been fully sent to the client yet.
     Given {
         _memory: Hold,
     },
@@ -72,14 +72,14 @@ impl CatchUp {
         matches!(self.state, Paging::Reading(_))
     }
 
-    /// The client has taken all that came of the last page.
+    /// Releases the last page's memory reservation. Call this once its frames have been sent.
     pub fn taken(&mut self) {
         if let Paging::Given { .. } = self.state {
             self.state = Paging::CaughtUp;
         }
     }
 
-    /// Asks for what follows `cursor`, which is read as soon as there is memory for it.
+    /// Requests the page after `cursor`. The read starts once memory has been reserved for it.
     pub fn ask(&mut self, history: &History, channel: &Arc<Channel>, cursor: u64) {
         history.counters.catch_up_pages.one();
         self.taken();
@@ -93,8 +93,10 @@ impl CatchUp {
         self.state = Paging::Reading(Box::pin(async { (memory.await, page.await) }));
     }
 
-    /// The page that was asked for; never, if none was. Empty when it cannot be read for now: the caller asks
-    /// again, until there is a leader. Nothing is lost if this is dropped before it is ready.
+    /// Waits for the requested page. Never resolves if no page was requested.
+    ///
+    /// Returns an empty page if history is temporarily unavailable, for example during an election; the
+    /// caller then retries. This method is cancel safe.
     pub async fn page(&mut self) -> Result<Vec<Message>, ReadError> {
         let Paging::Reading(page) = &mut self.state else {
             return std::future::pending().await;
@@ -102,14 +104,14 @@ impl CatchUp {
         let (memory, page) = page.await;
         self.state = Paging::Given { _memory: memory };
         let mut messages = page?;
-        let fitting = fitting(messages.iter().map(|it| it.username.len() + it.body.len()));
-        let next = match fitting < messages.len() {
-            true => fitting,
+        let count = fitting(messages.iter().map(|it| it.username.len() + it.body.len()));
+        let next = match count < messages.len() {
+            true => count,
             false => 2 * messages.len(),
         };
         let next = u8::try_from(next).unwrap_or(MESSAGES_MAX);
         self.limit = next.clamp(1, MESSAGES_MAX);
-        messages.truncate(fitting);
+        messages.truncate(count);
         Ok(messages)
     }
 }
@@ -117,7 +119,7 @@ impl CatchUp {
 async fn read(node: Node, channel: Arc<Channel>, range: Range) -> Result<Vec<Message>, ReadError> {
     let mut page = node.messages(&channel, range, Consistency::Stale).await;
     if page.as_ref().is_ok_and(|page| page.messages.is_empty()) {
-        // The replica that answered was behind the head that this node knows; the leader is not.
+        // The replica that served the read lags behind the head known to this node. The leader does not.
         page = node
             .messages(&channel, range, Consistency::Linearizable)
             .await;
@@ -125,7 +127,10 @@ async fn read(node: Node, channel: Arc<Channel>, range: Range) -> Result<Vec<Mes
     match page {
         Ok(page) if !page.messages.is_empty() => Ok(page.messages),
         Ok(_) | Err(ReadError::NoLeader | ReadError::Busy) => {
-            #[expect(clippy::disallowed_methods, reason = "a refused read says no when")]
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "a rejected read has no event to wait for"
+            )]
             tokio::time::sleep(RETRY).await;
             Ok(Vec::new())
         }
@@ -133,7 +138,7 @@ async fn read(node: Node, channel: Arc<Channel>, range: Range) -> Result<Vec<Mes
     }
 }
 
-/// How many of these sizes, from the first on, one connection may hold: at least one.
+/// Returns the number of leading `sizes` that fit in a page. The first one always fits.
 fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let held = sizes.take_while(|size| {
@@ -144,19 +149,19 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     held.count()
 }
 
-/// Why a subscription cannot continue from its cursor.
+/// The reason why a subscription cannot continue from its cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gap {
-    /// The message after the cursor is no longer kept.
+    /// The message after the cursor is no longer stored.
     Removed { oldest: u64 },
-    /// The channel was repaired, so the cursor's number may belong to another message.
+    /// The channel was repaired, so the cursor's seq may now identify a different message.
     EraChanged,
 }
 
-/// Moves the cursor behind a page, and gives the page's frames.
+/// Advances the cursor past `page` and returns the page's frames.
 ///
 /// # Errors
-/// See [`Gap`].
+/// Returns a [`Gap`] if the page does not start right after the cursor, or if the era has changed.
 pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<Bytes>, Gap> {
     if subscription.tail().ring().is_ended() {
         return Err(Gap::EraChanged);
@@ -171,7 +176,7 @@ pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<B
     Ok(frames)
 }
 
-/// The messages up to the first gap, of which there should be none.
+/// Returns the longest prefix with consecutive seqs. This should always be the whole slice.
 fn gapless(messages: &[Message]) -> &[Message] {
     let gap = messages
         .windows(2)

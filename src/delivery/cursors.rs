@@ -1,11 +1,11 @@
-//! The cursors that a session has lent to the tasks that write past it, one for each of its channels. Pure.
+//! The cursors that a socket session lends to the fan-out tasks, one per channel. No I/O.
 //!
-//! They are found by the channel's id, not by a slot: a task may still hold a socket that has left its channel, and
-//! must not take another channel's cursor for its own.
+//! Cursors are keyed by channel id rather than by slot. A fan-out task may still hold a socket that has left
+//! its channel, and must not use the cursor of another channel.
 
 use uuid::Uuid;
 
-/// See the module.
+/// The cursors of one socket, sorted by channel id.
 #[derive(Debug, Default)]
 pub struct Cursors(Vec<Cursor>);
 
@@ -14,15 +14,15 @@ struct Cursor {
     channel: Uuid,
     seq: u64,
     is_lent: bool,
-    /// The session has to look at the channel.
+    /// Whether the session needs to poll the channel.
     is_due: bool,
 }
 
 impl Cursors {
-    /// The channel is due, and its cursor is with the session.
+    /// Adds a channel if it is absent. The channel starts as due, and the session owns its cursor.
     pub fn insert(&mut self, channel: Uuid) {
         if let Err(index) = self.index(channel) {
-            // Most sockets have one.
+            // Most sockets subscribe to a single channel.
             self.0.reserve_exact(1);
             let cursor = Cursor {
                 channel,
@@ -40,7 +40,7 @@ impl Cursors {
         }
     }
 
-    /// Lends the cursor, or moves one that is lent.
+    /// Lends the cursor at `seq`, or advances it if it is already lent.
     pub fn lend(&mut self, channel: Uuid, seq: u64) {
         if let Some(cursor) = self.get_mut(channel) {
             (cursor.seq, cursor.is_lent) = (seq, true);
@@ -52,7 +52,7 @@ impl Cursors {
         cursor.is_lent.then_some(cursor.seq)
     }
 
-    /// Gives the cursor back to the session, if it was lent.
+    /// Returns the cursor to the session, or `None` if it was not lent.
     pub fn reclaim(&mut self, channel: Uuid) -> Option<u64> {
         let cursor = self.get_mut(channel)?;
         std::mem::take(&mut cursor.is_lent).then_some(cursor.seq)
@@ -64,7 +64,8 @@ impl Cursors {
         }
     }
 
-    /// The next channel behind `last` that is due, round and round, so that a busy one starves no other.
+    /// Takes the next due channel after `last`. The order is round-robin, so a busy channel cannot starve the
+    /// others.
     pub fn next_due(&mut self, last: Uuid) -> Option<Uuid> {
         let start = self.0.partition_point(|cursor| cursor.channel <= last);
         let (before, behind) = self.0.split_at_mut(start);

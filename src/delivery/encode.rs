@@ -1,8 +1,7 @@
-//! How a message looks to clients, written once per node and shared by all that show it.
+//! The JSON encoding of messages. Each node encodes a message once for all its subscribers.
 //!
-//! This is the only place that knows the order and names of a message's fields; arrays over REST,
-//! frames to subscribers and acknowledgements all begin with their own text and go on with
-//! [`MessageView::write_fields`].
+//! Only this module defines the names and order of a message's fields. REST arrays, subscriber frames and
+//! acknowledgements each write their own prefix and then call [`MessageView::write_fields`].
 
 use std::ops::Range;
 
@@ -11,19 +10,19 @@ use accord_raft::machine::Message;
 use bytes::Bytes;
 use uuid::Uuid;
 
-/// What surrounds a message's text in JSON, more or less: a first guess for buffers.
+/// The approximate JSON size of a message without its username and body. Used to preallocate buffers.
 const FIELDS_BYTES: usize = 192;
 
-/// Whether the frames of a connection say which channel they belong to.
+/// Whether a connection's frames include the channel id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// A socket or an event stream of one channel.
+    /// No channel id: a single-channel socket or an event stream.
     Bare,
-    /// A socket of many channels: see [`named`].
+    /// With a channel id: a multiplexed socket. See [`named`].
     Named,
 }
 
-/// A message, wherever its parts are kept.
+/// A borrowed view of a message.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageView<'a> {
     pub id: Uuid,
@@ -32,7 +31,7 @@ pub struct MessageView<'a> {
     pub message: &'a str,
     pub seq: u64,
     pub reply_to: Option<Uuid>,
-    /// Which agent wrote it, if one did.
+    /// The agent that wrote the message, if any.
     pub agent: Option<&'a str>,
 }
 
@@ -78,7 +77,7 @@ impl<'a> MessageView<'a> {
         out.push(b'}');
     }
 
-    /// Writes the frame that every subscriber gets.
+    /// Writes the `message` frame that subscribers receive.
     pub fn write_frame(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"type\":\"message\",");
         self.write_fields(out);
@@ -90,7 +89,7 @@ impl<'a> MessageView<'a> {
     }
 }
 
-/// A JSON array of messages, in the order given.
+/// Encodes messages as a JSON array, in the given order.
 pub fn array(messages: &[Message]) -> Vec<u8> {
     let views = || messages.iter().map(MessageView::of);
     let mut out = Vec::with_capacity(2 + views().map(|view| view.bytes_guess()).sum::<usize>());
@@ -105,12 +104,12 @@ pub fn array(messages: &[Message]) -> Vec<u8> {
     out
 }
 
-/// The message frames of a batch, all in one buffer.
+/// Encodes a committed batch as message frames that share one buffer.
 pub fn frames(batch: &Committed) -> Vec<Bytes> {
     frames_of(&batch.messages)
 }
 
-/// The message frames of a page of history, all in one buffer.
+/// Encodes messages as frames that share one buffer.
 pub fn frames_of(messages: &[Message]) -> Vec<Bytes> {
     let views = || messages.iter().map(MessageView::of);
     let mut out = Vec::with_capacity(views().map(|view| view.bytes_guess()).sum());
@@ -124,7 +123,7 @@ pub fn frames_of(messages: &[Message]) -> Vec<Bytes> {
     ranges.into_iter().map(|range| out.slice(range)).collect()
 }
 
-/// A frame with the field `channel` at its end. Nothing is encoded again.
+/// Returns a copy of `frame` with a `channel` field appended, without re-encoding the message.
 pub fn named(frame: &[u8], channel: Uuid) -> Bytes {
     let mut id = Uuid::encode_buffer();
     let id = channel.hyphenated().encode_lower(&mut id).as_bytes();
@@ -135,7 +134,7 @@ pub fn named(frame: &[u8], channel: Uuid) -> Bytes {
 /// Appends a value as JSON.
 pub fn write_json<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     serde_json::to_writer(out, value)
-        .expect("texts and numbers have a JSON form, and a Vec takes any of it");
+        .expect("serializing strings and numbers to a Vec cannot fail");
 }
 
 #[cfg(test)]

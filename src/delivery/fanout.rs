@@ -1,9 +1,9 @@
-//! All sockets that follow one channel on this node, and the tasks that write to them.
+//! Writes a channel's new messages to all its sockets on this node.
 //!
-//! Sockets are served in shards. Those of a channel with more than one are served by threads for that, one for each
-//! processor: so that all take part in one message to thousands, and nobody else's thread is busy with it. Between two
-//! shards a task gives its thread away, so that nobody else waits for more than one. A shard that is due is served
-//! once for all that comes before its turn.
+//! Sockets are grouped into shards. A channel with several shards uses a dedicated writer runtime with one
+//! thread per CPU. A message to thousands of sockets then uses every CPU and blocks no other runtime. A task
+//! yields between shards, so other tasks wait for at most one shard. A shard is queued at most once, and its
+//! turn covers the messages that arrived while it was queued.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,25 +23,26 @@ use super::outlet::Outlet;
 use super::outlet::deliver;
 use super::tail::Tail;
 
-/// Sockets of a shard, written to together. It takes a third of a millisecond to write a small message to each.
+/// The maximum number of sockets in a shard, which is written as one batch. Writing a small message to a full
+/// shard takes about a third of a millisecond.
 const SHARD_SOCKETS_MAX: usize = AT_ONCE_MAX;
-/// After so many bytes, other tasks get their turn.
+/// The number of bytes that a task writes before it yields.
 const TURN_BYTES: usize = 256 << 10;
 
-/// See the module.
+/// The sockets subscribed to one channel, and the queue of pending writes to them.
 #[derive(Debug)]
 pub struct Fanout {
     state: Mutex<Schedule>,
-    /// Runs the tasks, if there is more than one shard.
+    /// The runtime for the writer tasks when there is more than one shard.
     writers: Handle,
 }
 
 #[derive(Debug, Default)]
 struct Schedule {
     shards: Vec<Arc<Shard>>,
-    /// Those that have yet to be told of what is new, each of them once.
+    /// The shards with undelivered messages. Each appears at most once.
     due: VecDeque<Arc<Shard>>,
-    /// Tasks that see to them.
+    /// The number of running writer tasks.
     tasks: usize,
 }
 
@@ -51,7 +52,8 @@ struct Shard {
     is_due: AtomicBool,
 }
 
-/// A task that writes. One that panics makes room for another: the sockets would get nothing any more.
+/// Decrements the task count if a writer task panics. Otherwise no replacement would be spawned, and delivery
+/// would stop.
 struct Task<'a>(&'a Fanout);
 
 impl Drop for Task<'_> {
@@ -60,16 +62,16 @@ impl Drop for Task<'_> {
     }
 }
 
-/// What a shard's sockets got at once.
+/// The result of one pass over a shard.
 #[derive(Debug, Default)]
 struct Served {
-    /// The most that one of them got.
+    /// The largest number of messages written to a single socket.
     messages: u64,
-    /// There is more for some of them.
+    /// Whether some sockets still have undelivered messages.
     goes_on: bool,
 }
 
-/// A socket's place, to be given back.
+/// A socket's registration in a shard. Pass it to [`Fanout::leave`] to unregister the socket.
 #[derive(Debug)]
 pub struct Seat {
     shard: Arc<Shard>,
@@ -90,7 +92,7 @@ impl Fanout {
         }
     }
 
-    /// The outlet gets everything that is new from now on.
+    /// Registers an outlet to receive all future messages.
     pub fn join(&self, outlet: Arc<Outlet>) -> Seat {
         let shards = &mut lock(&self.state).shards;
         let has_room = |shard: &&Arc<Shard>| lock(&shard.outlets).len() < SHARD_SOCKETS_MAX;
@@ -114,17 +116,17 @@ impl Fanout {
         }
     }
 
-    /// Has all sockets get what is new in `tail`.
+    /// Schedules delivery of the new messages in `tail` to all sockets.
     pub fn announce(&self, tail: &Arc<Tail>) {
         let Ok(here) = Handle::try_current() else {
-            // The process is on its way out.
+            // The process is shutting down.
             return;
         };
         let mut state = lock(&self.state);
         let Schedule { shards, due, tasks } = &mut *state;
         let idle = |shard: &&Arc<Shard>| !shard.is_due.swap(true, Ordering::AcqRel);
         due.extend(shards.iter().filter(idle).cloned());
-        // For one shard, waking another thread would take longer than writing to it.
+        // Writing to a single shard is faster than waking another thread.
         let runtime = match shards.len() {
             0 | 1 => &here,
             _ => &self.writers,
@@ -136,7 +138,8 @@ impl Fanout {
         }
     }
 
-    /// Wakes the sockets of many channels for an event of this one. The others wait for events themselves.
+    /// Wakes the multiplexed sockets for an ephemeral event in `channel`. Other sockets wait on the event
+    /// channel directly.
     pub fn wake_named(&self, channel: Uuid) {
         let shards = lock(&self.state).shards.clone();
         for shard in shards {
@@ -148,7 +151,7 @@ impl Fanout {
         }
     }
 
-    /// The shard goes on when all that are due have had their turn.
+    /// Moves a shard to the back of the queue, unless it is already queued.
     fn again(&self, shard: Arc<Shard>) {
         let mut state = lock(&self.state);
         if !shard.is_due.swap(true, Ordering::AcqRel) {
@@ -160,7 +163,7 @@ impl Fanout {
         lock(&self.state).due.is_empty()
     }
 
-    /// The next shard for a task; none if it is to end.
+    /// Dequeues the next shard. On `None`, the calling task is no longer counted and must exit.
     fn next(&self) -> Option<Arc<Shard>> {
         let mut state = lock(&self.state);
         let next = state.due.pop_front();
@@ -169,11 +172,12 @@ impl Fanout {
     }
 }
 
-/// Serves shards until none is due.
+/// Writes to queued shards until the queue is empty.
 ///
-/// Between two of them it gives away its processor too, not only its thread: the kernel would leave it there for
-/// a time slice of 4 ms, while a writer, another node or a client that has its message waits. Not when more than
-/// one message came since the last time: then its own sockets are those that wait.
+/// Between shards, the task yields to the OS scheduler as well as to the runtime. Otherwise the thread would
+/// keep the CPU for a 4 ms time slice and delay the storage writer, or nodes and clients on the same machine.
+/// It skips the OS yield if the last pass wrote more than one message to a socket, because its own sockets
+/// are then falling behind.
 async fn work(tail: Arc<Tail>) {
     let fanout = tail.fanout();
     let _task = Task(fanout);
@@ -185,7 +189,7 @@ async fn work(tail: Arc<Tail>) {
         if fanout.is_idle() {
             continue;
         }
-        // The next one is taken afterwards: until this thread runs again, another may have seen to it.
+        // Yield before dequeuing, so that another thread can take the next shard in the meantime.
         if turn.messages <= 1 {
             thread::yield_now();
         }
@@ -194,11 +198,12 @@ async fn work(tail: Arc<Tail>) {
 }
 
 impl Shard {
-    /// Gives each socket what follows its cursor, as much as one write takes.
+    /// Sends each socket the messages after its cursor, up to the limit of one write.
     async fn serve(&self, tail: &Tail) -> Served {
-        // Before looking: whatever comes from now on may not be seen.
+        // Clear the flag before reading the tail, so that a message that this pass misses requeues the
+        // shard.
         self.is_due.store(false, Ordering::Release);
-        // Joining and leaving need not wait for the network.
+        // Clone the list, so that joining and leaving do not block on network writes.
         let outlets = lock(&self.outlets).clone();
         let mut news = tail.news();
         let (mut bytes, mut turn) = (0, Served::default());

@@ -1,16 +1,18 @@
-//! From the store's commits to this node's connections.
+//! Delivers committed messages to this node's connections.
 //!
 //! ```text
-//! applied batch ─▶ Hub ─▶ Tail: encode once, ring ─▶ senders answered ─▶ Fanout: sockets that only listen
-//!                                                                    └─▶ all others are woken ─▶ cursors
+//! applied batch ─▶ Hub ─▶ Tail: encode once, buffer ─▶ ack senders ─▶ Fanout: write to idle sockets
+//!                                                                  └─▶ wake other connections ─▶ cursors
 //! ```
 //!
-//! A task that writes one message to many sockets is busy for milliseconds. That is done in threads of its own, by all
-//! processors, while the others answer senders and tell the other nodes.
+//! Writing one message to many sockets takes milliseconds. That work runs on dedicated threads, one per CPU,
+//! while the other threads acknowledge senders and replicate to peers.
 //!
-//! Invariants: a channel without local subscribers costs two lookups per batch and no memory; a
-//! message is encoded once per node; a connection has a cursor and no queue, so a slow one holds up
-//! nobody, and holds no more than one page of history itself.
+//! Invariants:
+//! - A channel without local subscribers costs two lookups per batch and no memory.
+//! - Each node encodes a message once.
+//! - A connection has a cursor instead of a queue. A slow connection therefore delays no other, and holds at
+//!   most one page of history.
 
 mod catch_up;
 mod cursors;
@@ -58,39 +60,39 @@ use crate::telemetry::counters::Counters;
 use streams::Streams;
 use tail::Tail;
 
-/// Channels are spread over this many locks, so that busy ones rarely meet.
+/// The number of shards in the channel map. Sharding reduces lock contention between busy channels.
 const SHARDS: usize = 64;
-/// With so many subscribers the rest of the node goes first: the other nodes are told of the message, and
-/// its sender, before these wake up and have the processor for milliseconds.
+/// The subscriber count at which fan-out is deferred. Peers and the sender are then notified first, because
+/// waking this many subscribers takes milliseconds of CPU time.
 const WIDE: usize = 32;
-/// How long a tail outlives its last subscriber: a browser that reloads finds it still there.
+/// The time for which a tail is kept after its last subscriber leaves, so that a page reload can reuse it.
 const TAIL_GRACE: Duration = Duration::from_secs(10);
-/// Most bytes of an ephemeral event; more is no frame of ours.
+/// The maximum size of an ephemeral event. No valid frame is larger.
 pub const EVENT_BYTES_MAX: usize = 4_096;
 
-/// All tails of this node.
+/// The registry of this node's tails.
 #[derive(Debug)]
 pub struct Hub {
     pub presence: Presence,
     shards: [Mutex<Shard>; SHARDS],
-    /// What agents are saying. Held while a delta is passed on, so that a client that connects meanwhile
-    /// gets it once: with the text so far, or behind it.
+    /// The partial replies of agents. The lock is held while a delta is forwarded, so a client that connects
+    /// concurrently receives the delta exactly once: either in the initial text or as a later event.
     streams: Mutex<Streams>,
     counters: Arc<Counters>,
-    /// Runs what writes to many sockets.
+    /// The runtime for fan-out to many sockets.
     writers: Handle,
-    /// Memory for the newest messages of all channels.
+    /// The memory pool shared by the tails of all channels.
     recent: Arc<Pool>,
 }
 
 type Shard = HashMap<GroupId, Followed>;
 
-/// A tail and what keeps it.
+/// A tail and its reference count.
 #[derive(Debug)]
 struct Followed {
     tail: Arc<Tail>,
     subscribers: usize,
-    /// A task waits to remove the tail if it is still without subscribers then.
+    /// Whether a task is scheduled to remove the tail, provided that it then has no subscribers.
     retiring: bool,
 }
 
@@ -111,22 +113,22 @@ impl Hub {
         })
     }
 
-    /// Follows a channel. The cursor stands at 0 until it is set.
+    /// Subscribes to a channel. The cursor starts at 0.
     ///
     /// # Errors
-    /// When the store cannot deliver the channel's messages here.
+    /// Fails if this node cannot attach to the channel.
     pub async fn subscribe(
         self: &Arc<Self>,
         node: &Node,
         channel: &Arc<Channel>,
     ) -> Result<Subscription, ReadError> {
-        // Counted from here on by the subscription's drop, also if attaching fails or is given up.
+        // Dropping the subscription decrements the count, even if attaching fails or is cancelled.
         let subscription = self.join(GroupId(channel.group), Uuid::from_bytes(channel.id));
         subscription.tail().attach(node, channel).await?;
         Ok(subscription)
     }
 
-    /// Channels followed and connections following them.
+    /// Returns the number of tails and the total number of subscribers.
     pub fn size(&self) -> (usize, usize) {
         let mut size = (0, 0);
         for shard in &self.shards {
@@ -137,7 +139,7 @@ impl Hub {
         size
     }
 
-    /// While all channels together keep too much, idle ones need keep nothing. To be called now and then.
+    /// Evicts the frames of idle channels while the shared pool is full. Call this periodically.
     pub fn tidy(&self) {
         for shard in &self.shards {
             if !self.recent.is_full() {
@@ -149,8 +151,8 @@ impl Hub {
         }
     }
 
-    /// From now on the subscription takes ephemeral events too. Answers with frames that tell what
-    /// agents have said so far.
+    /// Enables ephemeral events for a subscription. Returns delta frames with the current text of all agent
+    /// replies in progress.
     pub fn with_events(&self, subscription: &mut Subscription) -> Vec<Bytes> {
         let streams = lock(&self.streams);
         subscription.with_events();
@@ -158,7 +160,7 @@ impl Hub {
         subscription.framed(said.iter().map(Delta::frame).collect())
     }
 
-    /// Passes on what has changed about the users of a channel.
+    /// Forwards a presence notice to the channel's subscribers.
     pub fn notify(&self, channel: GroupId, notice: &Notice) {
         match (self.tail(channel), notice) {
             (Some(tail), Notice::Presence { .. }) => tail.event(&notice.frame()),
@@ -199,7 +201,7 @@ impl Hub {
             followed.retiring = true;
         }
         let Ok(runtime) = Handle::try_current() else {
-            // The process is on its way out.
+            // The process is shutting down.
             self.retire(channel);
             return;
         };
@@ -207,7 +209,7 @@ impl Hub {
         runtime.spawn(async move {
             #[expect(
                 clippy::disallowed_methods,
-                reason = "there is no event for nobody coming back"
+                reason = "the grace period is a plain timeout"
             )]
             tokio::time::sleep(TAIL_GRACE).await;
             if let Some(hub) = hub.upgrade() {
@@ -216,7 +218,7 @@ impl Hub {
         });
     }
 
-    /// Removes the tail unless a subscriber came back.
+    /// Removes the tail unless it has subscribers again.
     fn retire(&self, channel: GroupId) {
         let mut shard = self.shard(channel);
         if let Some(followed) = shard.get_mut(&channel) {
@@ -233,7 +235,7 @@ impl Hub {
     }
 
     fn shard(&self, channel: GroupId) -> MutexGuard<'_, Shard> {
-        // Groups are numbered in turn.
+        // Group ids are sequential, so a modulo spreads them evenly.
         let index = channel.0 % SHARDS as u64;
         lock(&self.shards[usize::try_from(index).unwrap_or(0)])
     }
@@ -256,7 +258,7 @@ impl Delivery for Hub {
         };
         match Handle::try_current() {
             Ok(runtime) if tail.subscribers() >= WIDE => drop(runtime.spawn(async move {
-                // A new task would be the next to run, before those that were woken already.
+                // Tokio polls a newly spawned task first. Yield to the tasks that were already woken.
                 tokio::task::yield_now().await;
                 tail.announce();
             })),
@@ -296,11 +298,11 @@ impl Delivery for Hub {
     }
 
     fn ephemeral(&self, channel: GroupId, event: &Bytes) {
-        // It goes out as a text frame, and clients were promised valid UTF-8.
+        // Events are sent as text frames, which must be valid UTF-8.
         if event.len() > EVENT_BYTES_MAX || std::str::from_utf8(event).is_err() {
             return;
         }
-        // Also without subscribers: a client may connect before the answer is whole.
+        // Record deltas even without subscribers: a client may connect before the reply is complete.
         let _streams = match Delta::parse(event) {
             Some(delta) => {
                 let mut streams = lock(&self.streams);
@@ -318,7 +320,7 @@ impl Delivery for Hub {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while holding it; a map that a panic left behind would still be whole.
+    // Ignore poisoning: no lock holder panics, and a panic would leave the data consistent.
     mutex.lock().unwrap_or_else(|error| error.into_inner())
 }
 

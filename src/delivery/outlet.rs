@@ -1,12 +1,13 @@
-//! A socket's connection, to which others may write while its session sleeps.
+//! The write side of a socket, shared between its session (the task that owns the socket) and fan-out tasks.
 //!
-//! A session that owes its client nothing delegates its connection and lends its cursors. A task with news
-//! for many sockets then writes them past the sessions, which takes a quarter less than waking each of
-//! them, and moves the cursor, which the session reclaims before it reads that channel itself.
+//! A session with no pending output delegates its connection and lends its cursors. A fan-out task then
+//! writes new messages directly to the socket and advances the cursor. This is a quarter cheaper than waking
+//! each session. The session reclaims the cursor before it reads the channel itself.
 //!
-//! Invariants: a frame's bytes are never torn apart by another's; what was written here follows the
-//! cursor, and the cursor that is taken back stands behind it; news that are not written here wake the
-//! session.
+//! Invariants:
+//! - The bytes of different frames are never interleaved.
+//! - A direct write starts right after the cursor, and the reclaimed cursor includes that write.
+//! - The session is woken for any message that cannot be written directly.
 
 use std::future::poll_fn;
 use std::io;
@@ -37,10 +38,11 @@ use super::cursors::Cursors;
 use super::encode::Framing;
 use super::lock;
 
-/// See the module.
+/// A socket's TCP stream and the state that coordinates its writers.
 #[derive(Debug)]
 pub struct Outlet {
-    /// `None` under TLS, where each socket has bytes of its own: the session is always woken.
+    /// `None` for TLS, which encrypts separately for each socket. The session is then woken for every
+    /// message.
     stream: Option<TcpStream>,
     framing: Framing,
     state: Mutex<Writing>,
@@ -49,48 +51,49 @@ pub struct Outlet {
 #[derive(Debug, Default)]
 struct Writing {
     cursors: Cursors,
-    /// Others may write what follows the cursors that are lent.
+    /// Whether fan-out tasks may write the messages after the lent cursors.
     is_delegated: bool,
-    /// What the kernel did not take of their bytes. It goes before all else.
+    /// The unsent remainder of a partial direct write. It must be sent before any other bytes.
     rest: Bytes,
-    /// The session has written a part of something.
+    /// Whether the session's last write was partial.
     is_amid: bool,
-    /// There are news that the session has to see to.
+    /// Whether the session has a pending wakeup.
     has_news: bool,
     session: Option<Waker>,
 }
 
-/// What one socket is sent. Nobody else writes to it meanwhile.
+/// A direct write to one socket. It holds the outlet's lock, which excludes other writers.
 #[derive(Debug)]
 struct PendingWrite<'a> {
     socket: BorrowedFd<'a>,
     state: MutexGuard<'a, Writing>,
     channel: Uuid,
     bytes: Bytes,
-    /// Where the cursor stands before and behind them.
+    /// The cursor before the write; `upto` is the cursor after it.
     cursor: u64,
     upto: u64,
 }
 
-/// What was written to sockets.
+/// Statistics of one call to [`deliver`].
 #[derive(Debug, Default)]
 pub struct Delivered {
-    /// Sockets that were seen to, whether or not anything was written to them.
+    /// The number of sockets processed, including those that needed no write.
     pub sockets: usize,
     pub bytes: usize,
-    /// Messages, each of them counted once for each socket.
+    /// The number of messages written, summed over all sockets.
     pub messages: u64,
-    /// Messages to the socket that got the most.
+    /// The largest number of messages written to a single socket.
     pub messages_max: u64,
-    /// The lowest of the cursors that moved.
+    /// The lowest new position among the cursors that advanced.
     pub reached: Option<u64>,
 }
 
-/// What follows a cursor, as it goes over the connection.
+/// A source of one channel's messages in wire format.
 pub trait News {
     fn channel(&self) -> Uuid;
 
-    /// The bytes, and where the cursor stands behind them. None if the session has to find them elsewhere.
+    /// Returns the bytes that follow `cursor` and the new cursor, or `None` if the session must read those
+    /// messages from storage.
     fn after(&mut self, cursor: u64, framing: Framing) -> Option<(Bytes, u64)>;
 }
 
@@ -111,29 +114,29 @@ impl Outlet {
         with(&mut self.state().cursors)
     }
 
-    /// From now on others write what follows the lent cursors. Only for a session that has nothing left to write.
+    /// Allows direct writes after the lent cursors. The session must have no pending output.
     pub fn delegate(&self) {
         self.state().is_delegated = self.stream.is_some();
     }
 
-    /// From now on only the session writes. True if others have left something that must be flushed.
+    /// Stops direct writes. Returns true if a partial direct write still needs to be flushed.
     pub fn take_back(&self) -> bool {
         let mut state = self.state();
         state.is_delegated = false;
         !state.rest.is_empty()
     }
 
-    /// Has the session look at a channel.
+    /// Marks a channel as due and wakes the session.
     pub fn wake(&self, channel: Uuid) {
         self.state().wake_session(channel);
     }
 
-    /// Whether something that others began to write has to be flushed.
+    /// Returns true if a partial direct write still needs to be flushed.
     fn owes(&self) -> bool {
         !self.state().rest.is_empty()
     }
 
-    /// Resolves when there are news for the session. May be dropped and called again at will.
+    /// Waits until the session is woken. This method is cancel safe.
     pub async fn news(&self) {
         poll_fn(|context| {
             let mut state = self.state();
@@ -149,7 +152,8 @@ impl Outlet {
         .await;
     }
 
-    /// What follows the cursor, if it can be sent from here. Otherwise wakes the session for it.
+    /// Prepares a direct write of the messages after the cursor. Wakes the session instead if a direct write
+    /// is not possible.
     fn pending_write<'a>(
         &'a self,
         mut state: MutexGuard<'a, Writing>,
@@ -175,14 +179,14 @@ impl Outlet {
 
     fn stream(&self) -> &TcpStream {
         let stream = self.stream.as_ref();
-        stream.expect("an outlet without a stream is neither delegated nor a connection")
+        stream.expect("an outlet without a stream is never delegated or used as a connection")
     }
 
     fn state(&self) -> MutexGuard<'_, Writing> {
         lock(&self.state)
     }
 
-    /// Writes what is left; true if nothing is.
+    /// Writes the remainder of a partial direct write. Returns true once all of it is sent.
     fn write_rest(&self, state: &mut Writing) -> io::Result<bool> {
         while !state.rest.is_empty() {
             match self.stream().try_write(&state.rest) {
@@ -195,7 +199,8 @@ impl Outlet {
     }
 }
 
-/// Writes to these outlets what follows their cursors, or wakes their sessions for it. Stops behind `bytes_max`.
+/// Writes the messages after each outlet's cursor, or wakes its session if that is not possible. Stops once
+/// `bytes_max` is reached.
 pub fn deliver(outlets: &[Arc<Outlet>], news: &mut impl News, bytes_max: usize) -> Delivered {
     let mut delivered = Delivered::default();
     let pending_max = transfers::at_once();
@@ -209,7 +214,7 @@ pub fn deliver(outlets: &[Arc<Outlet>], news: &mut impl News, bytes_max: usize) 
         }
         let state = match outlet.state.try_lock() {
             Ok(state) => state,
-            // A thread that holds an outlet does not wait for another, or two could wait for each other.
+            // Release the held outlets before blocking on this one, or two threads could deadlock.
             Err(in_use) => {
                 drop(in_use);
                 delivered.send(&mut pending);
@@ -227,14 +232,15 @@ pub fn deliver(outlets: &[Arc<Outlet>], news: &mut impl News, bytes_max: usize) 
 }
 
 impl Delivered {
-    /// Sends what was gathered, by one system call, and lets go of its outlets.
+    /// Sends the pending writes with one system call and unlocks their outlets.
     fn send(&mut self, pending: &mut Vec<PendingWrite<'_>>) {
         let sends = pending.iter().map(|p| Transfer::Send(p.socket, &p.bytes));
         let sent = transfer_all(sends);
-        // The first one last: a thread that waits for it finds the others free.
+        // Unlock in reverse order, so that a thread blocked on the first outlet finds the others unlocked.
         for (write, sent) in pending.drain(..).zip(sent).rev() {
             let (messages, upto) = (write.upto - write.cursor, write.upto);
-            // None if the socket is full or closed, which only its owner can tell apart.
+            // Count an error as zero bytes sent. The session determines whether the socket is full or
+            // closed.
             if write.settle(sent.unwrap_or(0)) {
                 self.messages += messages;
                 self.messages_max = self.messages_max.max(messages);
@@ -245,10 +251,10 @@ impl Delivered {
 }
 
 impl PendingWrite<'_> {
-    /// The kernel took so many bytes. True if the cursor moves.
+    /// Records that the kernel accepted `sent` bytes. Returns true if the cursor advanced.
     fn settle(mut self, sent: usize) -> bool {
         if sent < self.bytes.len() {
-            // A client that does not read, or that has gone: the session will find out.
+            // The client is slow or disconnected. The session handles both cases.
             self.state.wake_session(self.channel);
         }
         if sent > 0 {
@@ -269,12 +275,12 @@ impl Writing {
     }
 }
 
-/// The connection as its session has it.
+/// The session's handle for reading from and writing to an outlet's stream.
 #[derive(Debug)]
 pub struct Connection(pub Arc<Outlet>);
 
 impl Connection {
-    /// Writes behind what others have left. `write` is called under the lock, when the kernel may take more.
+    /// Flushes any partial direct write, then calls `write` with the lock held once the socket is writable.
     fn poll_write_behind<T>(
         &self,
         context: &mut Context<'_>,
@@ -308,7 +314,7 @@ impl AsyncRead for Connection {
             let result = stream.try_io(Interest::READABLE, || {
                 let bytes = rustix::io::read(stream, &mut *room)?;
                 read = Some(bytes);
-                // Less than there is room for was all: as tokio's own reading, this saves asking again.
+                // A short read drained the socket. Clear readiness, as Tokio does, to save a system call.
                 match bytes {
                     0 => Ok(()),
                     bytes if bytes == room.len() => Ok(()),
@@ -371,7 +377,7 @@ pub(super) mod tests {
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::TcpListener;
 
-    /// What a session says by itself now and then, where a message has its seq.
+    /// The seq that marks a frame written by the session itself, rather than a message.
     const WORD: u64 = 0;
     const FRAME_BYTES: usize = 1_000;
 
@@ -397,7 +403,7 @@ pub(super) mod tests {
         seq.to_be_bytes().repeat(FRAME_BYTES / 8)
     }
 
-    /// A channel whose messages are their numbers, by its head.
+    /// A fake channel with the given head. Each message contains only its seq.
     struct Numbers<'a>(&'a AtomicU64);
 
     impl News for Numbers<'_> {
@@ -416,7 +422,7 @@ pub(super) mod tests {
         deliver(&outlets, &mut Numbers(head), usize::MAX).messages
     }
 
-    /// A connection's two ends; the first one can be written to at once.
+    /// Returns both ends of a TCP connection. The first is already writable.
     pub async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap());
@@ -457,7 +463,7 @@ pub(super) mod tests {
         let outlet = seated(stream);
         let head = AtomicU64::new(1);
         lend(&outlet, 0);
-        // More than the kernel takes.
+        // Larger than the socket buffer.
         let words = vec![0; 32 << 20];
         let mut connection = Connection(Arc::clone(&outlet));
         let written = connection.write(&words).await.unwrap();
@@ -470,7 +476,7 @@ pub(super) mod tests {
         assert_eq!(deliver_to(&outlet, &head), 1);
     }
 
-    /// Both hold some of them when they come to those of the other.
+    /// The threads lock the outlets in opposite orders, so each reaches outlets that the other holds.
     #[tokio::test]
     async fn two_that_write_to_the_same_sockets_do_not_wait_for_each_other() {
         const MESSAGES: u64 = 2_000;
@@ -497,7 +503,7 @@ pub(super) mod tests {
             for seq in 1..=MESSAGES {
                 head.store(seq, Ordering::SeqCst);
                 messages += deliver_all(&outlets);
-                // Before the kernel takes no more.
+                // Drain the sockets before their buffers fill.
                 for client in &mut clients {
                     while client.read(&mut [0; 1 << 16]).is_ok_and(|read| read > 0) {}
                 }
@@ -507,7 +513,7 @@ pub(super) mod tests {
         assert_eq!(delivered, MESSAGES * AT_ONCE_MAX as u64);
     }
 
-    /// The kernel takes few bytes at a time, so that both sides stop amid frames.
+    /// A small send buffer makes both writers stop in the middle of frames.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_client_gets_every_message_once_in_order_and_whole() {
         const MESSAGES: u64 = 1_000;
@@ -519,7 +525,7 @@ pub(super) mod tests {
             let (outlet, head) = (Arc::clone(&outlet), Arc::clone(&head));
             async move {
                 let mut connection = Connection(Arc::clone(&outlet));
-                // More than the kernel takes at once.
+                // Larger than the socket buffer.
                 let words = frame(WORD).repeat(100);
                 let (mut cursor, mut delivered) = (0, 0);
                 while cursor < MESSAGES {
@@ -532,7 +538,7 @@ pub(super) mod tests {
                     {
                         tokio::task::yield_now().await;
                     }
-                    // As the answer to a ping, of which the session learns later.
+                    // Write while delegated, as an automatic pong does.
                     connection.write_all(&words).await.unwrap();
                     outlet.news().await;
                     cursor = reclaim(&outlet).unwrap();
@@ -548,7 +554,7 @@ pub(super) mod tests {
             let seen = Arc::clone(&seen);
             async move {
                 while !session.is_finished() {
-                    // There is always something new, and never so much that it is over soon.
+                    // Stay a few messages ahead of the client, so that the test spans many writes.
                     let next = (seen.load(Ordering::SeqCst) + 5).min(MESSAGES);
                     head.store(next, Ordering::SeqCst);
                     deliver_to(&outlet, &head);
@@ -571,7 +577,7 @@ pub(super) mod tests {
                 }
             }
         }
-        // Whatever the session still says.
+        // Drain the session's remaining output.
         client.read_to_end(&mut Vec::new()).await.unwrap();
         assert!(others.await.unwrap() > 0);
     }

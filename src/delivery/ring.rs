@@ -1,10 +1,13 @@
-//! The most recent messages of a channel, and where a cursor stands among them. No I/O, no locks.
+//! A ring buffer of a channel's most recent message frames. No I/O, no locks.
 //!
-//! Invariants: the frames kept have consecutive seqs and end at the head; the head never falls. A
-//! cursor is the seq of the last message that a connection has sent. [`Ring::read`] only ever hands
-//! out the message that follows the cursor, and then the next: so whatever is pushed, dropped or
-//! skipped meanwhile, a connection that adds what it got to its cursor sends each message once and
-//! in order.
+//! A cursor is the seq of the last message that a connection has sent.
+//!
+//! Invariants:
+//! - The buffered frames have consecutive seqs and end at the head.
+//! - The head never decreases.
+//! - [`Ring::read`] returns only consecutive messages, starting right after the cursor. A connection that
+//!   advances its cursor accordingly sends each message once and in order, regardless of concurrent pushes,
+//!   evictions and skips.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,39 +18,40 @@ use bytes::Bytes;
 
 use super::websocket::FLUSH_BYTES_MAX;
 
-/// Most messages kept: what a reader that is a little slow still finds without asking storage.
+/// The maximum number of buffered messages. A reader that lags by no more than this needs no storage read.
 pub const RING_MESSAGES_MAX: usize = 1_024;
-/// Most bytes of frames kept, whatever their number, if all channels together do not keep too much.
+/// The maximum size of the buffered frames while the shared pool is not full.
 pub const RING_BYTES_MAX: usize = 1 << 20;
-/// While they do: two writes to a socket, so that those who keep up find everything here.
+/// The maximum size of the buffered frames while the shared pool is full. It covers two socket writes, so
+/// that readers that keep up need no storage read.
 const REST_BYTES: usize = 2 * FLUSH_BYTES_MAX;
 
-/// See the module.
+/// The buffered frames of one channel.
 #[derive(Debug, Default)]
 pub struct Ring {
     /// Frames of the messages up to and including `head`.
     frames: VecDeque<Bytes>,
     kept: Kept,
     head: u64,
-    /// Frames came since [`Ring::release_if_idle`].
+    /// Whether frames were pushed since the last [`Ring::release_if_idle`].
     is_busy: bool,
-    /// The channel's era has changed: no cursor may go on.
+    /// Whether the channel's era has changed, which invalidates all cursors.
     is_ended: bool,
 }
 
-/// What a cursor found.
+/// The result of reading from a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// Nothing follows the cursor yet.
+    /// There are no messages after the cursor yet.
     CaughtUp,
-    /// Frames were handed out; the cursor now stands here.
+    /// Frames were returned. The value is the new cursor.
     Advanced(u64),
-    /// What follows the cursor is no longer here; storage has it.
+    /// The messages after the cursor are not buffered and must be read from storage.
     Behind,
 }
 
 impl Ring {
-    /// One of those that share `pool`.
+    /// Creates an empty ring whose memory counts against `pool`.
     pub fn of(pool: &Arc<Pool>) -> Ring {
         Ring {
             frames: VecDeque::new(),
@@ -58,12 +62,12 @@ impl Ring {
         }
     }
 
-    /// Newest seq that is known of.
+    /// Returns the newest known seq.
     pub fn head(&self) -> u64 {
         self.head
     }
 
-    /// Drops all frames, and makes every cursor [`Reading::Behind`] from now on.
+    /// Drops all frames. Every later read returns [`Reading::Behind`].
     pub fn end(&mut self) {
         self.clear();
         self.is_ended = true;
@@ -73,7 +77,7 @@ impl Ring {
         self.is_ended
     }
 
-    /// Learns that the channel had reached `head`, from elsewhere than its frames.
+    /// Advances the head without frames and clears the buffer. Does nothing unless `head` is newer.
     pub fn reach(&mut self, head: u64) {
         if head > self.head {
             self.clear();
@@ -81,9 +85,8 @@ impl Ring {
         }
     }
 
-    /// Takes the frames of consecutive messages beginning with `first_seq`. Those known already are
-    /// skipped; if some are missing in between, the ring begins anew and cursors find the missing
-    /// ones in storage.
+    /// Appends the frames of consecutive messages, starting at `first_seq`, and skips duplicates. After a
+    /// gap, the ring restarts at `first_seq`, and readers fetch the missing messages from storage.
     pub fn push(&mut self, first_seq: u64, frames: Vec<Bytes>) {
         let Some(before) = first_seq.checked_sub(1) else {
             return;
@@ -106,8 +109,7 @@ impl Ring {
         }
     }
 
-    /// Appends to `out` what follows `cursor`, at least one frame if there is any, then up to about
-    /// `bytes_max`.
+    /// Appends the frames after `cursor` to `out`, up to `bytes_max`. The first frame may exceed the limit.
     pub fn read(&self, cursor: u64, bytes_max: usize, out: &mut Vec<Bytes>) -> Reading {
         if self.is_ended {
             return Reading::Behind;
@@ -136,7 +138,7 @@ impl Ring {
         Reading::Advanced(reached)
     }
 
-    /// Gives its frames away if none came since the last call: cursors find them in storage.
+    /// Evicts all frames if none were pushed since the last call. Readers then use storage.
     pub fn release_if_idle(&mut self) {
         if !std::mem::take(&mut self.is_busy) {
             self.clear();

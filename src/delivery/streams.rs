@@ -1,12 +1,12 @@
-//! What agents have said so far in answers that are not committed, for those who connect later. No
-//! I/O; time is an argument.
+//! Buffers the uncommitted replies of agents for clients that connect mid-reply. No I/O; time is an argument.
 //!
-//! Deltas come unordered with respect to commits, may be lost, and a node may come in the middle of
-//! them. So a text is kept only while it is whole from its beginning, and a job whose reply was seen
-//! is remembered for a while, so that what comes late does not revive it.
+//! Deltas can be lost and are not ordered with respect to commits, and a node can start receiving them
+//! mid-reply. A text is therefore kept only while it has no gaps. Finished jobs are remembered for a while,
+//! so that a late delta does not recreate their text.
 //!
-//! Invariants: at most [`STREAMS_MAX`] texts and [`TEXTS_BYTES_MAX`] bytes; a text that is handed
-//! out is what the agent said from the beginning of its newest known attempt.
+//! Invariants:
+//! - The buffer holds at most [`STREAMS_MAX`] texts and [`TEXTS_BYTES_MAX`] bytes.
+//! - A returned text is a prefix of the output of the job's newest known attempt.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -20,23 +20,23 @@ use crate::agents::delta::Delta;
 use crate::agents::delta::Ended;
 use crate::agents::partial::units_of;
 
-/// Most answers under way that are kept; of more the one that was silent longest is forgotten.
+/// The maximum number of buffered replies. Beyond it, the least recently updated reply is evicted.
 const STREAMS_MAX: usize = 1_024;
-/// Most bytes of all texts.
+/// The maximum total size of all texts.
 const TEXTS_BYTES_MAX: usize = 8 << 20;
-/// Most bytes of one text: what a message may have at the most.
+/// The maximum size of one text, equal to the largest configurable message size.
 const TEXT_BYTES_MAX: usize = 256 << 10;
-/// A text that nothing came for is forgotten after this: its end was lost.
+/// The idle time after which a text is no longer served, on the assumption that its final delta was lost.
 const SILENT_MAX: Duration = Duration::from_secs(120);
-/// Jobs of which the end was seen that are remembered.
+/// The maximum number of finished jobs to remember.
 const ENDED_MAX: usize = 1_024;
 
-/// See the module.
+/// The agent replies in progress in all channels, by job id.
 #[derive(Debug, Default)]
 pub struct Streams {
     running: HashMap<Uuid, Stream>,
     bytes: usize,
-    /// Oldest first.
+    /// Recently finished jobs, oldest first.
     ended: VecDeque<Uuid>,
 }
 
@@ -47,13 +47,13 @@ struct Stream {
     attempt: u32,
     text: String,
     units: u64,
-    /// A piece is missing, so the text is of no use until another attempt begins.
+    /// Whether the text has a gap or grew too large. It is then unusable until the next attempt.
     is_broken: bool,
     heard_at: Instant,
 }
 
 impl Streams {
-    /// Takes a delta. Says whether it is worth passing on.
+    /// Applies a delta. Returns false if the delta is stale and should not be forwarded.
     pub fn take(&mut self, channel: GroupId, delta: &Delta, now: Instant) -> bool {
         if self.ended.contains(&delta.job) {
             return false;
@@ -70,7 +70,7 @@ impl Streams {
         true
     }
 
-    /// A reply to this message was committed.
+    /// Marks a job as finished, because its reply was committed.
     pub fn end(&mut self, job: Uuid) {
         self.forget(job);
         if self.ended.contains(&job) {
@@ -82,7 +82,7 @@ impl Streams {
         self.ended.push_back(job);
     }
 
-    /// One delta for each answer under way in the channel: all of its text so far.
+    /// Returns one delta per reply in progress in the channel, each with the full text so far.
     pub fn of(&self, channel: GroupId, now: Instant) -> Vec<Delta> {
         let running = self.running.iter();
         let here = running.filter(|(_, stream)| {
@@ -108,7 +108,7 @@ impl Streams {
             return;
         };
         stream.heard_at = now;
-        // It came twice.
+        // A duplicate delta.
         if delta.offset < stream.units {
             return;
         }

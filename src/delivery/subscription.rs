@@ -1,4 +1,4 @@
-//! One connection's part in a channel: a cursor, a way to be woken, nothing that can grow.
+//! A connection's subscription to a channel. It holds a cursor and a wakeup signal, but no queue.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::tail::Tail;
 use crate::presence::Name;
 use crate::presence::Occupancy;
 
-/// A connection's place in a channel. Ends its share of the tail when dropped.
+/// A subscription to one channel. Dropping it releases its reference to the tail.
 #[derive(Debug)]
 pub struct Subscription {
     hub: Arc<Hub>,
@@ -27,14 +27,14 @@ pub struct Subscription {
     woken: watch::Receiver<u64>,
     events: Option<broadcast::Receiver<Bytes>>,
     cursor: u64,
-    /// A socket's place among those that are written to while they sleep.
+    /// The fan-out registration for direct writes. Only WebSockets have one.
     seat: Option<Seat>,
-    /// The user who is present through it.
+    /// The user that this subscription marks as present.
     user: Option<Name>,
 }
 
 impl Subscription {
-    /// For [`Hub`], which counts it.
+    /// Creates a subscription. Only [`Hub`] calls this, because it maintains the subscriber count.
     pub(super) fn new(hub: Arc<Hub>, tail: Arc<Tail>) -> Subscription {
         let woken = tail.heads();
         Subscription {
@@ -59,10 +59,10 @@ impl Subscription {
     pub fn channel(&self) -> &Arc<Channel> {
         self.tail
             .record()
-            .expect("the hub attaches a tail before it hands out a subscription")
+            .expect("the hub attaches a tail before it returns a subscription")
     }
 
-    /// The user is present in the channel as long as this lives.
+    /// Marks the user as present in the channel until the subscription is dropped.
     pub fn show(&mut self, user: &Username) {
         if self.user.is_none() {
             self.user = self.hub.presence.enter(self.tail.group, user);
@@ -73,28 +73,29 @@ impl Subscription {
         self.hub.presence.occupancy(self.tail.group)
     }
 
-    /// Newest seq that this node knows of.
+    /// Returns the newest seq known to this node.
     pub fn head(&self) -> u64 {
         self.tail.head()
     }
 
-    /// Seq of the last message sent.
+    /// Returns the seq of the last message sent.
     pub fn cursor(&self) -> u64 {
         self.cursor
     }
 
-    /// Says that everything up to `seq` was sent, or is not wanted.
+    /// Marks all messages up to `seq` as sent or skipped.
     pub fn set_cursor(&mut self, seq: u64) {
         self.cursor = seq;
     }
 
-    /// From now on this is a socket's, whose connection can be lent.
+    /// Registers the socket's outlet with the channel's fan-out.
     pub fn seat(&mut self, outlet: Arc<Outlet>) {
         outlet.cursors(|cursors| cursors.insert(self.tail.id));
         self.seat = Some(self.tail.fanout().join(outlet));
     }
 
-    /// Until [`Subscription::reclaim`], messages are written past the session whenever its outlet is delegated.
+    /// Lends the cursor. Until [`Subscription::reclaim`], fan-out tasks write messages directly whenever the
+    /// outlet is delegated.
     pub fn lend(&self) {
         if let Some(seat) = &self.seat {
             seat.outlet()
@@ -102,7 +103,7 @@ impl Subscription {
         }
     }
 
-    /// The cursor stands behind what was written past the session, and is the session's alone.
+    /// Takes the cursor back from the fan-out tasks, advanced past the messages that they wrote.
     pub fn reclaim(&mut self) {
         if let Some(seat) = &self.seat
             && let Some(seq) = seat
@@ -113,13 +114,13 @@ impl Subscription {
         }
     }
 
-    /// For the only subscription of a socket: lends the cursor and delegates the outlet.
+    /// Lends the cursor and delegates the outlet. Use this only for single-channel sockets.
     pub fn delegate(&self) {
         self.lend();
         self.seat.iter().for_each(|seat| seat.outlet().delegate());
     }
 
-    /// The reverse. True if others have left something that must be flushed.
+    /// Undoes [`Subscription::delegate`]. Returns true if a partial direct write still needs to be flushed.
     pub fn take_back(&mut self) -> bool {
         self.reclaim();
         self.seat
@@ -127,12 +128,12 @@ impl Subscription {
             .is_some_and(|seat| seat.outlet().take_back())
     }
 
-    /// Whether what follows the cursor has to be read from storage.
+    /// Returns true if the messages after the cursor must be read from storage.
     pub fn is_behind(&self) -> bool {
         self.tail.ring().read(self.cursor, 0, &mut Vec::new()) == Reading::Behind
     }
 
-    /// Makes bare frames what this connection gets.
+    /// Converts bare frames to this connection's framing.
     pub(super) fn framed(&self, mut frames: Vec<Bytes>) -> Vec<Bytes> {
         self.tail.frame(self.framing(), &mut frames);
         frames
@@ -144,13 +145,12 @@ impl Subscription {
             .map_or(Framing::Bare, |seat| seat.outlet().framing())
     }
 
-    /// From now on takes ephemeral events too; for [`Hub::with_events`], which tells what came
-    /// before.
+    /// Enables ephemeral events. Called by [`Hub::with_events`], which also supplies the earlier deltas.
     pub(super) fn with_events(&mut self) {
         self.events = Some(self.tail.events(self.framing()));
     }
 
-    /// Appends the frames that follow the cursor and advances it.
+    /// Appends the frames after the cursor to `out` and advances the cursor.
     pub fn read(&mut self, bytes_max: usize, out: &mut Vec<Bytes>) -> Reading {
         let reading = self.tail.read(self.cursor, self.framing(), bytes_max, out);
         if let Reading::Advanced(to) = reading {
@@ -159,7 +159,8 @@ impl Subscription {
         reading
     }
 
-    /// Appends the events that wait, at most as many as are kept. True if some were missed.
+    /// Appends pending events to `out`, up to about one full event buffer. Returns true if any events were
+    /// lost.
     pub fn read_events(&mut self, out: &mut Vec<Bytes>) -> bool {
         let Some(events) = &mut self.events else {
             return false;
@@ -168,7 +169,7 @@ impl Subscription {
         for _ in 0..=EPHEMERAL_EVENTS_MAX {
             match events.try_recv() {
                 Ok(event) => out.push(event),
-                // Goes on with the oldest that is still kept.
+                // The receiver resumes at the oldest buffered event.
                 Err(broadcast::error::TryRecvError::Lagged(_)) => has_missed = true,
                 Err(_) => break,
             }
@@ -176,13 +177,14 @@ impl Subscription {
         has_missed
     }
 
-    /// Returns when there may be something new. May be dropped and called again at will.
+    /// Waits for new messages or an event, and appends the event to `out`. Wakeups can be spurious. This
+    /// method is cancel safe.
     pub async fn changed(&mut self, out: &mut Vec<Bytes>) {
         let (woken, seat) = (&mut self.woken, &self.seat);
         let news = async {
             match seat {
                 Some(seat) => seat.outlet().news().await,
-                // The sender lives in the tail that this holds, so it cannot have gone.
+                // This cannot fail: the subscription holds the tail, which owns the sender.
                 None => drop(woken.changed().await),
             }
         };

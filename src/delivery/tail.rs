@@ -1,8 +1,8 @@
-//! One channel's recent messages on this node, and the connections that follow it.
+//! A channel's recent messages on this node, and the connections subscribed to them.
 //!
-//! A connection holds a [`Subscription`](super::Subscription): a cursor, a way to be woken, nothing that can grow. All
-//! subscribers of a channel share one [`Tail`]; the shared parts are locked for a few loads and
-//! stores only. Sockets that only listen are not woken for messages: see [`Fanout`].
+//! Each connection holds a [`Subscription`](super::Subscription), which has a cursor but no queue. All
+//! subscribers of a channel share one [`Tail`], whose locks are held only for a few loads and stores. Idle
+//! sockets are not woken for messages; [`Fanout`] writes to them directly.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -33,11 +33,10 @@ use super::websocket;
 use super::websocket::FLUSH_BYTES_MAX;
 use crate::telemetry::counters::Counters;
 
-/// Ephemeral events kept for connections that are about to take them. A slower one misses
-/// some, which is what ephemeral means.
+/// The capacity of the ephemeral event buffer. A connection that lags further loses events.
 pub(super) const EPHEMERAL_EVENTS_MAX: usize = 64;
 
-/// See the module.
+/// The delivery state of one channel, shared by its subscribers on this node.
 #[derive(Debug)]
 pub struct Tail {
     pub group: GroupId,
@@ -45,10 +44,10 @@ pub struct Tail {
     ring: Mutex<Ring>,
     /// The ring's head when subscribers were last woken.
     head: watch::Sender<u64>,
-    /// Made when the first connection wants events: its places take 5 KiB, and most channels of a node
-    /// that keeps many plain sockets have one of these and no other. By [`Framing`].
+    /// The event channels, indexed by [`Framing`]. Each takes 5 KiB, so it is allocated on first use: on a
+    /// node with many plain sockets, most channels never need one.
     events: [OnceLock<broadcast::Sender<Bytes>>; 2],
-    /// With the one copy of the channel's record that all its subscribers share.
+    /// The attachment, and the single copy of the channel record that all subscribers share.
     attachment: OnceCell<(Attachment, Arc<Channel>)>,
     fanout: Fanout,
     counters: Arc<Counters>,
@@ -74,12 +73,12 @@ impl Tail {
         }
     }
 
-    /// Takes a batch's frames.
+    /// Appends the frames of a committed batch.
     pub fn push(&self, first_seq: u64, frames: Vec<Bytes>) {
         self.ring().push(first_seq, frames);
     }
 
-    /// Keeps nothing if nothing came since the last call.
+    /// Evicts all frames if none were pushed since the last call.
     pub fn release_if_idle(&self) {
         self.ring().release_if_idle();
     }
@@ -88,21 +87,21 @@ impl Tail {
         self.head.receiver_count()
     }
 
-    /// Tells all subscribers at once if there is something new.
+    /// Notifies all subscribers if the head has advanced.
     pub fn announce(self: &Arc<Self>) {
         self.publish(self.head());
     }
 
-    /// Passes an event on to the connections that want events.
+    /// Sends an ephemeral event to the connections that have events enabled.
     pub fn event(&self, event: &Bytes) {
         if let Some(events) = self.events[Framing::Bare as usize].get() {
-            // It fails where no connection wants events any more.
+            // Sending fails only if there are no receivers left.
             let _ = events.send(event.clone());
         }
         self.named_event(event);
     }
 
-    /// The same for sockets of many channels alone.
+    /// Sends an ephemeral event to multiplexed sockets only.
     pub fn named_event(&self, event: &Bytes) {
         if let Some(events) = self.events[Framing::Named as usize].get()
             && events.send(named(event, self.id)).is_ok()
@@ -126,7 +125,7 @@ impl Tail {
         self.attachment.get().map(|(_, channel)| channel)
     }
 
-    /// As [`Ring::read`], with the frames as a connection gets them.
+    /// Reads like [`Ring::read`] and converts the frames to `framing`.
     pub(super) fn read(
         &self,
         cursor: u64,
@@ -140,7 +139,7 @@ impl Tail {
         reading
     }
 
-    /// Makes bare frames what a connection gets.
+    /// Converts bare frames to `framing` in place.
     pub(super) fn frame(&self, framing: Framing, frames: &mut [Bytes]) {
         if framing == Framing::Named {
             frames
@@ -149,11 +148,11 @@ impl Tail {
         }
     }
 
-    /// Asks the store, once for all subscribers, to be told of new messages.
+    /// Registers with the store for new messages, once for all subscribers.
     ///
-    /// The tail is in the hub's map before this is called. So every batch after the attachment's
-    /// head reaches the ring, whether it comes before or after the answer; and if batches around
-    /// the head were missed, the ring shows it as a gap and cursors read from storage there.
+    /// The tail must already be in the hub's map. Every batch after the attachment's head then reaches the
+    /// ring, whether it arrives before or after this call returns. Any batches missed around that head appear
+    /// as a gap in the ring, which readers fill from storage.
     pub async fn attach(
         self: &Arc<Self>,
         node: &Node,
@@ -166,7 +165,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Learns that the channel has reached `head`, whether or not its messages came here.
+    /// Advances the head, even if this node did not receive the messages, and notifies subscribers.
     pub fn reach(self: &Arc<Self>, head: u64) {
         let head = {
             let mut ring = self.ring();
@@ -176,7 +175,8 @@ impl Tail {
         self.publish(head);
     }
 
-    /// Ends all subscriptions. Each wakes, finds itself behind, and is refused its next page of history.
+    /// Ends all subscriptions. Each subscriber wakes up, reads `Reading::Behind`, and gets an error for its
+    /// next page of history.
     pub fn end(self: &Arc<Self>) {
         self.ring().end();
         self.head.send_modify(|_| ());
@@ -187,7 +187,7 @@ impl Tail {
         self.ring().head()
     }
 
-    /// What a shard of sockets is to be sent.
+    /// Returns the message source for one pass over a shard.
     pub(super) fn news(&self) -> Fresh<'_> {
         Fresh {
             tail: self,
@@ -199,7 +199,7 @@ impl Tail {
         &self.fanout
     }
 
-    /// So many messages were written to sockets.
+    /// Adds to the counter of messages written to sockets.
     pub(super) fn count(&self, messages: u64) {
         self.counters.messages_out.add(messages);
     }
@@ -222,11 +222,11 @@ impl Tail {
     }
 }
 
-/// What follows a cursor, kept for the next socket: most of a channel stand at the same one.
+/// Reads a tail and caches the last encoded result, because most sockets of a channel have the same cursor.
 #[derive(Debug)]
 pub(super) struct Fresh<'a> {
     tail: &'a Tail,
-    /// By [`Framing`].
+    /// The cached results, indexed by [`Framing`].
     last: [Found; 2],
 }
 

@@ -5,12 +5,12 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
-/// Bytes of frames that are gathered for one flush, if one frame alone is not larger.
+/// The maximum size of the frames in one flush. A single frame may exceed it.
 pub const FLUSH_BYTES_MAX: usize = 32 << 10;
-/// What a server's frame has besides its payload (RFC 6455, section 5.2).
+/// The maximum size of a server frame's header (RFC 6455, section 5.2).
 const HEADER_BYTES_MAX: usize = 10;
 
-/// Text frames as they go over a connection, for a task that writes them past its `Wire`.
+/// Encodes text frames in wire format, for direct writes that bypass the socket's `Wire`.
 pub fn bytes_of(frames: &[Bytes]) -> Bytes {
     let mut out = Vec::with_capacity(
         frames
@@ -19,13 +19,15 @@ pub fn bytes_of(frames: &[Bytes]) -> Bytes {
             .sum(),
     );
     for frame in frames {
-        text(frame).format(&mut out).expect("a Vec takes any of it");
+        text(frame)
+            .format(&mut out)
+            .expect("writing to a Vec cannot fail");
     }
     out.into()
 }
 
-/// The bytes are known to be UTF-8: they are JSON that was encoded here, or checked when another node sent
-/// them. Saying so as a raw frame saves checking them per socket.
+/// Wraps a payload in a raw text frame, which skips UTF-8 validation for each socket. The payload must be
+/// valid UTF-8: either this node encoded it as JSON, or validated it on receipt from a peer.
 pub fn text(frame: &Bytes) -> Frame {
     Frame::message(frame.clone(), OpCode::Data(Data::Text), true)
 }

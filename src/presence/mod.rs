@@ -1,11 +1,12 @@
-//! Who is in a channel (docs/adr/0032).
+//! Tracks the users who are connected to each channel (docs/adr/0032).
 //!
 //! ```text
-//! sockets ──enter, leave──▶ Roster ──notices, at a bounded rate──▶ this node's sockets
+//! sockets ──enter, leave──▶ Roster ──rate-limited notices──▶ this node's sockets
 //!                            │  ▲
-//!                       Replication: updates to and from each other node
+//!                       Replication: updates to and from each peer
 //! ```
-//! Every node knows the users of every channel, in memory only: presence writes no log and wakes no channel.
+//! Every node tracks the users of every channel, in memory only. Presence writes no log entries and wakes no
+//! hibernating channel.
 
 mod notice;
 mod replication;
@@ -32,21 +33,23 @@ use replication::Replication;
 pub use roster::Name;
 use roster::Tick;
 
-/// The roster's unit of time. What changes within one leaves together, to sockets and to other nodes.
+/// The roster's unit of time. Changes within one tick are sent to sockets and peers as a batch.
 const TICK: Duration = Duration::from_millis(1_000 / roster::SECOND as u64);
 
-/// See the module.
+/// The presence service of one node.
 #[derive(Debug)]
 pub struct Presence {
     state: Mutex<Replication>,
-    /// The other nodes, each with what wakes the sending to it. The roster knows them by their index.
+    /// The peers, each with the signal that wakes its send loop. The roster identifies a peer by its index
+    /// here.
     peers: Vec<(NodeId, Notify)>,
     changed: Notify,
     began: Instant,
 }
 
 impl Presence {
-    /// Users beyond `members_max`, counted once for each of their channels, are not shown.
+    /// Creates the service. `members_max` limits the number of (channel, user) pairs; further users are not
+    /// shown.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, members_max: usize) -> Presence {
         let peers: Vec<_> = peers.into_iter().map(|id| (id, Notify::new())).collect();
         let random = Uuid::now_v7().as_u64_pair().1;
@@ -58,7 +61,8 @@ impl Presence {
         }
     }
 
-    /// A socket of the user has come. If it counts, [`Presence::leave`] must follow with this name.
+    /// Registers a socket of `user`. Returns `None` if the roster is full. Otherwise the caller must later
+    /// pass the returned name to [`Presence::leave`].
     pub fn enter(&self, channel: GroupId, user: &Username) -> Option<Name> {
         let mut state = lock(&self.state);
         self.wake();
@@ -70,17 +74,17 @@ impl Presence {
         self.wake();
     }
 
-    /// The count, with all names or, of a crowd, none.
+    /// Returns the user count and all names. The names are omitted if the channel has too many users to list.
     pub fn occupancy(&self, channel: GroupId) -> Occupancy {
         lock(&self.state).roster.occupancy(channel)
     }
 
-    /// The count, with as many names as are ever shown.
+    /// Returns the user count and as many names as the listing limit allows.
     pub fn sample(&self, channel: GroupId) -> Occupancy {
         lock(&self.state).roster.sample(channel)
     }
 
-    /// Takes the update of another node. False has that node begin anew.
+    /// Applies an update from a peer. Returns false to make the peer restart its update stream.
     pub fn receive(&self, from: NodeId, update: &[u8]) -> bool {
         let peer = self.peers.iter().position(|(id, _)| *id == from);
         let (Some(peer), Ok(update)) = (peer, serde_json::from_slice(update)) else {
@@ -91,7 +95,7 @@ impl Presence {
         is_taken
     }
 
-    /// Sends updates to the other nodes and hands notices to `notify`, until it is dropped.
+    /// Sends updates to peers and passes notices to `notify`. Runs until the future is dropped.
     pub async fn run(&self, node: &Node, notify: impl Fn(GroupId, &Notice)) {
         let sending = (0..self.peers.len()).map(|peer| self.send(node, peer));
         tokio::join!(join_all(sending), self.publish(node, notify));
@@ -122,7 +126,7 @@ impl Presence {
                 changed.notified().await;
                 continue;
             };
-            let body = serde_json::to_vec(&update).expect("texts and numbers have a JSON form");
+            let body = serde_json::to_vec(&update).expect("strings and numbers always serialize");
             let is_taken = node.send_presence(*id, body.into()).await;
             lock(&self.state).answered(peer, is_taken);
             if !is_taken {
@@ -142,7 +146,7 @@ impl Presence {
             .for_each(|(_, changed)| changed.notify_one());
     }
 
-    /// Enough for thirteen years without a restart.
+    /// Returns the ticks since startup. The value saturates after 13 years.
     fn now(&self) -> Tick {
         let ticks = self.began.elapsed().as_millis() / TICK.as_millis();
         Tick::try_from(ticks).unwrap_or(Tick::MAX)

@@ -1,9 +1,9 @@
-//! What clients learn of a channel's users.
+//! The presence frames sent to clients.
 
 use bytes::Bytes;
 use serde::Serialize;
 
-/// A frame.
+/// A `presence` or `occupancy` frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum Notice {
@@ -18,11 +18,11 @@ pub enum Movement {
     Leave,
 }
 
-/// The users of a channel as a whole.
+/// The number of users in a channel and, optionally, their names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Occupancy {
     pub count: usize,
-    /// Sorted.
+    /// The usernames, sorted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<Vec<String>>,
 }
@@ -30,7 +30,7 @@ pub struct Occupancy {
 impl Notice {
     pub fn frame(&self) -> Bytes {
         serde_json::to_vec(self)
-            .expect("texts and numbers have a JSON form")
+            .expect("strings and numbers always serialize")
             .into()
     }
 }

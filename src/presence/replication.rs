@@ -1,8 +1,8 @@
-//! Keeps the other nodes' rosters up to date on this node's users. No I/O; time is an argument.
+//! Replicates this node's users to the rosters of its peers. No I/O; time is an argument.
 //!
-//! To each peer goes a stream of numbered updates, one under way at a time. After any failure a new stream begins,
-//! which replaces the old one by all users that are here. An empty update is a heartbeat: the users of a node that
-//! has sent nothing for [`LINGER`] are gone.
+//! Each peer receives a stream of numbered updates, with one update in flight at a time. After any failure, a
+//! new stream replaces the old one and resends all local users. An empty update is a heartbeat. The users of
+//! a peer that sends nothing for [`LINGER`] are removed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,19 +18,22 @@ use super::roster::Name;
 use super::roster::Roster;
 use super::roster::Tick;
 
-/// Changes in one update. The receiver's link waits while they are applied, for less than a millisecond.
+/// The maximum number of changes per update. Applying them blocks the receiver's link for under a
+/// millisecond.
 const UPDATE_CHANGES_MAX: usize = 512;
-/// So many more changes than a new stream would have may wait for a peer.
+/// The number of changes by which a peer's queue may exceed a full resend. Beyond it, the stream restarts.
 const BACKLOG_MAX: usize = 16_384;
 
-/// What goes to another node, as JSON.
+/// A presence update for a peer, encoded as JSON.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Update {
-    /// One more than the last, from a random beginning.
+    /// The sequence number. It starts at a random value and increases by one per update.
     serial: u64,
-    /// It begins a stream, and is empty: a peer that is down costs no list.
+    /// Whether this update opens a new stream. Such an update is empty, so that no user list is built for a
+    /// peer that is down.
     is_first: bool,
-    /// The channel's group, the user, and whether the sender has a socket of theirs in it.
+    /// Each change holds the channel's group id, the username, and whether the user has a socket in that
+    /// channel on the sending node.
     changes: Vec<(u64, String, bool)>,
 }
 
@@ -39,18 +42,18 @@ impl Update {
         !self.is_first && self.changes.is_empty()
     }
 
-    /// Whether more is likely to wait behind it.
+    /// Returns true if more changes are likely to be queued after this update.
     pub fn has_sequel(&self) -> bool {
         self.is_first || self.changes.len() == UPDATE_CHANGES_MAX
     }
 }
 
-/// See the module.
+/// The roster, and the state of the update streams to and from each peer.
 #[derive(Debug)]
 pub struct Replication {
     pub roster: Roster,
     peers: Vec<Peer>,
-    /// Members of the roster with a socket on this node.
+    /// The number of roster members with a socket on this node.
     local: usize,
 }
 
@@ -58,7 +61,7 @@ pub struct Replication {
 struct Peer {
     stream: Stream,
     sent: u64,
-    /// The serial of its last update, and when that came.
+    /// The serial and arrival time of the last update from this peer.
     received: Option<(u64, Tick)>,
 }
 
@@ -83,7 +86,7 @@ impl Replication {
         }
     }
 
-    /// False if the roster is full.
+    /// Registers a local socket. Returns false if the roster is full.
     pub fn enter(&mut self, channel: GroupId, user: &Username) -> bool {
         let sockets = self.roster.enter(channel, user);
         if sockets == 1 {
@@ -100,7 +103,8 @@ impl Replication {
         }
     }
 
-    /// What to send to a peer; [`Replication::answered`] must follow. A node without users sends nothing.
+    /// Returns the next update for a peer; report the result with [`Replication::answered`]. Returns `None`
+    /// if this node has no users and no queued changes.
     pub fn next_update(&mut self, peer: usize) -> Option<Update> {
         let Peer { stream, sent, .. } = &mut self.peers[peer];
         *sent = sent.wrapping_add(1);
@@ -140,7 +144,7 @@ impl Replication {
         }
     }
 
-    /// False if the update does not follow the last one of that peer.
+    /// Applies an update from a peer. Returns false if the update is out of sequence.
     pub fn receive(&mut self, peer: usize, update: Update, now: Tick) -> bool {
         let received = &mut self.peers[peer].received;
         match (*received, update.is_first) {
@@ -160,7 +164,7 @@ impl Replication {
         true
     }
 
-    /// What sockets are to learn now.
+    /// Expires silent peers and returns the notices that are due.
     pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
         for (index, peer) in self.peers.iter_mut().enumerate() {
             if let Some((_, at)) = peer

@@ -1,7 +1,8 @@
-//! The users of all channels, and what sockets have yet to learn of them. No I/O; time is an argument.
+//! The users of all channels, and the pending notices about them. No I/O; time is an argument.
 //!
-//! A user is a member of a channel while any node has a socket of theirs in it, and for [`LINGER`] afterwards. So a
-//! reconnect changes nothing, and a channel of at most [`NAMES_MAX`] has at most twice as many notices in that time.
+//! A user is a member of a channel while they have a socket in it on any node, and for [`LINGER`] afterwards.
+//! A reconnect therefore produces no notice, and a channel with at most [`NAMES_MAX`] members produces at
+//! most twice that many notices in that period.
 
 use std::collections::BTreeSet;
 use std::collections::HashMap;
@@ -16,49 +17,50 @@ use super::notice::Movement;
 use super::notice::Notice;
 use super::notice::Occupancy;
 
-/// Time since the node's start. Small, since each member has one.
+/// The time since the node started. The type is small because every member stores one.
 pub type Tick = u32;
 pub const SECOND: Tick = 10;
-/// How long a user without a socket is waited for.
+/// The grace period for which a user remains a member after their last socket closes.
 pub const LINGER: Tick = 10 * SECOND;
-/// More users are a crowd, of which only the size is reported.
+/// The maximum number of users listed by name. A larger channel is a *crowd* and reports only its user count.
 const NAMES_MAX: usize = 100;
-/// Notices of one channel in one tick: well below the events that a tail keeps for its sockets.
+/// The maximum number of notices per channel and tick. It is well below the capacity of a tail's event
+/// buffer.
 const NOTICES_MAX: usize = 25;
 
-/// One copy for all channels of a user.
+/// An interned username, shared by all channels of the user.
 pub type Name = Arc<Username>;
 
-/// See the module.
+/// The members of all channels, across all nodes.
 #[derive(Debug, Default)]
 pub struct Roster {
     channels: HashMap<GroupId, Members>,
-    /// With the number of channels that have each.
+    /// The interned names, each with the number of channels that use it.
     names: HashMap<Name, usize>,
-    /// How many more members there may be.
+    /// The remaining capacity, in members.
     vacancies: usize,
-    /// Channels with members that linger.
+    /// Channels that may have members in their grace period.
     lingering: HashSet<GroupId>,
-    /// Channels that have changed, with the notices that wait.
+    /// Channels with unreported changes, and their pending notices.
     unreported: HashMap<GroupId, VecDeque<Notice>>,
-    /// When lingering members are looked at and crowds are counted next, all of them together.
+    /// The time of the next sweep, which expires disconnected members and reports the size of changed crowds.
     next_count: Tick,
 }
 
 #[derive(Debug, Default)]
 struct Members {
     by_name: HashMap<Name, Member>,
-    /// While they are a crowd: the names that sockets were given before.
+    /// Set while the channel is a crowd: the names that clients knew before it became one.
     crowd: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug, Default)]
 struct Member {
-    /// A bit for each other node that has a socket of the user.
+    /// A bitmask of the peers on which the user has a socket.
     peers: u64,
-    /// On this node.
+    /// The number of the user's sockets on this node.
     sockets: u32,
-    /// Without either, the user leaves after this.
+    /// The end of the grace period. It applies only while the user has no socket on any node.
     lingers_until: Tick,
 }
 
@@ -76,7 +78,8 @@ impl Roster {
         }
     }
 
-    /// Counts a socket of this node. Answers how many the user has in the channel; 0 if the roster is full.
+    /// Registers a local socket. Returns the number of the user's local sockets in the channel, or 0 if the
+    /// roster is full.
     pub fn enter(&mut self, channel: GroupId, user: &Username) -> u32 {
         self.admit(channel, user).map_or(0, |member| {
             member.sockets += 1;
@@ -84,7 +87,7 @@ impl Roster {
         })
     }
 
-    /// The reverse. True if that was the user's last one here.
+    /// Unregisters a local socket. Returns true if it was the user's last local socket in the channel.
     pub fn leave(&mut self, channel: GroupId, user: &Username, now: Tick) -> bool {
         self.release(channel, user, now).is_some_and(|member| {
             member.sockets -= 1;
@@ -104,7 +107,7 @@ impl Roster {
         }
     }
 
-    /// All sockets of another node count as closed `since` then.
+    /// Treats all sockets on `peer` as closed at `since`.
     pub fn forget(&mut self, peer: usize, since: Tick) {
         for (channel, members) in &mut self.channels {
             let mut has_lost = false;
@@ -121,7 +124,7 @@ impl Roster {
         }
     }
 
-    /// The members with a socket on this node.
+    /// Returns the members with a socket on this node.
     pub fn local(&self) -> impl Iterator<Item = (GroupId, &Name)> {
         self.channels.iter().flat_map(|(channel, members)| {
             let here = members
@@ -151,12 +154,12 @@ impl Roster {
             .sample()
     }
 
-    /// Whether no notice waits for a later tick.
+    /// Returns true if no notices are pending.
     pub fn is_settled(&self) -> bool {
         self.unreported.is_empty()
     }
 
-    /// What sockets are to learn now.
+    /// Expires members and returns the notices that are due.
     pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
         let counts = now > self.next_count;
         if counts {
@@ -252,8 +255,8 @@ impl Members {
         self.crowd = Some(given);
     }
 
-    /// The size of a crowd. If it is none any more, also who has come and gone meanwhile: sockets of one channel
-    /// get no occupancy.
+    /// Returns an occupancy notice for a crowd. If the channel is no longer a crowd, also returns the net
+    /// joins and leaves since it became one, because single-channel sockets receive no occupancy notices.
     fn count(&mut self) -> VecDeque<Notice> {
         let mut notices = VecDeque::from([Notice::Occupancy(self.occupancy())]);
         if let Some(given) = self.crowd.take_if(|_| self.by_name.len() <= NAMES_MAX) {

@@ -1,8 +1,7 @@
-//! The agent that works without any network: `/help`, `/summary`, `/roll`, `/cancel`.
+//! The built-in agent, which needs no network: `/help`, `/summary`, `/roll`, `/cancel`.
 //!
-//! Dice and summaries depend on nothing but the command's job and the messages before it, so an
-//! attempt that is made again, on whichever node, gives the same reply. What it does not understand
-//! it answers with how it is meant.
+//! Dice rolls and summaries depend only on the job and the messages before the command, so a retry on any
+//! node produces the same reply. An invalid command gets a usage message.
 
 mod roll;
 mod summary;
@@ -15,14 +14,14 @@ use super::question::Question;
 use crate::config::agents::AgentConfig;
 use roll::Dice;
 
-/// Messages of a summary that names no number, and the most of one that does.
+/// The default number of messages for `/summary`.
 const SUMMARY_DEFAULT: usize = 50;
 const SUMMARY_MAX: usize = crate::config::agents::CONTEXT_MESSAGES_MAX;
-/// Most bytes of messages that a summary looks at: all of its work is in proportion to them, and at
-/// least one message fits, since none may be longer.
+/// The maximum total size of the messages in a summary, which bounds its CPU time. No message can be larger,
+/// so at least one always fits.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 
-/// What a command asks of the built-in agent.
+/// A parsed command for the built-in agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     Help,
@@ -31,29 +30,29 @@ pub enum Request {
     },
     Roll(Dice),
     Cancel,
-    /// It was not understood; this says how it is meant.
+    /// An invalid command, with the usage text to reply with.
     Usage(&'static str),
 }
 
 impl Request {
-    /// Understands `/roll 2d6` as well as `/accord roll 2d6`, where `accord` is the agent's name.
+    /// Parses a command. Accepts both `/roll 2d6` and `/accord roll 2d6`, where `accord` is the agent's name.
     pub fn parse(body: &str, agent: &str) -> Request {
-        let Some(mut spoken) = command::spoken(body) else {
+        let Some(mut parsed) = command::spoken(body) else {
             return Request::Help;
         };
-        if spoken.word.eq_ignore_ascii_case(agent) {
-            let (word, rest) = spoken
+        if parsed.word.eq_ignore_ascii_case(agent) {
+            let (word, rest) = parsed
                 .rest
                 .split_once(char::is_whitespace)
-                .unwrap_or((spoken.rest, ""));
-            spoken.word = word;
-            spoken.rest = rest.trim();
+                .unwrap_or((parsed.rest, ""));
+            parsed.word = word;
+            parsed.rest = rest.trim();
         }
-        match spoken.word.to_ascii_lowercase().as_str() {
+        match parsed.word.to_ascii_lowercase().as_str() {
             "" | "help" => Request::Help,
-            "summary" => summary(spoken.rest),
-            "roll" => Dice::parse(spoken.rest).map_or(Request::Usage(roll::USAGE), Request::Roll),
-            "cancel" if spoken.rest.is_empty() => Request::Cancel,
+            "summary" => summary(parsed.rest),
+            "roll" => Dice::parse(parsed.rest).map_or(Request::Usage(roll::USAGE), Request::Roll),
+            "cancel" if parsed.rest.is_empty() => Request::Cancel,
             "cancel" => Request::Usage(
                 "Usage: /cancel ends all commands of yours that this channel still waits for; \
                  sent as a reply to one it ends that one.",
@@ -75,7 +74,7 @@ fn summary(rest: &str) -> Request {
     }
 }
 
-/// `/help`: what can be said here, agents included.
+/// Returns the reply to `/help`: the built-in commands and the configured agents.
 pub fn help(agents: &[AgentConfig]) -> String {
     let mut text = String::from(
         "Commands are messages that begin with a slash:\n\
@@ -89,12 +88,12 @@ pub fn help(agents: &[AgentConfig]) -> String {
             continue;
         }
         write!(text, "\n/{} …: {}", agent.name, agent.description)
-            .expect("a String takes any text");
+            .expect("writing to a String cannot fail");
     }
     text
 }
 
-/// `/summary N` of what came before the command: of the newest messages that fit into
+/// Returns the reply to `/summary N`. It covers the newest messages before the command that fit in
 /// [`SUMMARY_BYTES_MAX`].
 pub fn summarize(question: &Question, messages: usize) -> String {
     let asked = question.history.len().min(messages);
@@ -117,13 +116,13 @@ pub fn summarize(question: &Question, messages: usize) -> String {
             "\n(Only the newest {} of {asked} messages were read: {kib} KiB of text at most.)",
             lines.len()
         )
-        .expect("a String takes any text");
+        .expect("writing to a String cannot fail");
     }
     text
 }
 
-/// `/roll 2d6`. The job's id is the seed: nobody can know it before the command is sent, and every
-/// attempt has the same.
+/// Returns the reply to `/roll`. The seed is the job id, which is unknown before the command is sent and is
+/// the same for every attempt.
 pub fn roll(question: &Question, dice: &Dice) -> String {
     dice.roll(question.job.as_bytes())
 }

@@ -1,7 +1,7 @@
-//! Dice from a seed.
+//! Deterministic dice rolls.
 //!
-//! The numbers are taken from SHA-256 of the seed and a counter, four bytes at a time; values above
-//! the largest multiple of the die's sides are thrown away, so that every face is equally likely.
+//! Random numbers come from SHA-256 of the seed and a counter, four bytes at a time. Rejection sampling makes
+//! every face equally likely.
 
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ const MODIFIER_MAX: i64 = 10_000;
 pub const USAGE: &str = "Usage: /roll 2d6, with 1 to 100 dice of 2 to 1000 sides; \
                          /roll d20+3 adds 3. /roll alone throws one die of six sides.";
 
-/// What to throw, within the bounds.
+/// A validated dice expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dice {
     count: u32,
@@ -24,7 +24,7 @@ pub struct Dice {
 }
 
 impl Dice {
-    /// `2d6`, `d20`, `3d8-2`, or nothing, which is one die of six sides.
+    /// Parses an expression such as `2d6`, `d20` or `3d8-2`. An empty string means `1d6`.
     pub fn parse(text: &str) -> Option<Dice> {
         let compact: String = text.chars().filter(|c| !c.is_whitespace()).collect();
         let compact = compact.to_ascii_lowercase();
@@ -52,7 +52,7 @@ impl Dice {
         good.then_some(dice)
     }
 
-    /// Throws them; the same seed gives the same result.
+    /// Rolls the dice and formats the result. The same seed gives the same result.
     pub fn roll(&self, seed: &[u8]) -> String {
         let mut numbers = Numbers::new(seed);
         let thrown: Vec<u32> = (0..self.count)
@@ -61,19 +61,20 @@ impl Dice {
         let sum: i64 = thrown.iter().map(|face| i64::from(*face)).sum::<i64>() + self.modifier;
         let mut text = format!("{}d{}", self.count, self.sides);
         if self.modifier != 0 {
-            write!(text, "{:+}", self.modifier).expect("a String takes any text");
+            write!(text, "{:+}", self.modifier).expect("writing to a String cannot fail");
         }
         if self.count == 1 && self.modifier == 0 {
-            write!(text, ": {sum}").expect("a String takes any text");
+            write!(text, ": {sum}").expect("writing to a String cannot fail");
             return text;
         }
         let faces: Vec<String> = thrown.iter().map(u32::to_string).collect();
-        write!(text, ": {}", faces.join(" + ")).expect("a String takes any text");
+        write!(text, ": {}", faces.join(" + ")).expect("writing to a String cannot fail");
         if self.modifier != 0 {
             let sign = if self.modifier < 0 { '-' } else { '+' };
-            write!(text, " {sign} {}", self.modifier.abs()).expect("a String takes any text");
+            write!(text, " {sign} {}", self.modifier.abs())
+                .expect("writing to a String cannot fail");
         }
-        write!(text, " = {sum}").expect("a String takes any text");
+        write!(text, " = {sum}").expect("writing to a String cannot fail");
         text
     }
 }
@@ -91,7 +92,7 @@ fn signed(text: &str) -> Option<i64> {
         .then_some(value)
 }
 
-/// A stream of numbers that depends on the seed alone.
+/// A deterministic random number generator.
 struct Numbers<'a> {
     seed: &'a [u8],
     block: [u8; 32],
@@ -113,7 +114,7 @@ impl<'a> Numbers<'a> {
         let usable = u32::MAX - u32::MAX % bound;
         loop {
             let number = self.next();
-            // Thrown away less than once in a million times, so this ends.
+            // Fewer than one in a million samples is rejected, so the loop terminates.
             if number < usable {
                 return number % bound;
             }

@@ -1,10 +1,11 @@
-//! An extract: the few sentences of a stretch of messages that say most of what it is about.
+//! Extractive summarisation: selects the most representative sentences from a range of messages.
 //!
-//! A word weighs as much as there are messages that hold it; words that every text is full of weigh
-//! nothing. A sentence is worth the mean weight of its words, a little less the longer it is. The
-//! best one is taken, its words are halved in weight so that the next one says something else, and
-//! so on; one with the same words as another is never taken. What was taken is shown in the order in which it was said. Only whole numbers and ordered
-//! maps, so that the same messages give the same extract on every machine.
+//! A word's weight is proportional to the number of messages that contain it; stop words have no weight. A
+//! sentence's score is the smoothed mean weight of its words. The algorithm repeatedly selects the best
+//! sentence, then halves the weights of its words to avoid repetition. It skips a sentence with the same
+//! words as one already selected. The output is in chronological order.
+//!
+//! The code uses only integers and ordered maps, so the same messages give the same summary on every machine.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -12,18 +13,18 @@ use std::collections::BTreeSet;
 use super::super::command;
 use super::super::question::Line;
 
-/// Most sentences of an extract.
+/// The maximum number of sentences in a summary.
 const SENTENCES_MAX: usize = 5;
-/// Most characters of a sentence that are shown.
+/// The length to which a sentence is truncated.
 const SENTENCE_CHARS_MAX: usize = 280;
-/// Fewest words that make a sentence worth showing.
+/// The minimum number of words in a selected sentence.
 const WORDS_MIN: usize = 3;
-/// Most names in the first line.
+/// The maximum number of usernames in the heading.
 const NAMES_MAX: usize = 5;
-/// A word in one message, so that halving leaves something.
+/// The weight that a word gains per message. It is large enough to survive repeated integer halving.
 const WEIGHT: u64 = 1_024;
 
-/// Words that say nothing about what a text is about.
+/// Common words that scoring ignores. The list must stay sorted for binary search.
 const STOP_WORDS: &[&str] = &[
     "a", "about", "after", "all", "also", "am", "an", "and", "any", "are", "as", "at", "be",
     "because", "been", "but", "by", "can", "could", "did", "do", "does", "don", "for", "from",
@@ -41,9 +42,9 @@ struct Sentence<'a> {
     words_count: usize,
 }
 
-/// The extract of these messages, oldest first.
+/// Summarises `lines`, which must be ordered oldest first.
 pub fn of(lines: &[&Line]) -> String {
-    // Commands and their answers are about the chat, not part of what was talked about.
+    // Skip commands and agent replies, which are not part of the discussion.
     let summarised: Vec<&Line> = lines
         .iter()
         .copied()
@@ -75,7 +76,7 @@ fn heading(summarised: &[&Line]) -> String {
     }
     let more = names.len().saturating_sub(NAMES_MAX);
     names.truncate(NAMES_MAX);
-    // A name may hold line breaks, which would look like sentences of others.
+    // Remove line breaks from usernames, which could otherwise fake lines from other users.
     let names: Vec<String> = names.into_iter().map(shortened).collect();
     let mut by = names.join(", ");
     if more > 0 {
@@ -95,7 +96,7 @@ fn weigh(summarised: &[&Line]) -> BTreeMap<String, u64> {
     weights
 }
 
-/// Indices of the sentences to show, in order.
+/// Returns the indices of the selected sentences, in order.
 fn take(sentences: &[Sentence<'_>], mut weights: BTreeMap<String, u64>) -> BTreeSet<usize> {
     let mut taken: BTreeSet<usize> = BTreeSet::new();
     while taken.len() < SENTENCES_MAX {
@@ -106,7 +107,7 @@ fn take(sentences: &[Sentence<'_>], mut weights: BTreeMap<String, u64>) -> BTree
                 !taken.iter().any(same)
             })
             .map(|(index, sentence)| (worth(sentence, &weights), index))
-            // Of equals the latest: it is more likely to still hold.
+            // On a tie, prefer the later sentence, which is more likely to be current.
             .max();
         let Some((_, index)) = best.filter(|(worth, _)| *worth > 0) else {
             break;
@@ -127,7 +128,7 @@ fn worth(sentence: &Sentence<'_>, weights: &BTreeMap<String, u64>) -> u64 {
     }
     let weight = |word: &String| weights.get(word).copied().unwrap_or(0);
     let sum: u64 = sentence.words.iter().map(weight).sum();
-    // Not the plain mean: of two sentences with words of equal weight the longer one says more.
+    // Pad the divisor, so that the longer of two sentences with the same mean weight scores higher.
     sum / (sentence.words_count as u64 + 6)
 }
 
@@ -150,8 +151,8 @@ fn sentences(line: &Line) -> Vec<Sentence<'_>> {
     found
 }
 
-/// Where the first sentence ends: at a line break, or behind a full stop, exclamation or question
-/// mark that white space follows.
+/// Returns the byte offset after the first sentence. A sentence ends at a line break, or at `.`, `!` or `?`
+/// followed by white space.
 fn sentence_end(text: &str) -> usize {
     let mut characters = text.char_indices().peekable();
     while let Some((at, character)) = characters.next() {
@@ -165,7 +166,7 @@ fn sentence_end(text: &str) -> usize {
     text.len()
 }
 
-/// The words that count, in lower case.
+/// Returns the words of `text` in lower case, without stop words.
 fn words(text: &str) -> impl Iterator<Item = String> + '_ {
     text.split(|c: char| !c.is_alphanumeric())
         .map(str::to_lowercase)
