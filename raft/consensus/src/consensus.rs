@@ -24,6 +24,8 @@ use crate::core::FastAppend;
 use crate::core::FastVoteRequest;
 use crate::core::Leadership;
 use crate::engine::Engine;
+use crate::engine_state::State;
+use crate::engine_state::Trigger;
 use crate::leader_changes::LeaderChanges;
 use crate::opening::ConsensusOptions;
 use crate::opening::LeaderPosition;
@@ -81,15 +83,17 @@ impl Consensus {
     /// # Errors
     /// If the replica has stopped, or holds something already.
     pub async fn initialize(&self, voters: &[NodeId]) -> io::Result<()> {
-        self.engine.fall_back().await?.initialize(voters).await
+        let raft = self.engine.fall_back("bootstrap").await?;
+        raft.initialize(voters).await
     }
 
-    /// Leaves the fast path: something is amiss that only full Raft can mend.
+    /// Falls back to full Raft, because the fast path cannot bring a detached follower up to date.
     ///
     /// # Errors
     /// If the replica has stopped, or its state cannot be read.
     pub async fn fall_back(&self) -> io::Result<()> {
-        self.engine.fall_back().await.map(drop)
+        let reason = "a detached follower cannot be re-admitted";
+        self.engine.fall_back(reason).await.map(drop)
     }
 
     /// As [`Consensus::fall_back`], because a follower lacks entries. Not while they are on their way: they
@@ -100,12 +104,21 @@ impl Consensus {
     pub async fn fall_back_if_overdue(&self) -> io::Result<()> {
         match self.engine.leading() {
             Some(driver) if driver.is_replicating() => Ok(()),
-            _ => self.fall_back().await,
+            _ => self
+                .engine
+                .fall_back("entries are overdue on a follower")
+                .await
+                .map(drop),
         }
     }
 
     pub fn is_on_fast_path(&self) -> bool {
         self.engine.fast_path().is_some()
+    }
+
+    /// Whether full Raft is running. During a fall back, neither it nor the fast path runs.
+    pub fn is_on_full_raft(&self) -> bool {
+        self.engine.state() == State::FullRaft
     }
 
     /// As a fast-path leader, the voters that get no entries.
@@ -235,7 +248,8 @@ impl Consensus {
             }
         }
         let Some(raft) = self.engine.full_raft() else {
-            Arc::clone(&self.engine).fall_back_soon();
+            self.engine
+                .handle(Trigger::FallBack("the fast path declined a proposal"));
             return responder.give(Err(ProposeError::NotLeader { leader: None }));
         };
         raft.propose(batch, responder).await;
@@ -281,18 +295,25 @@ impl Consensus {
     /// protects nothing then.
     pub async fn campaign(&self, pre_vote: bool) {
         // A stopped replica needs no leader.
-        if let Ok(raft) = self.engine.fall_back().await {
+        if let Ok(raft) = self.engine.fall_back("this node campaigns").await {
             raft.campaign(pre_vote).await;
         }
     }
 
     /// From now on the replica campaigns when its election timeout ends.
     pub fn allow_elections(&self) {
-        self.engine.allow_elections();
+        // A replica that may not campaign has run full Raft since it was opened.
+        if let Some(raft) = self.engine.full_raft() {
+            raft.allow_elections();
+        }
     }
 
     pub async fn transfer_leader(&self, to: NodeId) {
-        if let Ok(raft) = self.engine.fall_back().await {
+        if let Ok(raft) = self
+            .engine
+            .fall_back("this node transfers leadership")
+            .await
+        {
             raft.transfer_leader(to).await;
         }
     }
@@ -334,7 +355,10 @@ impl Consensus {
         if self.vote_above(request.term).is_some() {
             return Err("a later term has begun".into());
         }
-        self.full_raft().await?.on_fast_append(request).await
+        let raft = self
+            .full_raft("the fast path declined an append request")
+            .await?;
+        raft.on_fast_append(request).await
     }
 
     /// Gives a candidate this follower's vote for a later term; the answer is due when this resolves.
@@ -363,7 +387,8 @@ impl Consensus {
             return Ok(encode_higher_vote(vote));
         }
         self.confirm_leader();
-        self.full_raft().await?.on_append(request).await
+        let raft = self.full_raft("the leader uses openraft").await?;
+        raft.on_append(request).await
     }
 
     /// `leader_dead`: this node sees the process of the leader that it last knew dead, so that
@@ -373,21 +398,24 @@ impl Consensus {
     /// If the request is malformed or the replica has stopped.
     pub async fn on_vote(&self, body: &[u8], leader_dead: bool) -> Result<Bytes, Rejection> {
         let (_, request) = decode_vote_request(body).map_err(Rejection::of)?;
-        self.full_raft().await?.on_vote(request, leader_dead).await
+        let raft = self.full_raft("received a vote request").await?;
+        raft.on_vote(request, leader_dead).await
     }
 
     /// # Errors
     /// If the request is malformed or the replica has stopped.
     pub async fn on_pre_vote(&self, body: &[u8]) -> Result<Bytes, Rejection> {
         let (_, request) = decode_vote_request(body).map_err(Rejection::of)?;
-        self.full_raft().await?.on_pre_vote(request).await
+        let raft = self.full_raft("received a pre-vote request").await?;
+        raft.on_pre_vote(request).await
     }
 
     /// # Errors
     /// If the request is malformed, or refused by Raft's rules.
     pub async fn on_transfer_leader(&self, body: &[u8]) -> Result<Bytes, Rejection> {
         let transfer = wire::decode(body).map_err(Rejection::of)?;
-        self.full_raft().await?.on_transfer_leader(transfer).await
+        let raft = self.full_raft("received a leadership transfer").await?;
+        raft.on_transfer_leader(transfer).await
     }
 
     /// # Errors
@@ -406,7 +434,8 @@ impl Consensus {
     /// If the transfer is incomplete, or the replica has stopped.
     pub async fn on_snapshot_end(&self, body: &[u8]) -> Result<Bytes, Rejection> {
         let staged = self.incoming.end(body)?;
-        self.full_raft().await?.install(staged).await
+        let raft = self.full_raft("received a snapshot").await?;
+        raft.install(staged).await
     }
 
     /// The vote of a fast-path replica, if it is of a later term. A deposed leader's request is refused by it alone:
@@ -416,8 +445,8 @@ impl Consensus {
         vote.filter(|vote| vote.term > term && self.is_on_fast_path())
     }
 
-    async fn full_raft(&self) -> Result<FullRaft, Rejection> {
-        self.engine.fall_back().await.map_err(Rejection::of)
+    async fn full_raft(&self, reason: &'static str) -> Result<FullRaft, Rejection> {
+        self.engine.fall_back(reason).await.map_err(Rejection::of)
     }
 }
 
@@ -436,10 +465,14 @@ mod tests {
 
     const NODE: NodeId = 1;
 
-    #[tokio::test]
-    async fn a_proposal_does_not_wait_for_the_fall_back() {
+    fn store() -> (tempfile::TempDir, Store) {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Options::new(dir.path(), "test", NODE)).unwrap();
+        (dir, store)
+    }
+
+    /// Bootstraps a channel that the first of `replicas` leads. The peers never respond.
+    async fn open(store: &Store, replicas: [NodeId; 3]) -> Consensus {
         let group = store.group(GroupId(7)).unwrap();
         let options = ConsensusOptions {
             node: NODE,
@@ -453,12 +486,61 @@ mod tests {
             may_campaign: true,
             may_resume: false,
             may_begin: true,
-            replicas: Some(vec![NODE, 2, 3]),
+            replicas: Some(replicas.to_vec()),
             turn: turns.acquire().await.unwrap(),
         };
         let (kind, commits) = (Kind::Channel, Arc::new(NoListeners));
-        let opened = Consensus::open(&options, kind, group, commits, opening, |_| None).await;
-        let consensus = opened.unwrap();
+        let peer = |node| Some(Peer::silent(node));
+        let opened = Consensus::open(&options, kind, group, commits, opening, peer).await;
+        opened.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_stop_during_the_fall_back_also_stops_full_raft() {
+        let (_dir, store) = store();
+        let consensus = open(&store, [NODE, 2, 3]).await;
+        assert!(consensus.fall_back().now_or_never().is_none());
+        assert_eq!(consensus.engine.state(), State::Starting);
+        assert!(consensus.stop().now_or_never().is_none());
+        assert_eq!(consensus.engine.state(), State::StopPending);
+        consensus.stop().await;
+        assert_eq!(consensus.engine.state(), State::Stopped);
+        let mut reports = consensus.engine.full_raft().unwrap().reports();
+        let ended = async { while reports.changed().await {} };
+        let ended = tokio::time::timeout(Duration::from_secs(60), ended).await;
+        assert!(ended.is_ok(), "full Raft is still running");
+    }
+
+    #[tokio::test]
+    async fn a_stopped_replica_does_not_fall_back() {
+        let (_dir, store) = store();
+        let consensus = open(&store, [NODE, 2, 3]).await;
+        consensus.stop().await;
+        let error = consensus.fall_back().await.unwrap_err();
+        assert_eq!(error.to_string(), "the replica has stopped");
+        assert!(consensus.engine.full_raft().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_second_candidate_waits_for_a_campaign_whose_caller_was_cancelled() {
+        let (_dir, store) = store();
+        let consensus = open(&store, [2, NODE, 3]).await;
+        assert!(!consensus.succeed(3).await, "node 3 is not the leader");
+        assert_eq!(consensus.engine.state(), State::FastPath);
+        assert!(consensus.succeed(2).now_or_never().is_none());
+        assert_eq!(consensus.engine.state(), State::Campaigning);
+        let mut second = std::pin::pin!(consensus.succeed(2));
+        assert!(second.as_mut().now_or_never().is_none());
+        consensus.fall_back().await.unwrap();
+        assert!(!second.await);
+        assert_eq!(consensus.term(), 2, "there was one campaign");
+        consensus.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_proposal_does_not_wait_for_the_fall_back() {
+        let (_dir, store) = store();
+        let consensus = open(&store, [NODE, 2, 3]).await;
         assert!(consensus.is_on_fast_path());
         consensus.engine.fast_path().unwrap().end();
         let (sender, answer) = mpsc::sync_channel(1);

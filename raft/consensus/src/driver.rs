@@ -35,6 +35,7 @@ use crate::core::FastAppend;
 use crate::core::FastVoteRequest;
 use crate::core::LearnsOfCommits;
 use crate::core::Stored;
+use crate::engine_state::Trigger;
 use crate::parts::Parts;
 use crate::proposal::Responder;
 use crate::store::Written;
@@ -52,7 +53,7 @@ pub(crate) struct Driver {
     locked: Mutex<Locked>,
     /// The store's writer is a thread without one.
     runtime: Handle,
-    on_fall_back: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    engine: OnceLock<Box<dyn Fn(Trigger) + Send + Sync>>,
 }
 
 struct Locked {
@@ -94,13 +95,13 @@ impl Driver {
                 elected: None,
             }),
             runtime: Handle::current(),
-            on_fall_back: OnceLock::new(),
+            engine: OnceLock::new(),
         })))
     }
 
-    /// Sets how the replica falls back, before anything is proposed. `call` runs under the lock.
-    pub(crate) fn on_fall_back(&self, call: impl Fn() + Send + Sync + 'static) {
-        self.on_fall_back.get_or_init(|| Box::new(call));
+    /// Sets the callback for won elections and fall backs, before anything is proposed. It runs under the lock.
+    pub(crate) fn report_to(&self, engine: impl Fn(Trigger) + Send + Sync + 'static) {
+        self.engine.get_or_init(|| Box::new(engine));
     }
 
     /// Nothing is appended or applied any more. Proposals that are not applied are answered with "unknown".

@@ -1,11 +1,14 @@
-//! What runs a replica: the fast path while its term is settled, then full Raft. Never both, and full Raft starts
-//! only when all writes of the fast path are done.
+//! Runs a replica on the fast path or with full Raft, and hands over from the first to the second.
+//!
+//! The two never run at the same time: full Raft starts only after all writes of the fast path are complete. The
+//! transitions are defined in `engine_state.rs`, and each is logged at debug level.
+//!
+//! The commit path does not read the state. It reads [`Knowledge::is_on_fast_path`], which the handover clears, and
+//! an ended driver declines every event that arrives late.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::Weak;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_machine::Kind;
@@ -19,21 +22,24 @@ use crate::core::Core;
 use crate::core::Knowledge;
 use crate::core::Leadership;
 use crate::driver::Driver;
+use crate::engine_state::State;
+use crate::engine_state::Status;
+use crate::engine_state::Trigger;
 use crate::leader_changes::LeaderChanges;
 use crate::opening::Opening;
 use crate::openraft::FullRaft;
 use crate::openraft::membership;
 use crate::parts::Parts;
 
-/// How long one try takes at having a quorum confirm a leader that has fallen back.
+/// The timeout of one attempt to have a quorum confirm a leader that continues with full Raft.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Before the next one.
+/// The delay before the next attempt.
 const RESUME_PAUSE: Duration = Duration::from_millis(250);
 
 #[cfg(feature = "sim")]
 use crate::sim::restores_leaders;
 
-/// Never: see [`Opening::may_resume`]. A simulation shows why.
+/// Always false: see [`Opening::may_resume`]. The simulation shows what breaks otherwise.
 #[cfg(not(feature = "sim"))]
 const fn restores_leaders() -> bool {
     false
@@ -41,20 +47,19 @@ const fn restores_leaders() -> bool {
 
 pub(crate) struct Engine {
     pub(crate) parts: Arc<Parts>,
-    may_campaign: AtomicBool,
-    /// At the opening.
+    /// The voters when the replica was opened.
     voters: Vec<NodeId>,
-    fast_path: Option<Arc<Driver>>,
-    /// Held during a campaign on the fast path: a second caller waits for its outcome.
-    succeeding: tokio::sync::Mutex<()>,
-    full_raft: watch::Sender<Option<FullRaft>>,
-    /// Held while full Raft is started or stopped.
-    stopped: tokio::sync::Mutex<bool>,
+    /// Set if the replica opened on the fast path. The driver has ended once full Raft starts.
+    driver: Option<Arc<Driver>>,
+    /// Written only by [`Engine::transition`].
+    status: watch::Sender<Status<FullRaft>>,
 }
 
 impl Engine {
+    /// Opens a replica, and bootstraps it if it is empty.
+    ///
     /// # Errors
-    /// If the group's state cannot be read.
+    /// Fails if the group's state cannot be read.
     pub(crate) async fn open(parts: Arc<Parts>, opening: Opening<'_>) -> io::Result<Arc<Engine>> {
         let (node, group) = (parts.options.node, &parts.group);
         let begins = match opening.replicas.filter(|_| group.is_pristine()) {
@@ -63,177 +68,229 @@ impl Engine {
         };
         let mut may_resume = begins || opening.may_resume || restores_leaders();
         let voters = membership::voters(group)?;
-        // The fast path counts one majority, and a joint configuration needs two.
-        let mut fast_path =
-            match parts.kind == Kind::Channel && opening.may_campaign && voters.is_single {
-                true => Driver::open(&parts, &voters.nodes, may_resume)?,
-                false => None,
-            };
+        let mut driver = if parts.kind != Kind::Channel {
+            Err("the directory always uses openraft")
+        } else if !opening.may_campaign {
+            Err("the replica is recovering")
+        } else if !voters.is_single {
+            // The fast path counts one majority, and a joint configuration needs two.
+            Err("the membership is changing")
+        } else {
+            Driver::open(&parts, &voters.nodes, may_resume)?.ok_or("the stored term is not settled")
+        };
         let mut turn = Some(opening.turn);
-        if let Some(driver) = fast_path.take_if(|driver| driver.inspect(Core::must_campaign)) {
-            // The voters may need turns of their own, and wait for this node's answers.
+        if let Ok(restarted) = &driver
+            && restarted.inspect(Core::must_campaign)
+        {
+            // The voters may need opening permits of their own, and may be waiting for this node's responses.
             drop(turn.take());
-            if let Some(has_won) = driver.campaign(node)
+            if let Some(has_won) = restarted.campaign(node)
                 && has_won.await
             {
-                (fast_path, may_resume) = (Some(driver), true);
+                may_resume = true;
             } else {
-                driver.end();
+                restarted.end();
+                driver = Err("the restarted leader was not re-elected");
             }
         }
         let vote = group.vote();
         parts.learn(|knowledge| {
             *knowledge = Knowledge::new(node, vote, may_resume);
-            knowledge.is_on_fast_path = fast_path.is_some();
+            knowledge.is_on_fast_path = driver.is_ok();
         });
         let engine = Arc::new(Engine {
             parts,
-            may_campaign: AtomicBool::new(opening.may_campaign),
             voters: voters.nodes,
-            fast_path,
-            succeeding: tokio::sync::Mutex::new(()),
-            full_raft: watch::Sender::new(None),
-            stopped: tokio::sync::Mutex::new(false),
-        });
-        let weak = Arc::downgrade(&engine);
-        match &engine.fast_path {
-            Some(driver) => driver.on_fall_back(move || {
-                if let Some(engine) = weak.upgrade() {
-                    engine.fall_back_soon();
-                }
+            driver: driver.clone().ok(),
+            status: watch::Sender::new(Status {
+                state: State::Opening,
+                full_raft: None,
             }),
-            None => drop(engine.start_full_raft().await?),
+        });
+        match driver {
+            Ok(driver) => {
+                engine.transition(Trigger::Opened, None);
+                let engine = Arc::downgrade(&engine);
+                driver.report_to(move |trigger| {
+                    if let Some(engine) = engine.upgrade() {
+                        engine.handle(trigger);
+                    }
+                });
+            }
+            Err(reason) => {
+                engine.transition(Trigger::FallBack(reason), None);
+                engine.start_full_raft(opening.may_campaign).await?;
+            }
         }
         drop(turn);
         Ok(engine)
     }
 
-    /// The fast path, until the replica falls back.
+    /// Returns the fast path's driver, until the replica falls back.
     pub(crate) fn fast_path(&self) -> Option<&Arc<Driver>> {
-        self.fast_path
+        self.driver
             .as_ref()
             .filter(|_| self.parts.knowledge().is_on_fast_path)
     }
 
-    /// The same, if this node leads. Takes no lock that is held while entries are applied.
+    /// Returns the driver if this node leads on the fast path. Takes no lock that is held while entries are applied.
     pub(crate) fn leading(&self) -> Option<&Arc<Driver>> {
         let leadership = self.parts.knowledge().leadership(None);
-        self.fast_path
+        self.driver
             .as_ref()
             .filter(|_| matches!(leadership, Leadership::ThisNode { .. }))
     }
 
-    /// Full Raft, if it runs already.
+    /// Returns full Raft if it has started.
     pub(crate) fn full_raft(&self) -> Option<FullRaft> {
-        self.full_raft.borrow().clone()
+        self.status.borrow().full_raft.clone()
+    }
+
+    pub(crate) fn state(&self) -> State {
+        self.status.borrow().state
     }
 
     pub(crate) fn leadership(&self) -> Leadership {
-        let view = self
-            .full_raft
-            .borrow()
-            .as_ref()
-            .map(|raft| raft.reports().view());
+        let view = (self.status.borrow().full_raft.as_ref()).map(|raft| raft.reports().view());
         self.parts.knowledge().leadership(view)
     }
 
     pub(crate) fn leader_changes(&self) -> LeaderChanges {
-        LeaderChanges::new(self.full_raft.subscribe(), self.parts.watch_knowledge())
+        LeaderChanges::new(self.status.subscribe(), self.parts.watch_knowledge())
     }
 
     pub(crate) fn voters(&self) -> Vec<NodeId> {
-        let voters = self.full_raft.borrow().as_ref().map(FullRaft::voters);
-        // Full Raft knows none before its first report.
+        let voters = (self.status.borrow().full_raft.as_ref()).map(FullRaft::voters);
+        // Full Raft knows no voters before its first report.
         voters
             .filter(|voters| !voters.is_empty())
             .unwrap_or_else(|| self.voters.clone())
     }
 
-    pub(crate) fn allow_elections(&self) {
-        self.may_campaign.store(true, Ordering::Release);
-        if let Some(raft) = self.full_raft() {
-            raft.allow_elections();
-        }
-    }
-
-    /// Has this node lead on the fast path in the place of its leader. If it loses, the replica falls back.
+    /// Campaigns on the fast path to replace the leader `dead`, and falls back if the campaign is lost. A concurrent
+    /// caller waits for the same campaign. Returns whether this node has won.
     pub(crate) async fn succeed(self: &Arc<Self>, dead: NodeId) -> bool {
-        let _succeeding = self.succeeding.lock().await;
-        let Some(has_won) = self.fast_path().and_then(|driver| driver.campaign(dead)) else {
-            return self.leading().is_some();
-        };
-        let has_won = has_won.await;
-        if !has_won {
-            // A replica that has stopped needs no leader.
-            let _ = self.fall_back().await;
+        if let Some(driver) = &self.driver
+            && self.handle(Trigger::Campaign)
+        {
+            // The driver reports the result as a trigger, so the state advances even if the caller is cancelled.
+            if let Some(has_won) = driver.campaign(dead) {
+                let has_won = has_won.await;
+                self.wait_while(|state| !has_won && state.is_starting())
+                    .await;
+                return has_won;
+            }
+            self.handle(Trigger::CampaignDeclined);
         }
-        has_won
+        self.wait_while(|state| state == State::Campaigning).await;
+        self.leading().is_some()
     }
 
-    /// Full Raft, started if the replica was on the fast path until now.
-    pub(crate) async fn fall_back(self: &Arc<Self>) -> io::Result<FullRaft> {
+    /// Returns full Raft, falling back to it if necessary. Concurrent callers resume in no particular order.
+    ///
+    /// # Errors
+    /// Fails if the replica stopped on the fast path, or if full Raft cannot start.
+    pub(crate) async fn fall_back(self: &Arc<Self>, reason: &'static str) -> io::Result<FullRaft> {
         if let Some(raft) = self.full_raft() {
             return Ok(raft);
         }
-        // On a task of its own: the caller may go away, and a replica must not be half started.
-        let engine = Arc::clone(self);
-        let started = tokio::spawn(async move { engine.start_full_raft().await });
-        started.await.map_err(io::Error::other)?
+        self.handle(Trigger::FallBack(reason));
+        self.wait_while(State::is_starting).await;
+        self.full_raft().ok_or_else(|| match self.state() {
+            State::Stopping | State::Stopped => io::Error::other("the replica has stopped"),
+            _ => io::Error::other(Trigger::StartFailed.reason()),
+        })
     }
 
-    /// As [`Engine::fall_back`], without waiting.
-    pub(crate) fn fall_back_soon(self: Arc<Self>) {
-        let starting = async move {
-            if let Err(error) = self.start_full_raft().await
-                && !*self.stopped.lock().await
-            {
-                tracing::error!(group = self.parts.group.id().0, %error, "a replica could not be opened");
-            }
-        };
-        tokio::spawn(vital::task("takeover", starting));
-    }
-
-    pub(crate) async fn stop(&self) {
-        let mut stopped = self.stopped.lock().await;
-        *stopped = true;
-        if let Some(driver) = &self.fast_path {
+    /// Stops the replica and waits for its writes. Idempotent, so a cancelled call can be repeated.
+    pub(crate) async fn stop(self: &Arc<Self>) {
+        self.handle(Trigger::Stop);
+        self.wait_while(State::is_starting).await;
+        if let Some(driver) = &self.driver {
             driver.end();
         }
         if let Some(raft) = self.full_raft() {
             raft.stop().await;
         }
         self.parts.group.drained().await;
+        self.handle(Trigger::Stopped);
     }
 
-    async fn start_full_raft(self: &Arc<Self>) -> io::Result<FullRaft> {
-        let stopped = self.stopped.lock().await;
-        if let Some(raft) = self.full_raft() {
-            return Ok(raft);
+    /// Applies a trigger, and spawns the handover if the trigger begins one. Returns whether the state changed.
+    ///
+    /// Never blocks or calls the driver, which holds its lock while it calls this.
+    pub(crate) fn handle(self: &Arc<Self>, trigger: Trigger) -> bool {
+        let entered = self.transition(trigger, None);
+        if entered == Some(State::Starting) {
+            // The handover has its own task, so that a cancelled caller cannot leave it half done.
+            tokio::spawn(vital::task("takeover", Arc::clone(self).hand_over()));
         }
-        if *stopped {
-            return Err(io::Error::other("the replica has stopped"));
-        }
-        if let Some(driver) = &self.fast_path {
+        entered.is_some()
+    }
+
+    /// Applies a trigger, and returns the state that it leads to. `started` accompanies [`Trigger::Started`].
+    fn transition(&self, trigger: Trigger, started: Option<FullRaft>) -> Option<State> {
+        let mut change = None;
+        self.status.send_if_modified(|status| {
+            change = status.state.next(trigger).map(|to| (status.state, to));
+            if let Some((_, to)) = change {
+                status.state = to;
+                status.full_raft = status.full_raft.take().or(started);
+            }
+            change.is_some()
+        });
+        let (from, to) = change?;
+        tracing::debug!(
+            group = self.parts.group.id().0,
+            term = self.parts.group.vote().map_or(0, |vote| vote.term),
+            ?from,
+            ?to,
+            reason = trigger.reason(),
+            "engine state changed"
+        );
+        Some(to)
+    }
+
+    async fn wait_while(&self, condition: impl Fn(State) -> bool) {
+        let mut status = self.status.subscribe();
+        // This cannot fail, because `self` holds the sender.
+        let _ = status.wait_for(|status| !condition(status.state)).await;
+    }
+
+    async fn hand_over(self: Arc<Self>) {
+        if let Some(driver) = &self.driver {
             driver.end();
-            self.parts
-                .learn(|knowledge| knowledge.is_on_fast_path = false);
-            // Full Raft takes the whole log for durable, and reads the rows of all that was applied.
-            self.parts.group.drained().await;
         }
-        let may_campaign = self.may_campaign.load(Ordering::Acquire);
-        let raft = FullRaft::start(&self.parts, may_campaign).await?;
-        self.full_raft.send_replace(Some(raft.clone()));
-        if let Leadership::ThisNodeUnconfirmed { .. } = self.leadership() {
-            let resuming = resume(Arc::downgrade(self), raft.clone());
+        self.parts
+            .learn(|knowledge| knowledge.is_on_fast_path = false);
+        // Full Raft assumes that the whole log is durable, and reads the rows of all applied entries.
+        self.parts.group.drained().await;
+        // A replica that may not campaign never opens on the fast path.
+        if let Err(error) = self.start_full_raft(true).await
+            && self.state() == State::Failed
+        {
+            tracing::error!(group = self.parts.group.id().0, %error, "a replica could not be opened");
+        }
+    }
+
+    /// Must be called exactly once for each transition into [`State::Starting`].
+    async fn start_full_raft(self: &Arc<Self>, may_campaign: bool) -> io::Result<()> {
+        let started = FullRaft::start(&self.parts, may_campaign).await;
+        let raft = started.inspect_err(|_| {
+            self.transition(Trigger::StartFailed, None);
+        })?;
+        if self.transition(Trigger::Started, Some(raft.clone())) == Some(State::FullRaft)
+            && let Leadership::ThisNodeUnconfirmed { .. } = self.leadership()
+        {
+            let resuming = resume(Arc::downgrade(self), raft);
             tokio::spawn(vital::task("resumption", resuming));
         }
-        drop(stopped);
-        Ok(raft)
+        Ok(())
     }
 }
 
-/// Has a quorum confirm a leader that goes on with full Raft, as often as it takes: until then its writes are refused,
-/// and its heartbeats keep the followers from becoming candidates.
+/// Retries until a quorum confirms a leader that continues its term with full Raft, or until the leader is deposed.
+/// Meanwhile the leader rejects writes, and its heartbeats keep the followers from campaigning.
 async fn resume(engine: Weak<Engine>, raft: FullRaft) {
     loop {
         let is_confirmed = raft.confirm_leader(RESUME_WAIT_MAX).await;
@@ -244,7 +301,7 @@ async fn resume(engine: Weak<Engine>, raft: FullRaft) {
             return engine.parts.learn(|knowledge| knowledge.resumes = false);
         }
         let resumes = matches!(engine.leadership(), Leadership::ThisNodeUnconfirmed { .. });
-        if !resumes || *engine.stopped.lock().await {
+        if !resumes || engine.state() != State::FullRaft {
             return;
         }
         drop(engine);

@@ -4,24 +4,25 @@ use tokio::sync::watch;
 
 use crate::core::Knowledge;
 use crate::core::Leadership;
+use crate::engine_state::Status;
 use crate::openraft::FullRaft;
 use crate::openraft::Reports;
 
 /// See [`Consensus::leader_changes`](crate::Consensus::leader_changes).
 pub struct LeaderChanges {
-    full_raft: watch::Receiver<Option<FullRaft>>,
+    status: watch::Receiver<Status<FullRaft>>,
     reports: Option<Reports>,
     knowledge: watch::Receiver<Knowledge>,
 }
 
 impl LeaderChanges {
     pub(crate) fn new(
-        full_raft: watch::Receiver<Option<FullRaft>>,
+        status: watch::Receiver<Status<FullRaft>>,
         knowledge: watch::Receiver<Knowledge>,
     ) -> LeaderChanges {
-        let reports = full_raft.borrow().as_ref().map(FullRaft::reports);
+        let reports = status.borrow().full_raft.as_ref().map(FullRaft::reports);
         LeaderChanges {
-            full_raft,
+            status,
             reports,
             knowledge,
         }
@@ -38,9 +39,11 @@ impl LeaderChanges {
         tokio::select! {
             is_running = reported => is_running,
             Ok(()) = self.knowledge.changed() => true,
-            started = self.full_raft.changed() => {
-                self.reports = self.full_raft.borrow_and_update().as_ref().map(FullRaft::reports);
-                started.is_ok()
+            changed = self.status.changed() => {
+                if self.reports.is_none() {
+                    self.reports = self.status.borrow_and_update().full_raft.as_ref().map(FullRaft::reports);
+                }
+                changed.is_ok()
             }
         }
     }

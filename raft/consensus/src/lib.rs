@@ -3,7 +3,7 @@
 //! - `core/`: the fast path as a value, events in and actions out (docs/adr/0017, 0033).
 //! - `driver`: carries those actions out.
 //! - `openraft/`: full Raft, for all that needs a decision.
-//! - `engine`: which of the two runs, and the fall back from one to the other.
+//! - `engine`: runs one of the two, and hands over between them. `engine_state` is its state machine.
 //!
 //! Nothing here knows what is in a channel, or which other groups the node has.
 
@@ -13,6 +13,7 @@ mod consensus;
 mod core;
 mod driver;
 mod engine;
+mod engine_state;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;

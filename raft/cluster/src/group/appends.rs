@@ -138,10 +138,15 @@ async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
     };
     let mut under_way = FuturesOrdered::new();
     loop {
+        // Requests that wait for a fall back would resume out of order, so only one of them waits at a time.
+        let under_way_max = match replica.consensus.is_on_full_raft() {
+            true => WAITING_MAX,
+            false => 1,
+        };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            request = requests.recv(), if under_way.len() < WAITING_MAX => match request.map(|it| *it) {
+            request = requests.recv(), if under_way.len() < under_way_max => match request.map(|it| *it) {
                 Some((Append::FullRaft(request), reply, turn)) => {
                     let replica = Arc::clone(&replica);
                     let answer = async move { replica.consensus.on_append(request).await };

@@ -24,6 +24,7 @@ use crate::core::FastVoteRequest;
 use crate::core::LearnsOfCommits;
 use crate::core::Recipients;
 use crate::core::Sent;
+use crate::engine_state::Trigger;
 use crate::kind;
 use crate::kind::REPLICATION_DEADLINE;
 use crate::store::completion;
@@ -109,6 +110,7 @@ impl Driver {
             Action::ConfirmVote => group.confirm_vote(),
             Action::Lead { term } => {
                 parts.learn(|knowledge| knowledge.elected(term));
+                self.report(Trigger::Elected);
                 if let Some(elected) = locked.elected.take() {
                     // The node leads whether or not the caller still waits.
                     let _ = elected.send(());
@@ -118,13 +120,20 @@ impl Driver {
             Action::Defer(work) => self.defer(work),
             Action::Read { node, after } => self.read_for(node, after),
             Action::FallBack => {
+                self.report(Trigger::FallBack(match locked.elected {
+                    Some(_) => "lost the election",
+                    None => "replication to a follower failed",
+                }));
                 locked.elected = None;
-                if let Some(fall_back) = self.on_fall_back.get() {
-                    fall_back();
-                }
             }
         }
         Ok(())
+    }
+
+    fn report(&self, trigger: Trigger) {
+        if let Some(engine) = self.engine.get() {
+            engine(trigger);
+        }
     }
 
     fn send(self: &Arc<Self>, request: &FastAppend, to: Recipients, sent: Sent, locked: &Locked) {
