@@ -116,6 +116,13 @@ impl Consensus {
         self.engine.fast_path().is_some()
     }
 
+    /// Whether this is a channel's replica on a node with `fast_path = false`. Its leader may still use the fast path,
+    /// and then sends no heartbeats.
+    pub fn is_fast_path_disabled(&self) -> bool {
+        let parts = &self.engine.parts;
+        !parts.options.fast_path && parts.kind == Kind::Channel
+    }
+
     /// Whether full Raft is running. During a fall back, neither it nor the fast path runs.
     pub fn is_on_full_raft(&self) -> bool {
         self.engine.state() == State::FullRaft
@@ -358,7 +365,9 @@ impl Consensus {
         let raft = self
             .full_raft("the fast path declined an append request")
             .await?;
-        raft.on_fast_append(request).await
+        let response = raft.on_fast_append(request).await?;
+        self.confirm_leader();
+        Ok(response)
     }
 
     /// Gives a candidate this follower's vote for a later term; the answer is due when this resolves.
@@ -372,6 +381,9 @@ impl Consensus {
         is_dead: impl FnOnce(NodeId) -> bool,
     ) -> Result<Bytes, Rejection> {
         let dead = self.leadership().likely().filter(|leader| is_dead(*leader));
+        if self.is_fast_path_disabled() {
+            return self.grant_with_full_raft(&request, dead).await;
+        }
         let driver = self.engine.fast_path();
         let Some(written) = driver.and_then(|driver| driver.grant(request, dead)) else {
             return Err("this replica would have to vote by openraft".into());
@@ -438,6 +450,28 @@ impl Consensus {
         raft.install(staged).await
     }
 
+    /// Has openraft vote for a fast-path candidate. A rejection would cost every such election a fall back, or leave
+    /// this replica detached from the winner.
+    async fn grant_with_full_raft(
+        &self,
+        request: &FastVoteRequest,
+        dead: Option<NodeId>,
+    ) -> Result<Bytes, Rejection> {
+        let raft = self.full_raft("the fast path is disabled").await?;
+        // This check only protects a live leader. openraft enforces Raft's voting rules itself.
+        let is_uncontested = self.place().is_some_and(|place| {
+            place.leader != self.engine.parts.options.node
+                && request.is_uncontested(place.last, place.leader, dead)
+        });
+        if !is_uncontested {
+            return Err("this election needs openraft".into());
+        }
+        raft.on_fast_vote(request).await?;
+        let parts = &self.engine.parts;
+        parts.learn(|knowledge| knowledge.granted_by_full_raft(request.vote()));
+        Ok(Bytes::new())
+    }
+
     /// The vote of a fast-path replica, if it is of a later term. A deposed leader's request is refused by it alone:
     /// that changes nothing, so it needs no full Raft.
     fn vote_above(&self, term: u64) -> Option<storage::Vote> {
@@ -473,6 +507,10 @@ mod tests {
 
     /// Bootstraps a channel that the first of `replicas` leads. The peers never respond.
     async fn open(store: &Store, replicas: [NodeId; 3]) -> Consensus {
+        open_with(store, replicas, true).await
+    }
+
+    async fn open_with(store: &Store, replicas: [NodeId; 3], fast_path: bool) -> Consensus {
         let group = store.group(GroupId(7)).unwrap();
         let options = ConsensusOptions {
             node: NODE,
@@ -480,6 +518,7 @@ mod tests {
             heartbeat: Duration::from_secs(1),
             snapshot_after_entries: 1_000,
             snapshot_keep_entries: 1_000,
+            fast_path,
         };
         let turns = Semaphore::new(1);
         let opening = Opening {
@@ -509,6 +548,40 @@ mod tests {
         let ended = async { while reports.changed().await {} };
         let ended = tokio::time::timeout(Duration::from_secs(60), ended).await;
         assert!(ended.is_ok(), "full Raft is still running");
+    }
+
+    #[tokio::test]
+    async fn openraft_votes_for_an_uncontested_fast_path_candidate() {
+        let (_dir, store) = store();
+        let consensus = open_with(&store, [2, NODE, 3], false).await;
+        assert!(consensus.is_on_full_raft());
+        let first = storage::LogId { term: 0, index: 0 };
+        let request = |candidate, last| FastVoteRequest {
+            candidate,
+            term: 2,
+            last,
+            commit: first,
+        };
+        let mut changes = consensus.leader_changes();
+        while changes.leadership().likely() != Some(2) {
+            assert!(changes.changed().await);
+        }
+        let live_leader = consensus.on_fast_vote(request(3, first), |_| false);
+        assert!(live_leader.await.is_err());
+        let longer_log = request(3, storage::LogId { term: 1, index: 1 });
+        assert!(consensus.on_fast_vote(longer_log, |_| true).await.is_err());
+        assert_eq!(consensus.term(), 1);
+
+        let granted = consensus.on_fast_vote(request(3, first), |node| node == 2);
+        granted.await.unwrap();
+        assert_eq!(consensus.group().vote(), Some(request(3, first).vote()));
+        while changes.leadership() != (Leadership::FromDisk { node: 3, term: 2 }) {
+            assert!(changes.changed().await);
+        }
+        let same_term = consensus.on_fast_vote(request(2, first), |_| true);
+        assert!(same_term.await.is_err());
+        assert!(!consensus.is_on_fast_path());
+        consensus.stop().await;
     }
 
     #[tokio::test]

@@ -84,6 +84,8 @@ impl Driver {
         let Some(core) = Core::open(parts.options.node, stored, may_resume, &surroundings) else {
             return Ok(None);
         };
+        #[cfg(feature = "sim")]
+        crate::sim::record_fast_path(parts.options.node);
         Ok(Some(Arc::new(Driver {
             parts: Arc::clone(parts),
             surroundings,

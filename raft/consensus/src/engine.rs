@@ -68,7 +68,9 @@ impl Engine {
         };
         let mut may_resume = begins || opening.may_resume || restores_leaders();
         let voters = membership::voters(group)?;
-        let mut driver = if parts.kind != Kind::Channel {
+        let mut driver = if !parts.options.fast_path {
+            Err("the fast path is disabled")
+        } else if parts.kind != Kind::Channel {
             Err("the directory always uses openraft")
         } else if !opening.may_campaign {
             Err("the replica is recovering")

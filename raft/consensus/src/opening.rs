@@ -14,6 +14,8 @@ pub struct ConsensusOptions {
     pub heartbeat: Duration,
     pub snapshot_after_entries: u64,
     pub snapshot_keep_entries: u64,
+    /// If false, openraft runs the replica from its opening, and also serves the requests of fast-path peers.
+    pub fast_path: bool,
 }
 
 /// What a replica may do when it is opened.

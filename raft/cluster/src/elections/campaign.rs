@@ -172,10 +172,10 @@ fn remembered_dead(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     leader.filter(|leader| !may_lead(replica, ctx, *leader))
 }
 
-/// Whether the replica has voted on the fast path for a node other than `dead`.
+/// Whether the replica has voted for a fast-path candidate other than `dead`.
 fn has_voted_for_successor(replica: &Replica, dead: NodeId) -> bool {
     let leader = replica.consensus.leadership().likely();
-    replica.consensus.is_on_fast_path() && leader.is_some_and(|leader| leader != dead)
+    replica.may_follow_fast_path() && leader.is_some_and(|leader| leader != dead)
 }
 
 /// Whether enough voters are reachable to win an election.

@@ -51,6 +51,11 @@ impl Replica {
             confirmations: SharedRounds::default(),
         }
     }
+
+    /// Whether the replica takes part in fast-path elections and replication, by itself or through openraft.
+    pub(crate) fn may_follow_fast_path(&self) -> bool {
+        self.consensus.is_on_fast_path() || self.consensus.is_fast_path_disabled()
+    }
 }
 
 impl GroupHandle {
@@ -183,7 +188,7 @@ impl GroupHandle {
     /// an idle channel would otherwise lag forever.
     fn recover_commit_index(&self, replica: &Arc<Replica>) {
         let length = replica.opened_length.swap(0, Ordering::Relaxed);
-        if length == 0 || !replica.consensus.is_on_fast_path() {
+        if length == 0 || !replica.may_follow_fast_path() {
             return;
         }
         let (caught_up, replica) = (self.is_caught_up(), Arc::downgrade(replica));

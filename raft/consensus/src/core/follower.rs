@@ -94,17 +94,14 @@ impl Follower {
         Ok(())
     }
 
-    /// Raft's rule, made stricter: the logs end alike, and the vote deposes no living leader.
     fn grant(
         &mut self,
         request: &FastVoteRequest,
         dead: Option<NodeId>,
         ctx: &mut Context<'_>,
     ) -> Result<(), Declined> {
-        let leader = self.vote.node;
         let grants = request.term > self.vote.term
-            && request.last == ctx.log.last
-            && (request.candidate == leader || dead == Some(leader));
+            && request.is_uncontested(ctx.log.last, self.vote.node, dead);
         if !grants {
             return Err(Declined);
         }

@@ -70,8 +70,11 @@ pub(crate) struct FullRaftView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Knowledge {
     node: NodeId,
-    /// The last vote before full Raft began. A candidate's own is noted when it has won.
+    /// The last vote before full Raft began, or a later one that it granted to a fast-path candidate. A candidate's own
+    /// vote is recorded when it has won.
     vote: Option<Vote>,
+    /// Whether full Raft granted that vote to a fast-path candidate.
+    is_granted_by_full_raft: bool,
     /// The node of that vote has acted as the leader.
     pub(crate) is_confirmed: bool,
     /// That vote is this node's own, by which full Raft may go on, and no quorum has confirmed it there.
@@ -85,6 +88,7 @@ impl Knowledge {
         Knowledge {
             node,
             vote,
+            is_granted_by_full_raft: false,
             is_confirmed: false,
             resumes: may_resume && vote.is_some_and(|vote| vote.committed && vote.node == node),
             is_on_fast_path: false,
@@ -96,6 +100,14 @@ impl Knowledge {
         let goes_on = self.vote.is_some_and(|before| before.node == vote.node);
         self.is_confirmed = vote.committed || (self.is_confirmed && goes_on);
         self.vote = Some(vote);
+    }
+
+    /// Records a vote that full Raft has granted to a fast-path candidate. The winner sends no heartbeats, so full Raft
+    /// reports no leader before the first entry, and the candidate is the best guess until then.
+    pub(crate) fn granted_by_full_raft(&mut self, vote: Vote) {
+        self.voted(vote);
+        self.is_granted_by_full_raft = true;
+        self.resumes = false;
     }
 
     /// This node has won a term on the fast path.
@@ -119,6 +131,9 @@ impl Knowledge {
             };
         }
         let (leader, is_confirmed) = match full_raft {
+            Some(view) if self.is_granted_by_full_raft && Some(view.vote) == self.vote => {
+                (Some(view.vote.node), self.is_confirmed)
+            }
             Some(view) => (
                 view.leader,
                 self.is_confirmed || Some(view.vote) != self.vote,

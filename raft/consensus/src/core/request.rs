@@ -76,7 +76,13 @@ pub struct FastVoteRequest {
 }
 
 impl FastVoteRequest {
-    pub(super) fn vote(&self) -> Vote {
+    /// Whether a voter whose log ends at `last` may grant this request. This is stricter than Raft's rule: the logs
+    /// must end at the same entry, and the vote must not depose a live leader.
+    pub(crate) fn is_uncontested(&self, last: LogId, leader: NodeId, dead: Option<NodeId>) -> bool {
+        self.last == last && (self.candidate == leader || dead == Some(leader))
+    }
+
+    pub(crate) fn vote(&self) -> Vote {
         Vote {
             term: self.term,
             node: self.candidate,

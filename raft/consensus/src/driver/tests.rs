@@ -44,6 +44,7 @@ impl Replica {
             heartbeat: Duration::from_secs(1),
             snapshot_after_entries: 1_000,
             snapshot_keep_entries: 1_000,
+            fast_path: true,
         };
         let peers = vec![Peer::silent(1), Peer::silent(3)];
         let links = peers.clone();

@@ -34,6 +34,7 @@ use super::wire::AppendRequest;
 use super::wire::encode_appended;
 use super::wire::encode_vote_response;
 use crate::core::FastAppend;
+use crate::core::FastVoteRequest;
 use crate::core::FullRaftView;
 use crate::core::LearnsOfCommits;
 use crate::parts::Parts;
@@ -154,6 +155,18 @@ impl FullRaft {
         request.leadership_transfer |= ignores_lease;
         let answer = self.0.vote(request).await.map_err(Rejection::of)?;
         Ok(encode_vote_response(&answer))
+    }
+
+    /// Handles a fast-path candidate's request as a Raft vote request, ignoring the leader's lease.
+    pub(crate) async fn on_fast_vote(&self, request: &FastVoteRequest) -> Result<(), Rejection> {
+        let last = Some(types::log_id(request.last));
+        let mut request = VoteRequest::new(types::vote(request.vote()), last);
+        request.leadership_transfer = true;
+        let response = self.0.vote(request).await.map_err(Rejection::of)?;
+        match response.vote_granted {
+            true => Ok(()),
+            false => Err("openraft rejected the vote request".into()),
+        }
     }
 
     pub(crate) async fn on_pre_vote(
