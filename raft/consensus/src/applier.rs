@@ -5,6 +5,7 @@
 //! progress that reads wait for moves only once they can be seen.
 
 use std::io;
+use std::slice;
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -30,6 +31,8 @@ use crate::proposal::Outcomes;
 use crate::proposal::Respond;
 use crate::rows::GroupRows;
 use crate::store::completion;
+use crate::write_trace;
+use crate::write_trace::Step;
 
 /// How far this replica has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -184,6 +187,7 @@ impl Applier {
         let mut last = None;
         for (entry, responder) in entries {
             let index = entry.log_id.index;
+            write_trace::entries(self.group.id(), slice::from_ref(&entry), Step::Committed);
             // Before a client can know of the entry: a read that begins then waits for its rows.
             self.published
                 .computed_next
@@ -192,6 +196,12 @@ impl Applier {
                 true => self.apply_batch(&mut overlay, index, &entry.payload)?,
                 false => Outcomes::default(),
             };
+            let head = head_of(&self.machine);
+            write_trace::entries(
+                self.group.id(),
+                slice::from_ref(&entry),
+                Step::Applied { head },
+            );
             if let Some(responder) = responder {
                 responder.respond(outcomes);
             }
@@ -294,9 +304,13 @@ fn raise_format_if_due(group: &storage::Group, rows: &dyn View) -> io::Result<bo
 fn progress_of(group: &storage::Group, machine: &Machine) -> Progress {
     Progress {
         applied_next: group.applied().map_or(0, |id| id.index + 1),
-        head: match machine {
-            Machine::Directory(_) => 0,
-            Machine::Channel(channel) => channel.head().seq,
-        },
+        head: head_of(machine),
+    }
+}
+
+fn head_of(machine: &Machine) -> u64 {
+    match machine {
+        Machine::Directory(_) => 0,
+        Machine::Channel(channel) => channel.head().seq,
     }
 }

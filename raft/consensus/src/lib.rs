@@ -30,6 +30,7 @@ mod rows;
 pub mod sim;
 mod store;
 pub mod wire;
+pub mod write_trace;
 
 pub use crate::applier::Commits;
 pub use crate::applier::Progress;

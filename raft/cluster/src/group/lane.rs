@@ -21,6 +21,8 @@ use accord_consensus::LeaderChanges;
 use accord_consensus::Leadership;
 use accord_consensus::Proposal;
 use accord_consensus::ProposeError;
+use accord_consensus::write_trace;
+use accord_consensus::write_trace::Step;
 use accord_machine::BATCH_BYTES_MAX;
 use accord_machine::BatchBuilder;
 use accord_machine::COMMANDS_PER_BATCH_MAX;
@@ -32,6 +34,7 @@ use accord_machine::PARTS_MAX;
 use accord_machine::Part;
 use accord_machine::SessionId;
 use accord_runtime::vital;
+use accord_storage::GroupId;
 use accord_storage::Store;
 use accord_transport::Call;
 use accord_transport::CallError;
@@ -66,7 +69,6 @@ use super::submit::Submitted;
 use crate::budget::Budget;
 use crate::budget::memory_of;
 use crate::clocks::Clocks;
-use crate::context::Context;
 use crate::disk_space;
 use crate::kind;
 use crate::memory::Memory;
@@ -269,7 +271,8 @@ impl Drop for Reservation {
     clippy::disallowed_methods,
     reason = "`Waiting` counts and bounds the queued messages"
 )]
-pub(crate) fn start(group: WeakGroupHandle, ctx: &Context, supplies: &Supplies) -> LaneHandle {
+pub(crate) fn start(group: &GroupHandle, supplies: &Supplies) -> LaneHandle {
+    let ctx = &group.ctx;
     let session = SessionId {
         node: ctx.node(),
         sequence: supplies.sequences.above(0),
@@ -286,7 +289,8 @@ pub(crate) fn start(group: WeakGroupHandle, ctx: &Context, supplies: &Supplies) 
         request_timeout: ctx.options.timing.request_timeout,
     };
     let lane = Lane {
-        group,
+        id: group.id,
+        group: group.downgrade(),
         messages: receiver,
         to_self: sender.downgrade(),
         outbox: Outbox::new(session),
@@ -314,6 +318,7 @@ pub(crate) fn start(group: WeakGroupHandle, ctx: &Context, supplies: &Supplies) 
 }
 
 struct Lane {
+    id: GroupId,
     group: WeakGroupHandle,
     messages: mpsc::UnboundedReceiver<Message>,
     to_self: mpsc::WeakUnboundedSender<Message>,
@@ -537,6 +542,9 @@ impl Lane {
             let Ok(payload) = batch.finish(self.clocks.now_ms()) else {
                 return;
             };
+            if write_trace::is_enabled() {
+                write_trace::batch(self.id, self.term(), None, &payload, Step::Proposed);
+            }
             self.proposals += 1;
             self.gathering.leave(commands, is_full, Instant::now());
             let to_self = self.to_self.clone();
@@ -585,6 +593,7 @@ impl Lane {
         let mut permit = self.admission.admit(|| self.outbox.demand(), now)?;
         let sending = self.outbox.next(now, permit.bytes)?;
         permit.sent(sending.part.len(), now);
+        self.trace(&sending.part, Step::Accepted);
         Some((sending, Some(permit)))
     }
 
@@ -600,6 +609,7 @@ impl Lane {
             return;
         };
         while let Some((sending, permit)) = self.next_part() {
+            self.trace(&sending.part, Step::Forwarded { to: leader });
             let header = Bytes::copy_from_slice(&group.id.0.to_le_bytes());
             let call = peer.call_parts(
                 Traffic::Live(group.id.0),
@@ -666,8 +676,24 @@ impl Lane {
             self.pause = PAUSE_MIN;
         }
         let above = |newest| self.sequences.above(newest);
+        let traced = write_trace::is_enabled().then(|| self.outbox.part(ticket).cloned());
         let answers = self.outbox.settle(ticket, settlement, above);
+        match traced.flatten() {
+            Some(part) if answers.is_empty() => self.trace(&part, Step::Failed),
+            Some(part) => self.trace(&part, Step::Answered),
+            None => {}
+        }
         self.answer(answers);
+    }
+
+    fn trace(&self, part: &Bytes, step: Step) {
+        if write_trace::is_enabled() {
+            write_trace::part(self.id, self.term(), part, step);
+        }
+    }
+
+    fn term(&self) -> Option<u64> {
+        Some(self.replica.as_ref()?.consensus.term())
     }
 
     fn wake_at(&self) -> Option<Instant> {

@@ -330,7 +330,7 @@ const FALL_BACK_DEADLINE: Duration = Duration::from_secs(1);
 impl GroupHandle {
     pub(crate) fn lane(&self) -> &LaneHandle {
         self.lane
-            .get_or_init(|| lane::start(self.downgrade(), &self.ctx, self.host.supplies()))
+            .get_or_init(|| lane::start(self, self.host.supplies()))
     }
 
     /// Starts leader discovery after the presumed leader has rejected a request. A fast-path follower has no

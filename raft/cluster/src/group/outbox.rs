@@ -232,6 +232,12 @@ impl<R> Outbox<R> {
         !self.waiting.is_empty() || self.flights.iter().any(waits)
     }
 
+    /// Returns the encoded part of an attempt, unless the part is already complete.
+    pub(crate) fn part(&self, ticket: Ticket) -> Option<&Bytes> {
+        let flight = &self.flights[self.position(ticket)?];
+        Some(&flight.part)
+    }
+
     /// Records the result of an attempt, and returns the commands that it completes.
     pub(crate) fn settle(
         &mut self,
@@ -239,11 +245,7 @@ impl<R> Outbox<R> {
         settlement: Settlement,
         above: impl FnOnce(u128) -> u128,
     ) -> Answers<R> {
-        let found = self
-            .flights
-            .iter()
-            .position(|flight| flight.first == ticket.first);
-        let Some(position) = found.filter(|_| ticket.session == self.session) else {
+        let Some(position) = self.position(ticket) else {
             return Vec::new();
         };
         let flight = &mut self.flights[position];
@@ -332,6 +334,12 @@ impl<R> Outbox<R> {
             );
         }
         answers
+    }
+
+    fn position(&self, ticket: Ticket) -> Option<usize> {
+        let mut flights = self.flights.iter();
+        let found = flights.position(|flight| flight.first == ticket.first);
+        found.filter(|_| ticket.session == self.session)
     }
 
     fn take_off(&mut self, now: Instant, bytes_max: usize) -> Option<usize> {

@@ -30,12 +30,18 @@ use crate::kind::REPLICATION_DEADLINE;
 use crate::store::completion;
 use crate::store::purge;
 use crate::wire;
+use crate::write_trace;
+use crate::write_trace::Step;
 
 /// How long a voter may take: it opens its replica, and brings its vote to the disk. One that is gone is not waited
 /// for, and one that is busy should be: if this fails full Raft elects, which makes all nodes busier (measured: 2,000
 /// first messages a second after a restart of all nodes, of which 700 can be answered, and with half a second here 10
 /// were).
 const VOTE_DEADLINE: Duration = Duration::from_secs(3);
+
+const APPENDED: Step = Step::Appended {
+    engine: "fast_path",
+};
 
 /// What lasts from one action of an event to the next.
 struct Carried {
@@ -89,9 +95,14 @@ impl Driver {
             Action::Append(entry) => {
                 let last = entry.log_id;
                 let done = self.when_written(move |driver| driver.durable(last));
-                carried.wake_up = Some(group.try_append(vec![entry], done)?);
+                let entries = vec![entry];
+                write_trace::entries(group.id(), &entries, APPENDED);
+                carried.wake_up = Some(group.try_append(entries, done)?);
             }
-            Action::AppendThenAnswer(entries) => drop(group.try_append(entries, carried.answer())?),
+            Action::AppendThenAnswer(entries) => {
+                write_trace::entries(group.id(), &entries, APPENDED);
+                drop(group.try_append(entries, carried.answer())?);
+            }
             Action::Answer => {
                 let answer = carried.answer();
                 after_the_woken(|| answer(Ok(())));

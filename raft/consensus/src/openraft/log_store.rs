@@ -20,6 +20,8 @@ use super::types::LogId;
 use super::types::TypeConfig;
 use super::types::Vote;
 use crate::store::completion;
+use crate::write_trace;
+use crate::write_trace::Step;
 
 /// Bytes of entries that one append request to a follower carries at most, unless a single entry is
 /// larger: each group that catches up holds one in memory while it waits for the link.
@@ -113,7 +115,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries = entries.into_iter().map(types::stored_entry).collect();
+        let entries: Vec<_> = entries.into_iter().map(types::stored_entry).collect();
+        let step = Step::Appended { engine: "openraft" };
+        write_trace::entries(self.group.id(), &entries, step);
         let done = Box::new(move |result: Result<(), storage::Error>| {
             callback.io_completed(result.map_err(io::Error::other));
         });
