@@ -84,6 +84,7 @@ pub struct NodeSection {
     pub peer_listen: Option<String>,
     pub data_dir: PathBuf,
     pub zone: Option<String>,
+    pub fast_path: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -200,7 +201,7 @@ impl Default for StorageSection {
 /// `[[agent]]`: which of several agents would a flag be about? Nor those of access, TLS and `[web]`, which no stray
 /// variable is to loosen.
 #[cfg(test)]
-pub const KEYS: [&str; 24] = [
+pub const KEYS: [&str; 25] = [
     "cluster.name",
     "cluster.replication",
     "node.api",
@@ -209,6 +210,7 @@ pub const KEYS: [&str; 24] = [
     "node.peer_listen",
     "node.data_dir",
     "node.zone",
+    "node.fast_path",
     "limits.message_bytes_max",
     "limits.request_bytes_max",
     "limits.socket_unacked_max",
@@ -500,6 +502,7 @@ fn check_nodes(sections: Vec<NodeSection>) -> Result<Vec<NodeConfig>, ConfigErro
             peer_listen: section.peer_listen,
             data_dir: section.data_dir,
             zone: section.zone,
+            fast_path: section.fast_path.unwrap_or(true),
         });
     }
     check_addresses(&nodes)?;

@@ -220,6 +220,7 @@ impl Config {
             block_cache_bytes: self.block_cache_bytes.unwrap_or(memory.block_cache),
             memory: memory.store,
             free_bytes_min: self.free_bytes_min,
+            fast_path: own.fast_path,
         }
     }
 }
@@ -542,6 +543,7 @@ data_dir = "data/node-3"
             "--cluster-name=other",
             "--api=0.0.0.0:80",
             "--zone=b",
+            "--fast-path=false",
             "--data-dir=/tmp/x",
             "--socket-unacked-max=7",
             "--snapshot-after-entries=50",
@@ -557,6 +559,7 @@ data_dir = "data/node-3"
             ("0.0.0.0:80", Some("b"))
         );
         assert_eq!(own.data_dir, PathBuf::from("/tmp/x"));
+        assert!(!own.fast_path && config.node(1).unwrap().fast_path);
         assert_eq!(config.node(1).unwrap().api, "127.0.0.1:8081");
     }
 

@@ -19,6 +19,8 @@ pub struct NodeConfig {
     /// what a variable in it stands for.
     pub data_dir: PathBuf,
     pub zone: Option<String>,
+    /// If false, the node runs every group on openraft.
+    pub fast_path: bool,
 }
 
 impl NodeConfig {

@@ -36,6 +36,9 @@ pub struct Overrides {
     /// zone of this node
     #[arg(long, env = "ACCORD_ZONE", value_name = "NAME")]
     zone: Option<String>,
+    /// fast_path of this node: false runs every group on openraft
+    #[arg(long, env = "ACCORD_FAST_PATH", value_name = "BOOL")]
+    fast_path: Option<bool>,
     /// limits.message_bytes_max
     #[arg(long, env = "ACCORD_MESSAGE_BYTES_MAX", value_name = "BYTES")]
     message_bytes_max: Option<usize>,
@@ -123,6 +126,7 @@ impl Overrides {
         replace_optional(&mut node.api_listen, &self.api_listen);
         replace_optional(&mut node.peer_listen, &self.peer_listen);
         replace_optional(&mut node.zone, &self.zone);
+        replace_optional(&mut node.fast_path, &self.fast_path);
     }
 }
 

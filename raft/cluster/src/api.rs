@@ -56,6 +56,8 @@ pub struct NodeOptions {
     pub memory: Memory,
     /// Free disk space, in bytes, under which other nodes lead.
     pub free_bytes_min: u64,
+    /// Whether this node may use the fast path. If false, openraft runs all its replicas. Nodes may differ.
+    pub fast_path: bool,
 }
 
 /// One node of the cluster as the configuration names it.

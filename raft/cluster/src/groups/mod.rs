@@ -70,7 +70,7 @@ impl Groups {
             heartbeat: options.timing.heartbeat,
             snapshot_after_entries: options.snapshots.after_entries,
             snapshot_keep_entries: options.snapshots.keep_entries,
-            fast_path: true,
+            fast_path: options.fast_path,
         };
         Arc::new_cyclic(|this| Groups {
             this: Weak::clone(this),

@@ -279,6 +279,7 @@ mod tests {
             block_cache_bytes: 1 << 20,
             memory: Memory::default(),
             free_bytes_min: 0,
+            fast_path: true,
         };
         Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor)).await
     }

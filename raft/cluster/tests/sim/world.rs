@@ -663,6 +663,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         block_cache_bytes: CACHE_BYTES,
         memory: Memory::default(),
         free_bytes_min: 0,
+        fast_path: true,
     }
 }
 
