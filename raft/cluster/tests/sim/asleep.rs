@@ -21,7 +21,13 @@ const SEEDS: std::ops::Range<u64> = 0..4;
 
 /// Three nodes whose channels have messages and are asleep; nobody asks for anything.
 fn sleepy(seed: u64) -> Result<World, String> {
+    sleepy_with(seed, 0)
+}
+
+/// Like [`sleepy`], with [`Shape::openraft_only`].
+fn sleepy_with(seed: u64, openraft_only: u64) -> Result<World, String> {
     let mut world = World::new(Shape {
+        openraft_only,
         nodes: 3,
         latency_ms_max: 5,
         idle_ms: 400,
@@ -129,7 +135,24 @@ fn a_follower_that_lost_what_it_had_applied_catches_up_in_an_idle_channel() {
     let mut fell_behind = 0;
     for seed in SEEDS {
         for node in 1..=3 {
-            let was_behind = lost_rows(seed, node);
+            let was_behind = lost_rows(seed, node, 0, WHILE_MS);
+            assert!(
+                was_behind.is_ok(),
+                "seed {seed}, node {node}: {was_behind:?}"
+            );
+            fell_behind += usize::from(was_behind == Ok(true));
+        }
+    }
+    assert!(fell_behind > 0, "no crash took any rows");
+}
+
+/// A fast-path leader sends no heartbeats that would repeat the commit index to an openraft follower.
+#[test]
+fn a_follower_without_the_fast_path_catches_up_before_its_election_timeout() {
+    let mut fell_behind = 0;
+    for seed in SEEDS {
+        for node in 1..=3 {
+            let was_behind = lost_rows(seed, node, 1 << (node - 1), LINKS_MS);
             assert!(
                 was_behind.is_ok(),
                 "seed {seed}, node {node}: {was_behind:?}"
@@ -141,8 +164,8 @@ fn a_follower_that_lost_what_it_had_applied_catches_up_in_an_idle_channel() {
 }
 
 /// Whether the crash took rows. Only stale reads follow it.
-fn lost_rows(seed: u64, node: NodeId) -> Result<bool, String> {
-    let mut world = sleepy(seed)?;
+fn lost_rows(seed: u64, node: NodeId, openraft_only: u64, ms_max: u64) -> Result<bool, String> {
+    let mut world = sleepy_with(seed, openraft_only)?;
     write(&mut world, &[1, 2, 3], 5)?;
     world.until("all is applied", WAIT_MS_MAX, World::is_even)?;
     world.pass(ANSWERED_MS)?;
@@ -161,7 +184,7 @@ fn lost_rows(seed: u64, node: NodeId) -> Result<bool, String> {
     world.pass(LINKS_MS)?;
     let was_behind = is_behind(&world);
     world.watch(&[node]);
-    world.until("the follower has applied its log", WHILE_MS, |world| {
+    world.until("the follower has applied its log", ms_max, |world| {
         !is_behind(world)
     })?;
     Ok(was_behind)

@@ -14,6 +14,7 @@ mod elections;
 mod keys;
 mod load;
 mod nemesis;
+mod openraft_only;
 mod overload;
 mod planted;
 mod run;

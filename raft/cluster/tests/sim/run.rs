@@ -88,6 +88,23 @@ pub fn shape(seed: u64) -> Shape {
         think_ms_max: [120, 120, 6_000][usize::try_from(seed % 3).unwrap_or(0)],
         has_agenda: true,
         tries_max: 3,
+        openraft_only: 0,
+    }
+}
+
+/// Returns the shape of a run with random faults. Of every seven seeds, one disables the fast path on some nodes and
+/// one on all. Seven is coprime to the periods in [`shape`], so both combine with every other parameter.
+pub fn storm_shape(seed: u64) -> Shape {
+    let shape = shape(seed);
+    let all = (1 << shape.nodes) - 1;
+    let openraft_only = match seed % 7 {
+        4 => 1 + seed / 7 % (all - 1),
+        5 => all,
+        _ => 0,
+    };
+    Shape {
+        openraft_only,
+        ..shape
     }
 }
 
@@ -96,7 +113,7 @@ pub fn shape(seed: u64) -> Shape {
 /// # Errors
 /// What was violated, with the command that shows it again.
 pub fn run(seed: u64) -> Result<Outcome, String> {
-    let result = catch_unwind(AssertUnwindSafe(|| storm(shape(seed))));
+    let result = catch_unwind(AssertUnwindSafe(|| storm(storm_shape(seed))));
     let outcome = result.unwrap_or_else(|_| Err("a node panicked; see above".into()));
     outcome.map_err(|what| {
         format!(

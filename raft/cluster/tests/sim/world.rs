@@ -13,6 +13,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 use std::time::SystemTime;
 
+use accord_consensus::sim::has_run_fast_path;
 use accord_raft::Channel;
 use accord_raft::Delivery;
 use accord_raft::Executor;
@@ -77,9 +78,15 @@ pub struct Shape {
     pub has_agenda: bool,
     /// Requests with one key until a client gives up.
     pub tries_max: usize,
+    /// The nodes with `fast_path = false`, as a bit mask. Bit 0 is node 1.
+    pub openraft_only: u64,
 }
 
 impl Shape {
+    pub fn has_fast_path(&self, node: NodeId) -> bool {
+        self.openraft_only & (1 << (node - 1)) == 0
+    }
+
     /// Whether groups fall asleep between two requests.
     pub fn dozes(&self) -> bool {
         self.idle_ms < self.think_ms_max / 2
@@ -113,14 +120,9 @@ pub struct Naps {
 
 impl Naps {
     fn of(node: &Node) -> Naps {
-        let metrics = node.metrics().values;
-        let count = |wanted| {
-            let mut found = metrics.iter().filter(|(name, ..)| *name == wanted);
-            found.next().map_or(0.0, |(_, _, _, value)| *value)
-        };
         Naps {
-            wakes: whole(count("groups_woken_total")),
-            sleeps: whole(count("groups_slept_total")),
+            wakes: metric(node, "groups_woken_total"),
+            sleeps: metric(node, "groups_slept_total"),
         }
     }
 
@@ -130,6 +132,15 @@ impl Naps {
             sleeps: self.sleeps + other.sleeps,
         }
     }
+}
+
+/// Returns the value of a node's counter or gauge.
+pub fn metric(node: &Node, wanted: &str) -> u64 {
+    let mut metrics = node.metrics().values.into_iter();
+    let (.., value) = metrics
+        .find(|(name, ..)| *name == wanted)
+        .expect("the metric exists");
+    whole(value)
 }
 
 /// A counter, which metrics hold as a float.
@@ -352,6 +363,13 @@ impl World {
             );
         }
         checker.step(&self.common.nodes.borrow(), &self.disks);
+        for node in self.disks.keys().copied() {
+            if !self.common.shape.has_fast_path(node) && has_run_fast_path(node) {
+                checker.violation(format!(
+                    "node {node} ran the fast path, which it has disabled"
+                ));
+            }
+        }
         for report in accord_raft::sim::take_reports() {
             checker.violation(report);
         }
@@ -663,7 +681,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         block_cache_bytes: CACHE_BYTES,
         memory: Memory::default(),
         free_bytes_min: 0,
-        fast_path: true,
+        fast_path: shape.has_fast_path(node),
     }
 }
 
