@@ -1,6 +1,9 @@
 //! Channels replicate without openraft, from their first message on and when
 //! they woke, and turn to it when anything happens that needs more.
 
+mod disabled;
+mod write_trace;
+
 use std::time::Duration;
 
 use accord_jepsen::{
