@@ -1,6 +1,6 @@
-//! Entries for the fuzz targets: each takes any bytes, as they could come from a client or an
-//! operator, and asserts more than that nothing panics. Compiled for tests, which feed them the kept
-//! corpus, and with the feature `fuzzing`.
+//! Entry points for the fuzz targets. Each takes arbitrary bytes, as a client or an operator could supply
+//! them, and asserts properties beyond the absence of panics. Compiled with the `fuzzing` feature, and for
+//! tests, which replay the saved corpus.
 
 use crate::access::token;
 use crate::access::token::key::Key;
@@ -17,7 +17,7 @@ use crate::protocol::request;
 use crate::protocol::request::FrameError;
 use crate::protocol::request::Request;
 
-/// A text frame of a rich socket.
+/// Fuzzes the parsers for text frames of rich and multiplexed sockets.
 pub fn socket_frame(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -32,7 +32,7 @@ pub fn socket_frame(bytes: &[u8]) {
         );
     }
     if let Some(nonce) = &parsed.nonce {
-        // Whatever it is, the answer that carries it is JSON and carries it unchanged.
+        // The error frame must be valid JSON and echo any nonce unchanged.
         let problem = FrameError::UnknownType.into();
         let answer = frames::error(Some(nonce), &problem);
         let answer: serde_json::Value = serde_json::from_slice(&answer).expect("an answer is JSON");
@@ -51,7 +51,7 @@ pub fn socket_frame(bytes: &[u8]) {
     assert_eq!(request::parse(&again.to_string()), parsed);
 }
 
-/// A query string, its cursors and options.
+/// Fuzzes the query string parser, including cursors and options.
 pub fn api_query(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -78,7 +78,7 @@ pub fn api_query(bytes: &[u8]) {
     let _ = query.required("username");
 }
 
-/// The text of `cluster.toml`.
+/// Fuzzes the `cluster.toml` parser.
 pub fn cluster_toml(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -93,7 +93,7 @@ pub fn cluster_toml(bytes: &[u8]) {
     }
 }
 
-/// What a model server streams, in pieces of whatever size.
+/// Fuzzes the parser for a model's streamed response. The result must not depend on chunk boundaries.
 pub fn agent_answer(bytes: &[u8]) {
     const BYTES_MAX: usize = 1_000;
     let Some((first, bytes)) = bytes.split_first() else {
@@ -103,11 +103,11 @@ pub fn agent_answer(bytes: &[u8]) {
     let in_pieces = openai::said(bytes, usize::from(*first), BYTES_MAX);
     assert_eq!(whole, in_pieces, "how it was cut matters");
     assert!(whole.1.len() <= BYTES_MAX, "a reply too long");
-    // Nodes send each other deltas of it.
+    // Nodes also parse each other's deltas of the response.
     let _ = Delta::parse(bytes);
 }
 
-/// A token, its claims, or a file of keys.
+/// Fuzzes token verification, using the input as a token, as claims and as a key file.
 pub fn token(bytes: &[u8]) {
     const SECRET: &[u8] = b"no input is signed with this";
     let auth = Auth {

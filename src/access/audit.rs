@@ -1,7 +1,10 @@
-//! The audit log: a line of JSON for each act of administration and each refusal.
+//! The audit log: one line of JSON for each administrative action and each denied request.
 //!
-//! Invariants: a line holds no token, no query and no message; nobody waits for one to be written; strangers can
-//! fill neither the disk nor the queue in which the acts of administrators wait.
+//! Invariants:
+//! - A line never contains a token, a query string or message text.
+//! - Requests never wait for a line to be written.
+//! - Denials are rate-limited, so untrusted clients cannot fill the disk or crowd administrative actions out
+//!   of the queue.
 
 use std::fs::File;
 use std::io;
@@ -21,24 +24,25 @@ use crate::telemetry::logging;
 use crate::telemetry::logging::AUDIT_LINES;
 use crate::telemetry::logging::lines;
 
-/// Refusals that are written in a second, and at once; the others are only counted.
+/// The rate limit on logged denials, per status code. Denials above it are only counted.
 const REFUSALS_PER_SECOND: u32 = 20;
 const REFUSALS_BURST: u32 = 500;
-/// The statuses of refusals.
+/// The HTTP status codes of denied requests.
 pub const REFUSALS: [u16; 3] = [401, 403, 429];
 
-/// See the module.
+/// A handle to the audit log.
 pub struct Audit {
     has_file: bool,
-    /// Where nobody can show who they are there is little to say, unless a file asks for it.
+    /// False if the cluster has no credentials and no audit file, because events would then identify no user.
     is_on: bool,
-    /// By [`REFUSALS`], so that one who is too fast does not hide one who tries tokens.
+    /// One rate limiter per status in [`REFUSALS`], so that a flood of 429s cannot hide an attacker who
+    /// guesses tokens.
     buckets: Mutex<[Bucket; 3]>,
     pub refused: [Counter; 3],
     skipped: Counter,
 }
 
-/// What happened.
+/// An entry in the audit log.
 #[derive(Debug, Serialize)]
 pub struct Event<'a> {
     pub timestamp: u64,
@@ -56,7 +60,8 @@ pub struct Event<'a> {
     pub made: Option<&'a Made>,
 }
 
-/// What an act made, where its path does not say. A handler puts it into the extensions of its answer.
+/// Details of an action that its path does not show: the new id, or the granted rights. Handlers add this to
+/// the response extensions.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Made {
@@ -72,21 +77,17 @@ struct Line<'a> {
 }
 
 impl Audit {
-    /// Without a file the lines go among those of the node's log.
+    /// Starts the audit log. Without a `file`, entries go to the node's log.
     pub fn start(file: Option<&Path>, has_credentials: bool) -> io::Result<Audit> {
         if let Some(path) = file.map(Path::to_owned) {
             open(&path)?;
-            // Opened for each batch, so that the file can be rotated without a signal.
+            // Reopen the file for each batch, so that it can be rotated without a signal.
             let write = move |bytes: &[u8]| open(&path).map_or(0, |file| lines::write(file, bytes));
-            let tell = |lost| {
-                tracing::warn!(
-                    lost,
-                    "lines of the audit log have been lost since the start"
-                )
-            };
+            let report_lost =
+                |lost| tracing::warn!(lost, "audit log lines have been lost since startup");
             std::thread::Builder::new()
                 .name("audit".into())
-                .spawn(move || AUDIT_LINES.write_by(write, tell))?;
+                .spawn(move || AUDIT_LINES.write_by(write, report_lost))?;
         }
         let bucket = |_| Bucket::new(REFUSALS_PER_SECOND, REFUSALS_BURST, Instant::now());
         Ok(Audit {
@@ -113,14 +114,14 @@ impl Audit {
             target: "accord::audit",
             event,
         })
-        .expect("an audit event has a JSON form");
+        .expect("an audit event serializes to JSON");
         match self.has_file {
             true => AUDIT_LINES.push(&[&line[..], b"\n"].concat()),
             false => logging::say(&String::from_utf8_lossy(&line)),
         }
     }
 
-    /// Lines that were left out, or that the file did not take.
+    /// Returns the number of lines that were dropped or could not be written.
     pub fn lost(&self) -> u64 {
         self.skipped.get() + AUDIT_LINES.lost()
     }

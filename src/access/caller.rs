@@ -1,4 +1,4 @@
-//! Who is asking, and what follows from that. Every handler that names a user has the name from here.
+//! Authentication and authorization of a request's caller. Handlers get the authenticated username from here.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,16 +27,17 @@ use crate::config::access::Level;
 use crate::config::access::Source;
 use crate::config::rights::Right;
 
-/// See the module.
+/// The identity, address and rights of a client.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub identity: Identity,
     pub address: IpAddr,
-    /// When the token ends, Unix milliseconds.
+    /// The token's expiry time, in Unix milliseconds.
     pub until_ms: Option<u64>,
-    /// Anybody may write from here, and so also create and look at the cluster.
+    /// Whether anonymous clients at this address may write. If so, they may also create servers and channels
+    /// and read the cluster status.
     pub is_open: bool,
-    /// Of the configuration, and of the token or key.
+    /// Grants from the configuration and from the token or API key.
     grants: Vec<Grant>,
 }
 
@@ -44,7 +45,7 @@ pub struct Caller {
 pub enum Identity {
     Anonymous,
     User(Username),
-    /// A backend, by the name of its key.
+    /// A backend, identified by the name of its API key.
     Key(Username),
 }
 
@@ -66,7 +67,8 @@ impl Caller {
         }
     }
 
-    /// An anonymous caller becomes the one whom a token or key names. It counts as a request.
+    /// Verifies a token or API key and adopts its identity. Charges one request to the rate limits, unless
+    /// the credential is a valid API key.
     pub async fn authenticate(
         &mut self,
         access: &Access,
@@ -77,7 +79,7 @@ impl Caller {
             return self.count(access, Act::Request);
         };
         if credential.starts_with(API_KEY_PREFIX) {
-            // How long a comparison of hashes takes says nothing of a key.
+            // The comparison need not be constant-time, because timing reveals only the hash.
             let sha256: [u8; 32] = Sha256::digest(credential).into();
             let Some(key) = config.api_keys.iter().find(|key| key.sha256 == sha256) else {
                 return self
@@ -88,7 +90,7 @@ impl Caller {
             self.grants.push(Grant::new(Scope::All, key.rights));
             return Ok(());
         }
-        // For the address first: a signature is work.
+        // Check the address's rate limit first, because verifying a signature is expensive.
         self.count(access, Act::Request)?;
         let claims = access
             .keyring
@@ -100,14 +102,15 @@ impl Caller {
             .push(Grant::new(Scope::All, auth.authenticated.rights()));
         self.grants.extend(claims.grants);
         count(access, Act::Request, Party::User(claims.user)).inspect_err(|_| {
-            // One user who is too fast must not use up what the others at that address have.
+            // A rate-limited user must not use up the quota of other users at the same address.
             if let Some(rates) = &access.rates {
                 rates.refund(Act::Request, &Party::at(self.address));
             }
         })
     }
 
-    /// Counts a user's request while it is under way: one whose body does not come holds memory.
+    /// Counts an in-flight request against the user's connection limit, because a request with a stalled body
+    /// holds memory.
     pub fn begin_request(&self, access: &Access) -> Result<Option<Counted>, Refusal> {
         let (Some(rates), Identity::User(user)) = (&access.rates, &self.identity) else {
             return Ok(None);
@@ -118,8 +121,11 @@ impl Caller {
             .map_err(|most| Refusal::TooMany("user", most))
     }
 
-    /// Has this node's directory catch up before a user is judged: once after its start, since it may have missed
-    /// any number of bans, and for each request that `manages`, or a banned manager could lift the ban in time.
+    /// Brings the local directory up to date before a user's rights are checked.
+    ///
+    /// This happens once after startup, because the node may have missed any number of bans. It also happens
+    /// whenever `manages` is true. Otherwise a banned manager could lift the ban through a node that has not
+    /// applied it yet.
     pub async fn catch_up(&self, access: &Access, manages: bool) -> Result<(), Refusal> {
         let has_caught_up = &access.has_caught_up;
         if let Identity::User(user) = &self.identity
@@ -131,7 +137,7 @@ impl Caller {
         Ok(())
     }
 
-    /// The name that the caller has shown to have.
+    /// Returns the authenticated name, if any.
     pub fn name(&self) -> Option<&Username> {
         match &self.identity {
             Identity::Anonymous => None,
@@ -139,12 +145,13 @@ impl Caller {
         }
     }
 
-    /// Refuses a caller without this right, by what this node knows.
+    /// Checks that the caller has `right` in `scope`, using the local directory.
     pub fn check(&self, access: &Access, right: Right, scope: Scope) -> Result<(), Refusal> {
         self.judge(&self.rules(access)?, right, scope)
     }
 
-    /// The same, but a refusal is confirmed first: another node may have granted the right a moment ago.
+    /// Like `check`, but confirms a denial with a linearizable read. The right may have just been granted
+    /// through another node.
     pub async fn require(
         &self,
         access: &Access,
@@ -159,8 +166,8 @@ impl Caller {
         }
     }
 
-    /// Refuses a caller who could read nowhere whatever is granted later: one without a token that is needed, or one
-    /// who is banned from the whole cluster.
+    /// Rejects a caller that no later grant could allow to read: one that lacks a required token, or is
+    /// banned from the whole cluster.
     pub fn check_entry(&self, access: &Access) -> Result<(), Refusal> {
         match self.check(access, Right::Read, Scope::All) {
             Err(Refusal::Lacks(..)) => Ok(()),
@@ -168,7 +175,7 @@ impl Caller {
         }
     }
 
-    /// The same, but a ban is confirmed first.
+    /// Like `check_entry`, but confirms a ban with a linearizable read.
     pub async fn require_entry(&self, access: &Access) -> Result<(), Refusal> {
         match (self.check_entry(access), &self.identity) {
             (Err(_), Identity::User(user)) => {
@@ -179,7 +186,7 @@ impl Caller {
         }
     }
 
-    /// Which servers, or which channels of a `server`, are on the caller's list; `None` for all of them.
+    /// Returns the servers, or the channels of `server`, that the caller may list. `None` means all of them.
     pub async fn listed(
         &self,
         access: &Access,
@@ -206,7 +213,7 @@ impl Caller {
         }
     }
 
-    /// Refuses a name that is not the caller's to use, or whose owner is banned.
+    /// Checks that the caller may act under `name`, and that `name` is not banned.
     pub fn check_name(
         &self,
         access: &Access,
@@ -216,7 +223,7 @@ impl Caller {
         match self.name() {
             Some(own) if own == name => return Ok(()),
             Some(_) => self.check(access, Right::Impersonate, scope)?,
-            // Nobody can ban here, so there is nothing to read.
+            // Without credentials no client can create a ban, so skip the lookup.
             None if !access.config.has_credentials() => return Ok(()),
             None => {}
         }
@@ -224,7 +231,7 @@ impl Caller {
         held.map(drop).ok_or(Refusal::Banned)
     }
 
-    /// The same, but a ban is confirmed first.
+    /// Like `check_name`, but confirms a ban with a linearizable read.
     pub async fn require_name(
         &self,
         access: &Access,
@@ -240,7 +247,7 @@ impl Caller {
         }
     }
 
-    /// Whether the caller may see and cancel what others have scheduled or asked of agents.
+    /// Whether the caller may see and cancel other users' scheduled messages and agent jobs.
     pub fn acts_for_all(&self, access: &Access, scope: Scope) -> bool {
         let has = |right| self.check(access, right, scope).is_ok();
         self.is_open || has(Right::Manage) || has(Right::Impersonate)
@@ -250,13 +257,13 @@ impl Caller {
         self.name().is_some_and(|own| own.as_str() == username)
     }
 
-    /// Counts an act, unless it is one too many.
+    /// Charges `act` to the caller's rate limits, and fails if one is exceeded.
     pub fn count(&self, access: &Access, act: Act) -> Result<(), Refusal> {
         self.parties()
             .try_for_each(|party| count(access, act, party))
     }
 
-    /// Counts a socket or an event stream while the answer lives, unless it is one too many.
+    /// Counts a socket or event stream against the connection limits until the returned guards are dropped.
     pub fn open_stream(&self, access: &Access) -> Result<Vec<Counted>, Refusal> {
         let Some(rates) = &access.rates else {
             return Ok(Vec::new());
@@ -270,8 +277,9 @@ impl Caller {
         self.parties().map(open).collect()
     }
 
-    /// For whom the caller's acts count. The user comes first, so that one who is refused uses up nothing of the
-    /// others at that address. A backend speaks for many, and has no limit.
+    /// Returns the keys that the caller's rate limits are tracked under. The user comes first, so that a
+    /// rate-limited user does not use up the address's quota. API keys are exempt, because a backend acts for
+    /// many users.
     fn parties(&self) -> impl Iterator<Item = Party> + use<> {
         let address = Some(Party::at(self.address));
         let parties = match &self.identity {
@@ -282,7 +290,7 @@ impl Caller {
         parties.into_iter().flatten()
     }
 
-    /// For the audit log.
+    /// Builds an audit event for this caller.
     pub fn event<'a>(&'a self, access: &Access, action: &'a str, status: u16) -> Event<'a> {
         let name = self.name().map(Username::as_str);
         let is_key = matches!(self.identity, Identity::Key(_));

@@ -1,4 +1,4 @@
-//! Wakes the connections of a user whose grants or bans have changed.
+//! Notifies a user's connections when that user's grants or bans change.
 
 use std::hash::BuildHasher as _;
 use std::hash::RandomState;
@@ -9,12 +9,13 @@ use accord_raft::names::Username;
 use accord_raft::pause;
 use tokio::sync::watch;
 
-/// Users share so many signals, so that nothing is kept for each: of 50,000 sockets a change wakes some fifty.
+/// The number of watch channels that users are hashed onto, which avoids per-user state. With 50,000 sockets,
+/// one change wakes about 50.
 const SIGNALS: usize = 1_024;
-/// Between two looks at a directory that is not open yet.
+/// The retry delay while the directory is not open.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// Notifications of rule changes, sharded by username.
 pub struct Changes {
     signals: Vec<watch::Sender<()>>,
     hasher: RandomState,
@@ -28,12 +29,12 @@ impl Changes {
         }
     }
 
-    /// Changes when the rules of this user may have.
+    /// Returns a receiver that is notified whenever this user's rules may have changed.
     pub fn of(&self, user: &Username) -> watch::Receiver<()> {
         self.signal(user.as_str()).subscribe()
     }
 
-    /// Passes on what the directory applies, for ever.
+    /// Forwards the rule changes that the directory applies. Never returns.
     pub async fn follow(&self, node: &Node) {
         let wake = |signal: &watch::Sender<()>| signal.send_replace(());
         let mut seen = 0;

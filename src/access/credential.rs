@@ -1,4 +1,4 @@
-//! Where in a request a token or a key stands. Pure.
+//! Extracts the token or API key from a request.
 
 use axum::http::HeaderMap;
 use axum::http::HeaderName;
@@ -6,13 +6,13 @@ use axum::http::header;
 
 use crate::parse::query::Query;
 
-/// A browser cannot give a WebSocket headers, but it can offer protocols.
+/// Browsers cannot set headers on a WebSocket, so they send the token as a subprotocol with this prefix.
 const PROTOCOL_PREFIX: &[u8] = b"accord.token.";
 
-/// The first there is of: the header, the protocol, the `query`, the `cookie` of this name. The last two are given
-/// only where they may count.
+/// Returns the first credential found in the `Authorization` header, the WebSocket subprotocols, `query`, or
+/// the cookie named `cookie`. Pass `None` for a source that this request may not use.
 pub fn find(headers: &HeaderMap, query: Option<&str>, cookie: Option<&str>) -> Option<String> {
-    // Another scheme is meant for a proxy on the way.
+    // Ignore other schemes, which are meant for a proxy.
     let bearer = items(headers, header::AUTHORIZATION, b',').find_map(|value| {
         let (scheme, token) = value.split_at_checked("Bearer ".len())?;
         scheme
@@ -28,7 +28,7 @@ pub fn find(headers: &HeaderMap, query: Option<&str>, cookie: Option<&str>) -> O
         let name = cookie?.as_bytes();
         let mut cookies = items(headers, header::COOKIE, b';');
         let value = cookies.find_map(|cookie| cookie.strip_prefix(name)?.strip_prefix(b"="))?;
-        // An emptied cookie is how a site signs its user out.
+        // Sites sign a user out by setting the cookie to an empty value.
         Some(text(value).trim_matches('"').to_owned()).filter(|token| !token.is_empty())
     };
     bearer
@@ -45,7 +45,7 @@ fn items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<
         .map(<[u8]>::trim_ascii)
 }
 
-/// What is replaced makes no token good.
+/// Decodes lossily. This is safe because a replacement character never makes a token valid.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,10 +1,10 @@
-//! Who is asking, what they may do, and how fast (docs/security.md).
+//! Authentication, authorization and rate limits (docs/security.md).
 //!
 //! ```text
-//! credential ──▶ token, or API key ──▶ Caller ──▶ rights, rates ──▶ a handler
-//!                                        ╰──▶ Permit, for what stays open ◀── changes in the directory
+//! credential ──▶ token or API key ──▶ Caller ──▶ rights, rate limits ──▶ handler
+//!                                       ╰──▶ Permit (sockets, event streams) ◀── directory changes
 //! ```
-//! A node decides by itself, from its configuration and its copy of the directory.
+//! Each node decides locally, using its configuration and its replica of the directory.
 
 pub mod audit;
 mod caller;
@@ -42,29 +42,30 @@ use rights::Scope;
 use token::TokenError;
 use token::keyring::Keyring;
 
-/// What tells an API key from a token.
+/// The prefix that distinguishes an API key from a token.
 pub const API_KEY_PREFIX: &str = "acc_";
 
-/// What all decisions of a node share.
+/// A node's shared access control state.
 pub struct Access {
     pub config: AccessConfig,
     pub keyring: Keyring,
     pub audit: Audit,
     rates: Option<Rates>,
     changes: Changes,
-    /// Since the node's start, its directory has been as far as the leader's.
+    /// Whether the local directory has caught up with its leader at least once since startup.
     has_caught_up: AtomicBool,
-    /// For the directory and the time.
+    /// Provides the directory and the cluster time.
     node: Node,
 }
 
-/// What [`Access`] needs of files. They are read before the store is opened, so that a mistake fails early.
+/// The files that [`Access`] needs. The node opens them before the store, so that a configuration error fails
+/// early.
 pub struct AccessFiles {
     keyring: Keyring,
     audit: Audit,
 }
 
-/// Why a caller does not get through.
+/// The reason for denying a request.
 #[derive(Debug)]
 pub enum Refusal {
     NoToken(Right),
@@ -73,11 +74,11 @@ pub enum Refusal {
     Lacks(Right, Scope),
     Banned,
     Origin,
-    /// The kind of party, what it did, and how often it may in a second.
+    /// A rate limit was exceeded. Holds "user" or "address", the action, and the limit per second.
     TooFast(&'static str, Act, u32),
-    /// The kind of party, and how many connections it may have.
+    /// A connection limit was reached. Holds "user" or "address", and the limit.
     TooMany(&'static str, u32),
-    /// The directory could not be asked.
+    /// The directory could not be read.
     Undecided(ReadError),
 }
 
@@ -94,7 +95,7 @@ impl From<ReadError> for Refusal {
 }
 
 impl AccessFiles {
-    /// Reads the keys and opens the audit log.
+    /// Loads the token verification keys and opens the audit log.
     pub fn open(config: &AccessConfig) -> Result<AccessFiles, ConfigError> {
         if config
             .jwks
@@ -102,7 +103,7 @@ impl AccessFiles {
             .is_some_and(|url| !url.tls && !url.is_loopback())
         {
             tracing::warn!(
-                "auth.jwks_url is not https: an attacker who can change its answers can be any user"
+                "auth.jwks_url is not https: an attacker who can modify its responses can impersonate any user"
             );
         }
         let audit = Audit::start(config.audit_file.as_deref(), config.has_credentials());
@@ -127,7 +128,7 @@ impl Access {
         }
     }
 
-    /// Keeps keys and permits up to date, until it is dropped.
+    /// Refreshes the verification keys and forwards rule changes to permits, until the future is dropped.
     pub async fn run(&self) {
         if self.config.has_credentials() {
             tokio::join!(
@@ -138,7 +139,8 @@ impl Access {
         }
     }
 
-    /// Counts a connection that was accepted, unless it is one too many. A proxy has those of many clients.
+    /// Applies the per-address limits to a new connection. Trusted proxies are exempt, because they carry
+    /// many clients.
     pub fn accept(&self, peer: IpAddr, has_tls: bool) -> Result<Option<Counted>, u32> {
         let is_proxy = self
             .config
@@ -155,7 +157,7 @@ impl Access {
     }
 }
 
-/// Sets `has_caught_up` once this node's copy of the directory has been current.
+/// Sets `has_caught_up` after the first successful linearizable read of the directory.
 async fn catch_up_with_rules(node: &Node, has_caught_up: &AtomicBool) {
     while node
         .servers(Consistency::Linearizable, None, 1)

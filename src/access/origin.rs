@@ -1,4 +1,4 @@
-//! Which pages may have a browser ask. Pure.
+//! Checks of the `Origin` header, which decide which web pages may send requests.
 
 use std::net::IpAddr;
 
@@ -9,14 +9,15 @@ use serde::Serialize;
 use crate::config::origins::Origins;
 use crate::config::origins::normal;
 
-/// What the header `Origin` says of a request.
+/// The trust level of a request's `Origin` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// No browser, or one that only follows a link or reads from the page's own host.
+    /// No header: the client is not a browser, or the request is a navigation or a same-origin read.
     Absent,
-    /// The node's own host, or one that is listed: the browser's cookie counts.
+    /// The node's own host or a listed origin. Cookies are accepted.
     Trusted,
-    /// Allowed without its cookie: by `*`, or as the page of another node.
+    /// An origin that matches `*` or belongs to another node. The request is allowed, but cookies are
+    /// ignored.
     Any,
     Foreign,
 }
@@ -37,7 +38,7 @@ impl Origins {
     }
 }
 
-/// The origins at which the nodes serve the page. A page of one node may use all of them.
+/// The origins at which the nodes serve the web page. A page loaded from one node may connect to all nodes.
 #[derive(Debug)]
 pub struct Siblings {
     scheme: &'static str,
@@ -47,12 +48,12 @@ pub struct Siblings {
 #[derive(Debug, Serialize)]
 pub struct Sibling {
     pub id: u64,
-    /// The first one is the one to connect to.
+    /// The node's origins. Clients connect to the first.
     pub origins: Vec<String>,
 }
 
 impl Siblings {
-    /// Of each node's id and `api` address.
+    /// Builds the origins from each node's id and `api` address.
     pub fn new<'a>(scheme: &'static str, nodes: impl Iterator<Item = (u64, &'a str)>) -> Siblings {
         let nodes = nodes.map(|(id, api)| Sibling {
             id,
@@ -64,8 +65,8 @@ impl Siblings {
         }
     }
 
-    /// All nodes for a request to a node's own address, and none for one to another name: the addresses behind a
-    /// proxy are not for its clients to know.
+    /// Returns all nodes if the request's `Host` is a node's own address, and none otherwise. This hides the
+    /// internal addresses from the clients of a proxy.
     pub fn known_to(&self, headers: &HeaderMap) -> &[Sibling] {
         let own = host(headers).and_then(|host| normal(&format!("{}://{host}", self.scheme)));
         match own.is_some_and(|own| self.include(own.as_bytes())) {
@@ -85,7 +86,7 @@ impl Siblings {
     }
 }
 
-/// Whether the page is of the host that it asks. One that came in the clear is not, if the node `has_tls`.
+/// Whether `Origin` matches `Host`. An `http` origin never matches if the node uses TLS.
 pub fn is_same(headers: &HeaderMap, has_tls: bool) -> bool {
     let page = headers.get(header::ORIGIN).and_then(|origin| {
         let origin = origin.as_bytes();
@@ -96,7 +97,7 @@ pub fn is_same(headers: &HeaderMap, has_tls: bool) -> bool {
         .is_some_and(|(page, node)| page.eq_ignore_ascii_case(node.as_bytes()))
 }
 
-/// Whether the client has addressed its own machine, as it does through a port-forward.
+/// Whether `Host` is a loopback address or `localhost`, as it is with port forwarding.
 pub fn is_for_loopback(headers: &HeaderMap) -> bool {
     let address = host(headers).unwrap_or_default();
     let name = address.rsplit_once(':').map_or(address, |(name, _)| name);

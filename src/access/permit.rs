@@ -1,4 +1,5 @@
-//! The right of a socket or an event stream to stay open: it ends with its token, and with its user's rights.
+//! Authorization of long-lived connections. A socket or event stream closes when its token expires or its
+//! user loses the required right.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -18,23 +19,24 @@ use super::rights::Scope;
 use super::token::TokenError;
 use crate::config::rights::Right;
 
-/// So long before its token ends a client is told, and so long after it is cut off.
+/// A client is warned `WARNING_MS` before its token expires, and disconnected `GRACE_MS` after.
 const WARNING_MS: u64 = 60_000;
 const GRACE_MS: u64 = 25_000;
-/// The cluster's time is asked again after this, since it may jump.
+/// The maximum interval between reviews, which is needed because the cluster time can jump.
 const REVIEW_MS_MAX: u64 = 600_000;
 
-/// See the module.
+/// The authorization of an open socket or event stream.
 pub struct Permit {
     caller: Caller,
-    /// Under which name it writes, if it can.
+    /// The username that the connection posts under, if any.
     name: Option<Username>,
     scope: Scope,
-    /// What it cannot be open without. `None` for a socket of many channels, each of which is checked by itself.
+    /// The right that the connection needs to stay open. `None` for a multiplexed socket, whose channels are
+    /// checked separately.
     needs: Option<Right>,
     may_write: bool,
     is_warned: bool,
-    /// None where nothing can change.
+    /// Completes when the next review is due. `None` if the rights cannot change.
     alarm: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
     counted: Vec<Counted>,
 }
@@ -53,7 +55,7 @@ impl Permit {
         Ok(permit)
     }
 
-    /// Goes on with another token; one that is refused changes nothing. Answers with its end.
+    /// Switches to a new token and returns its expiry time. A rejected token leaves the permit unchanged.
     pub async fn renew(&mut self, access: &Access, token: &str) -> Result<Option<u64>, Refusal> {
         let mut caller = Caller::anonymous(access, self.caller.address);
         caller.authenticate(access, Some(token)).await?;
@@ -64,13 +66,14 @@ impl Permit {
             true => next.counted = std::mem::take(&mut self.counted),
             false => next.counted = next.caller.open_stream(access)?,
         }
-        // A client that answers each warning with the same token would be warned without end.
+        // Warn again only if the expiry moved later. Otherwise a client that resends the same token would
+        // loop forever.
         next.is_warned = self.is_warned && next.caller.until_ms <= self.caller.until_ms;
         *self = next;
         Ok(self.caller.until_ms)
     }
 
-    /// Resolves when it is time for [`Permit::review`]. May be dropped and called again at will.
+    /// Waits until [`Permit::review`] is due. Cancel safe.
     pub async fn due(&mut self) {
         match &mut self.alarm {
             Some(alarm) => alarm.await,
@@ -79,7 +82,8 @@ impl Permit {
         self.alarm = None;
     }
 
-    /// Whether it still holds. `Some` once, when the token has no more than a minute left: the milliseconds.
+    /// Checks that the permit is still valid. Returns the token's remaining milliseconds once, when at most a
+    /// minute is left.
     pub fn review(&mut self, access: &Access) -> Result<Option<u64>, Refusal> {
         let now_ms = access.node.now_ms();
         let left_ms = self
@@ -100,13 +104,14 @@ impl Permit {
         self.scope
     }
 
-    /// In all of its scope, as of the last review.
+    /// Whether the caller could write in the whole scope at the last review.
     pub fn may_write(&self) -> bool {
         self.may_write
     }
 
-    /// Judges channels inside its scope by the rules of this moment, which are read once: refuses one that may not
-    /// be read, and answers whether it may be written to.
+    /// Reads the current rules once and returns a function that checks a channel against them. The function
+    /// fails if the caller may not read the channel, and otherwise returns whether the caller may write to
+    /// it.
     pub fn channel_judge(&self, access: &Access) -> impl Fn(Scope) -> Result<bool, Refusal> {
         let rules = self.caller.rules(access);
         move |channel| {
@@ -119,12 +124,13 @@ impl Permit {
         }
     }
 
-    /// Whether others may be shown the name: a reader without a token can have chosen any.
+    /// Whether the username may be shown to other users. An anonymous read-only client could have chosen any
+    /// name.
     pub fn is_visible(&self) -> bool {
         self.caller.name().is_some() || self.caller.is_open
     }
 
-    /// Writes a refusal into the audit log.
+    /// Records a denial in the audit log.
     pub fn audit(&self, access: &Access, what: &str, scope: Scope, status: u16, reason: &str) {
         let action = match scope {
             Scope::Channel(server, channel) => {
@@ -173,7 +179,7 @@ impl Permit {
         if now_ms >= end_ms {
             return Err(TokenError::Expired.into());
         }
-        // Before the rules are read, so that no change falls between.
+        // Subscribe before reading the rules, so that no change is missed.
         if access.config.has_credentials() {
             let next_ms = if self.is_warned {
                 end_ms

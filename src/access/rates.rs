@@ -1,4 +1,4 @@
-//! How fast, and how much at once, one user and one address may ask of this node. Time is an argument.
+//! Rate limits and connection limits per user and per address. Callers pass in the current time.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,30 +13,31 @@ use tokio::time::Instant;
 
 use crate::config::access::RatesSection;
 
-/// What is allowed in so many seconds may come at once.
+/// The burst size, in seconds of the configured rate.
 const BURST_SECONDS: u32 = 3;
-/// Buckets of one limit in one generation, a megabyte or two. A bucket is forgotten, and so full again, only after
-/// as many others were used since its last use.
+/// The maximum number of buckets per action in one generation, which takes 1 to 2 MB. Eviction resets a
+/// bucket to full, and happens only after this many other buckets were used since its last use.
 const GENERATION_MAX: usize = 14_000;
-/// Joins that are allowed for each new connection: by default a user may fill one socket at once.
+/// The join rate limit, as a multiple of the connection rate limit. With the defaults, a user can fill one
+/// multiplexed socket in a single burst.
 const JOINS_PER_CONNECTION: u32 = 20;
 
-/// What is counted.
+/// A rate-limited action.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
     Message,
-    /// As often as messages, beside them: each goes to all nodes.
+    /// A typing event, which is sent to all nodes. Uses the message rate, but a separate bucket.
     Typing,
     Request,
-    /// A socket or an event stream is opened.
+    /// Opening a socket or an event stream.
     Connection,
-    /// Of TLS. It comes before any request, and costs more than most.
+    /// A TLS handshake, which precedes any request and costs more than most requests.
     Handshake,
-    /// A socket of many channels asks for one.
+    /// Joining a channel on a multiplexed socket.
     Join,
 }
 
-/// For whom.
+/// The user or address that a limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Party {
     User(Username),
@@ -51,7 +52,8 @@ impl Party {
         }
     }
 
-    /// A machine on IPv6 has a whole /64 to choose from.
+    /// Returns the key for an address. IPv6 addresses are truncated to /64, because one host can use that
+    /// whole network.
     pub fn at(address: IpAddr) -> Party {
         Party::Address(match address {
             IpAddr::V4(_) => address,
@@ -60,18 +62,18 @@ impl Party {
     }
 }
 
-/// See the module.
+/// A node's rate limiters and connection counts.
 pub struct Rates {
     limits: RatesSection,
-    /// By [`Act`].
+    /// Token buckets, indexed by [`Act`].
     buckets: [Mutex<Buckets>; 6],
-    /// Sockets and event streams.
+    /// Open sockets and event streams.
     streams: Counts,
-    /// Connections that are no sockets: of an address those that are open, of a user those with a request.
+    /// Plain HTTP usage: open connections per address, and in-flight requests per user.
     connections: Counts,
 }
 
-/// Has an entry only for what is open, so the bounds on connections bound it.
+/// Connection counts. An entry is removed at zero, so the node's connection limits bound the map's size.
 type Counts = Arc<Mutex<HashMap<Party, u32>>>;
 
 #[derive(Default)]
@@ -80,7 +82,7 @@ struct Buckets {
     old: HashMap<Party, Bucket>,
 }
 
-/// One of what a party has open, until it is dropped.
+/// A guard that counts as one open connection until it is dropped.
 pub struct Counted(Counts, Party);
 
 impl Rates {
@@ -93,7 +95,8 @@ impl Rates {
         }
     }
 
-    /// Counts an act, unless it is one too many: the error is the rate a second.
+    /// Takes a token from the bucket for `act`. If the bucket is empty, returns the per-second limit as the
+    /// error.
     pub fn take(&self, act: Act, party: Party, now: Instant) -> Result<(), u32> {
         let limits = &self.limits;
         let rate = match (&party, act) {
@@ -102,7 +105,8 @@ impl Rates {
             (Party::User(_), Act::Connection) => limits.user_connections_per_second,
             (Party::Address(_), Act::Message | Act::Typing) => limits.address_messages_per_second,
             (Party::Address(_), Act::Request) => limits.address_requests_per_second,
-            // More than requests, so that a client which is a little too fast is told so.
+            // Allow more handshakes than requests, so that a client slightly over the limit gets a 429, not
+            // a closed connection.
             (Party::Address(_), Act::Handshake) => {
                 limits.address_requests_per_second.saturating_mul(2)
             }
@@ -128,19 +132,19 @@ impl Rates {
         bucket.allows(now).then_some(()).ok_or(rate)
     }
 
-    /// Takes back what [`Rates::take`] has just counted.
+    /// Gives back the token that [`Rates::take`] has just taken.
     pub fn refund(&self, act: Act, party: &Party) {
         if let Some(bucket) = lock(&self.buckets[act as usize]).young.get_mut(party) {
             bucket.tokens += 1.0;
         }
     }
 
-    /// Counts a socket or an event stream, unless it is one too many: the error is the bound.
+    /// Counts a socket or an event stream. If the limit is reached, returns it as the error.
     pub fn open_stream(&self, party: Party) -> Result<Counted, u32> {
         self.open(&self.streams, party)
     }
 
-    /// The same for a connection that is no socket.
+    /// Counts a plain HTTP connection or request. If the limit is reached, returns it as the error.
     pub fn open_connection(&self, party: Party) -> Result<Counted, u32> {
         self.open(&self.connections, party)
     }
@@ -171,7 +175,7 @@ impl Drop for Counted {
     }
 }
 
-/// A token bucket: it fills with time.
+/// A token bucket rate limiter.
 #[derive(Debug)]
 pub struct Bucket {
     per_second: u32,

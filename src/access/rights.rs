@@ -1,7 +1,8 @@
-//! Who may do what, and where. Pure.
+//! Computes a caller's effective rights in a scope.
 //!
-//! Rights add up: those of the configuration, of a token or key, and of the directory. A ban takes all of them in
-//! its scope, unless the user manages a wider one: the manager of a server can always lift a ban from its channel.
+//! Rights are the union of those from the configuration, the token or API key, and the directory. A ban
+//! removes all rights in its scope, unless the user manages a wider scope. So a server's manager can always
+//! lift a ban in one of its channels.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use crate::config::rights::Rights;
 /// The id of a server or a channel.
 pub type Id = [u8; 16];
 
-/// Rights in a place; an id that is left out stands for all.
+/// Rights in a scope. An id of `None` matches every server or channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub server: Option<Id>,
@@ -39,7 +40,7 @@ impl Grant {
     }
 }
 
-/// What a caller may do in a scope; `None` if the caller is banned there.
+/// Returns the caller's effective rights in `scope`, or `None` if the caller is banned there.
 pub fn held(grants: &[Grant], rules: &[Rule], scope: Scope) -> Option<Rights> {
     let wider = match scope {
         Scope::All => Rights::default(),
@@ -56,8 +57,8 @@ pub fn held(grants: &[Grant], rules: &[Rule], scope: Scope) -> Option<Rights> {
     Some(here.fold(wider, |rights, grant| rights | grant.rights))
 }
 
-/// The servers, or the channels of a `server`, in which something was granted for reading by its id. For the lists
-/// of a caller who may not read them all.
+/// Returns the servers, or the channels of `server`, that a read grant names explicitly. Used to filter lists
+/// for a caller that may not read everything.
 pub fn readable(grants: &[Grant], rules: &[Rule], server: Option<Id>) -> BTreeSet<Id> {
     let banned: BTreeSet<_> = rules
         .iter()

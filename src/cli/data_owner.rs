@@ -1,4 +1,5 @@
-//! Makes a repair command act as the owner of the data directory, so that the service can use what it writes.
+//! Runs a repair command as the owner of the data directory, so that the service can use the files that it
+//! writes.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,7 +13,7 @@ use rustix::thread::set_thread_groups;
 use rustix::thread::set_thread_res_gid;
 use rustix::thread::set_thread_res_uid;
 
-/// Why the command cannot act as the owner. Nothing was changed.
+/// The command cannot run as the owner. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum OwnerError {
     #[error("{} belongs to user {uid}: run this command as that user, or as root", dir.display())]
@@ -25,14 +26,14 @@ pub enum OwnerError {
     },
 }
 
-/// Under root, switches for good to the user and group that own the store. Without a store these are the owners of
-/// `dir`, or of its nearest parent that exists.
+/// If running as root, permanently switches to the user and group that own the store. If there is no store,
+/// uses the owner of `dir` or of its nearest existing ancestor.
 ///
-/// The switch applies to the calling thread and to the threads that it starts afterwards. Read keys and certificates
-/// before, and start runtimes after.
+/// The switch applies to the calling thread and to threads that it spawns later. Read keys and certificates
+/// before this call, and start runtimes after it.
 ///
 /// # Errors
-/// If the store is another user's and this process cannot become that user.
+/// Fails if another user owns the store and this process cannot switch to that user.
 pub fn assume(dir: &Path) -> Result<(), OwnerError> {
     let database = dir.join("db");
     let Some((path, owner)) = database

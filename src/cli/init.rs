@@ -1,4 +1,4 @@
-//! `accord init`: a first `cluster.toml`, and what those are told who have none.
+//! `accord init`: writes an example `cluster.toml`. Also provides the hint for a missing configuration file.
 
 use std::fs::File;
 use std::io;
@@ -9,12 +9,12 @@ use std::path::PathBuf;
 use crate::config::error::ConfigError;
 use crate::config::path;
 
-/// The one that the repository explains each key in.
+/// The repository's example configuration, which documents every key.
 const CLUSTER_TOML: &str = include_str!("../../cluster.toml");
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// The file to write; one that exists is never replaced
+    /// File to create; an existing file is never overwritten
     #[arg(
         long,
         env = "ACCORD_CONFIG",
@@ -25,41 +25,50 @@ pub struct Options {
     config: PathBuf,
 }
 
-/// Writes the file and says what to do with it.
+/// Writes the file and prints the next steps.
 ///
 /// # Errors
-/// A sentence, if the file exists or cannot be written.
-#[expect(clippy::print_stdout, reason = "what was done is the command's output")]
+/// Returns a message for the user if the file exists or cannot be written.
+#[expect(clippy::print_stdout, reason = "this is the command's output")]
 pub fn run(options: &Options) -> Result<(), String> {
     let path = &options.config;
     write_new(path, CLUSTER_TOML).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            format!("{} exists, and stays as it is", path.display())
+            format!(
+                "{path} exists and was not changed. To use it, run `accord serve --config {path} --node ID`. \
+                 To write the example to another file, run `accord init --config FILE`",
+                path = path.display()
+            )
         }
         _ => format!("cannot write {}: {error}", path.display()),
     })?;
     println!(
-        "{path} describes three nodes on this machine, and explains each key. Start each of them:\n  \
-         accord serve --config {path} --node 1",
+        "Wrote {path}. It explains every setting and describes three nodes on this machine.\n\
+         Start each node in its own terminal:\n  \
+         accord serve --config {path} --node 1\n  \
+         accord serve --config {path} --node 2\n  \
+         accord serve --config {path} --node 3\n\n\
+         The file uses loopback addresses, so it works on one machine only. For several machines, change\n\
+         each node's api and peer addresses and the [auth] section: see \"Deploy on three machines\" in the README.",
         path = path.display()
     );
     Ok(())
 }
 
-/// As a whole or not at all, and never in the place of another file.
+/// Creates a file, and removes it again if the write fails. Never overwrites an existing file.
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     file.write_all(text.as_bytes())
         .inspect_err(|_| _ = std::fs::remove_file(path))
 }
 
-/// The error of a node that has no configuration to start with, and what to do about it.
+/// Formats a configuration error. If the file is missing, adds a hint on how to get started.
 pub fn explain(error: ConfigError) -> String {
     match &error {
         ConfigError::Read { source, .. } if source.kind() == io::ErrorKind::NotFound => format!(
             "{error}\n\n  \
-             accord dev     starts a cluster on this machine, which needs no such file\n  \
-             accord init    writes one that explains each key"
+             accord dev     starts a local cluster and needs no configuration file\n  \
+             accord init    writes an example configuration that explains every setting"
         ),
         _ => error.to_string(),
     }

@@ -35,47 +35,50 @@ struct Cli {
 enum Command {
     /// Run one node of a cluster.
     ///
-    /// The node takes part in the cluster that the configuration describes. The first start of a
-    /// new cluster needs nothing else; a node that has data goes on from there. SIGTERM and SIGINT
-    /// stop it gracefully within five seconds.
+    /// The node joins the cluster described in the configuration file. A new cluster needs no separate
+    /// bootstrap step, and a node with existing data resumes from it. SIGTERM or SIGINT stops the node
+    /// gracefully within five seconds.
     Serve(Box<serve::Options>),
-    /// Prepare a node whose data is damaged or lost to come back, with nothing but its id.
+    /// Prepare a node with damaged or lost data to rejoin the cluster.
     ///
-    /// Sets the node's store aside and makes an empty one that the other nodes accept in its place. Other
-    /// files in the data directory stay. `accord serve` then copies everything from the other nodes, which
-    /// must all be running; until that is done the node does not vote, and it is not ready. The node itself
-    /// must be stopped, on every machine that it may have run on.
+    /// Moves the node's store aside and creates an empty one that the other nodes accept as its replacement.
+    /// Other files in the data directory are kept. The next `accord serve` copies all data from the other
+    /// nodes, which must all be running. Until the copy is complete, the node does not vote and is not ready.
+    ///
+    /// Stop the node first, on every machine where it may be running.
     Rejoin(Box<rejoin::Options>),
-    /// Recover from the loss of a majority: of all nodes, or with --channels of some channels' replicas.
+    /// Recover from quorum loss, of the whole cluster or (with --channels) of individual channels.
     ///
-    /// Shows a plan and asks. Without --channels, this node's copy becomes the only one that counts, and the
-    /// other nodes get their data from it after `accord rejoin`; the command refuses while the cluster
-    /// serves. Messages that only the lost disks held are lost. This node must be stopped.
+    /// Shows a plan and asks for confirmation. Without --channels, this node's data becomes the authoritative
+    /// copy, and the other nodes copy it after `accord rejoin`. In that mode the command refuses to run while
+    /// the cluster is serving.
+    ///
+    /// Messages that were stored only on the lost disks are lost. Stop this node first.
     Recover(Box<recover::Options>),
-    /// Run a local cluster: one process per node, under a supervisor.
+    /// Run a local cluster, with one process per node.
     ///
-    /// Data and the generated configuration stay in the data directory over restarts. On a terminal
-    /// the keys 1, 2, 3 … kill a node (SIGKILL) or start it again, s shows the state, q quits.
+    /// The data directory keeps the data and the generated configuration between runs. In a terminal, press a
+    /// node's number to kill it (SIGKILL) or restart it, s to show the status, and q to quit.
     Dev(dev::Options),
     #[command(flatten)]
     Client(client::Command),
-    /// Measure a cluster from outside: throughput, latency, what a message costs.
+    /// Benchmark a cluster: throughput, latency and cost per message.
     ///
-    /// Opens plain WebSockets on all nodes, sends, and checks on each socket that nothing is missing,
-    /// repeated or out of order; ends with status 1 if anything is. Prints the median and the range of
-    /// all rounds. Without --urls it starts three nodes of its own, and removes their data at the end.
+    /// Sends messages over plain WebSockets on all nodes. Exits with status 1 if any socket sees a missing,
+    /// duplicate or reordered message. Prints the median and range of all rounds. Without --urls, starts a
+    /// temporary three-node cluster and deletes its data afterwards.
     Bench(Box<bench::Options>),
-    /// Write a first cluster.toml, which explains each key.
+    /// Write an example cluster.toml for three nodes on this machine, with every setting explained.
     Init(init::Options),
-    /// Sign a token with the cluster's shared secret, which is made if its file is missing.
+    /// Sign a token with the cluster's shared secret, creating the secret file if it is missing.
     Token(credentials::token::Options),
-    /// API keys, for backends.
+    /// Create API keys for backends.
     #[command(subcommand)]
     Key(credentials::key::Command),
-    /// Certificates, for TLS between nodes and towards clients.
+    /// Create TLS certificates for client and peer connections.
     #[command(subcommand)]
     Cert(credentials::cert::Command),
-    /// Print what makes a shell complete accord's commands and flags.
+    /// Print a shell completion script.
     ///
     /// For bash: accord completions bash > ~/.local/share/bash-completion/completions/accord
     Completions { shell: clap_complete::Shell },
@@ -107,8 +110,8 @@ pub fn run() -> ExitCode {
     code
 }
 
-/// Who has no configuration yet cannot say which node of it to start, so `accord serve` without
-/// `--node` goes on to the error that matters first.
+/// Parses the arguments. If `accord serve` has neither `--node` nor a configuration file, parsing succeeds,
+/// so that the user first sees the error about the missing file.
 fn parse() -> Cli {
     let parse = |more: Option<&str>| {
         let arguments = std::env::args_os().chain(more.map(Into::into));
@@ -121,7 +124,8 @@ fn parse() -> Cli {
     })
 }
 
-/// An empty variable counts as one that is not set: `docker compose` and the like pass on what is not set so.
+/// Makes clap treat empty environment variables as unset. Tools such as `docker compose` pass unset variables
+/// as empty.
 fn command(of: clap::Command) -> clap::Command {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let unless_empty = |arg: clap::Arg| match arg.get_env().is_some_and(is_empty) {
@@ -132,7 +136,7 @@ fn command(of: clap::Command) -> clap::Command {
 }
 
 fn complete(shell: clap_complete::Shell) -> Result<(), Box<dyn std::error::Error>> {
-    // Not written directly: the generator panics if nobody reads to the end.
+    // Buffer the script, because the generator panics on a broken pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "accord", &mut script);
     Ok(std::io::stdout().write_all(&script)?)
@@ -152,7 +156,7 @@ fn run_bench(options: bench::Options) -> Result<(), Box<dyn std::error::Error>> 
         .enable_all()
         .build()?;
     let result = runtime.block_on(bench::run(options));
-    // A load that was interrupted still runs in its threads.
+    // After an interrupt, the load generator's threads may still be running.
     runtime.shutdown_background();
     Ok(result?)
 }

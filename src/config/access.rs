@@ -20,13 +20,13 @@ use super::proxies::Proxies;
 use super::rights::Right;
 use super::rights::Rights;
 
-/// All four, checked.
+/// The validated access settings from all four sections.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AccessConfig {
-    /// Without it nobody is asked who they are.
+    /// `None` disables authentication.
     pub auth: Option<Auth>,
     pub jwks: Option<Endpoint>,
-    /// Without them `Origin` is not looked at.
+    /// `None` disables `Origin` checks.
     pub origins: Option<Origins>,
     pub api_keys: Vec<ApiKey>,
     pub rates: Option<RatesSection>,
@@ -39,7 +39,7 @@ pub struct AccessConfig {
 pub struct Auth {
     pub anonymous: Level,
     pub anonymous_from: Source,
-    /// What every user with a valid token may do everywhere.
+    /// The cluster-wide rights of every user with a valid token.
     pub authenticated: Level,
     pub issuer: Option<String>,
     pub audience: Option<String>,
@@ -62,7 +62,7 @@ pub enum Level {
     Write,
 }
 
-/// From where `anonymous` counts.
+/// The client addresses that `anonymous` applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
@@ -85,7 +85,7 @@ pub struct ApiKey {
     pub rights: Rights,
 }
 
-/// All of one node; 0 is no limit.
+/// The `[rates]` section. Limits apply per node, and 0 means unlimited.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RatesSection {
@@ -130,7 +130,7 @@ impl Default for Auth {
 }
 
 impl Default for RatesSection {
-    /// A user is a person with some tabs of thirty channels; an address is an office of them.
+    /// Sized for one person with a few tabs of 30 channels each, and for an office behind one address.
     fn default() -> RatesSection {
         RatesSection {
             enabled: true,
@@ -179,19 +179,19 @@ impl AccessConfig {
             audit_file: audit.file,
         };
         let is_open = config.is_open();
-        let usual = || (!is_open).then(RatesSection::default);
-        config.rates = rates.or_else(usual).filter(|rates| rates.enabled);
+        let default_rates = || (!is_open).then(RatesSection::default);
+        config.rates = rates.or_else(default_rates).filter(|rates| rates.enabled);
         let Some(auth) = &config.auth else {
             return match config.api_keys.is_empty() {
                 true => Ok(config),
                 false => Err(invalid(
                     "api_key",
-                    "needs an [auth] section: without one anybody may do anything",
+                    "needs an [auth] section: without one, all clients have full access",
                 )),
             };
         };
         if auth.anonymous == Level::None && !config.has_credentials() {
-            let reason = "lets nobody in: give jwks_url, public_key_file, hmac_secret_file or an [[api_key]], or set anonymous";
+            let reason = "rejects all clients: add jwks_url, public_key_file, hmac_secret_file or an [[api_key]], or set anonymous";
             return Err(invalid("auth", reason));
         }
         let jwks = auth.jwks_url.as_deref().map(Endpoint::parse).transpose();
@@ -204,8 +204,8 @@ impl AccessConfig {
         Ok(config)
     }
 
-    /// Whether anybody who can connect may write, and nobody is expected to show more: strangers are not meant to
-    /// get here.
+    /// Whether the cluster is meant for a trusted network: anonymous clients may write, and no remote client
+    /// is expected to authenticate.
     pub fn is_open(&self) -> bool {
         self.auth.as_ref().is_none_or(|auth| {
             auth.anonymous == Level::Write
@@ -213,7 +213,7 @@ impl AccessConfig {
         })
     }
 
-    /// Whether there can be a valid token or key.
+    /// Whether any token or API key can be valid.
     pub fn has_credentials(&self) -> bool {
         !self.api_keys.is_empty()
             || self
@@ -222,25 +222,25 @@ impl AccessConfig {
                 .is_some_and(|auth| !auth.algorithms.is_empty())
     }
 
-    /// What the operator of a node that listens beyond loopback should know.
+    /// Returns a security warning for a node that listens on a non-loopback address, if one applies.
     pub fn exposure(&self, has_tls: bool) -> Option<&'static str> {
         let auth = self.auth.as_ref();
         match (
             auth.map(|auth| (auth.anonymous, auth.anonymous_from)),
             self.has_credentials(),
         ) {
-            (None, _) => Some(
-                "there is no [auth] section: anybody who can connect may read and write, under any name",
-            ),
+            (None, _) => {
+                Some("there is no [auth] section: any client can read and write under any name")
+            }
             (Some((Level::Write, Source::Anywhere)), _) => {
-                Some("auth.anonymous lets anybody who can connect read and write, under any name")
+                Some("auth.anonymous lets any client read and write under any name")
             }
             (Some((_, Source::Loopback)), false) => Some(
-                "clients of other machines are refused: auth.anonymous_from is \"loopback\", and there are no tokens",
+                "remote clients are rejected: auth.anonymous_from is \"loopback\", and no tokens or API keys are configured",
             ),
-            (_, true) if !has_tls => {
-                Some("there is no [tls] section: tokens come in the clear, unless a proxy encrypts")
-            }
+            (_, true) if !has_tls => Some(
+                "there is no [tls] section: tokens are sent unencrypted, unless a proxy terminates TLS",
+            ),
             _ => None,
         }
     }
@@ -251,7 +251,7 @@ impl Auth {
         within("auth.leeway_ms", self.leeway_ms, 0..=300_000)?;
         if self.jwks_url.is_some() && self.audience.is_none() {
             let reason =
-                "is needed with jwks_url: the provider signs the tokens of other applications too";
+                "is needed with jwks_url: the provider also signs tokens for other applications";
             return Err(invalid("auth.audience", reason));
         }
         let has_public = self.jwks_url.is_some() || self.public_key_file.is_some();
@@ -279,7 +279,8 @@ impl Auth {
 impl RatesSection {
     fn proxies(&self) -> Result<Option<Proxies>, ConfigError> {
         if self.address_header.is_some() == self.trusted_proxies.is_empty() {
-            let reason = "and rates.trusted_proxies go together: anybody can send a header";
+            let reason =
+                "and rates.trusted_proxies must be set together: any client can forge the header";
             return Err(invalid("rates.address_header", reason));
         }
         let Some(header) = &self.address_header else {
@@ -317,7 +318,7 @@ fn check_keys(sections: Vec<ApiKeySection>) -> Result<Vec<ApiKey>, ConfigError> 
             return Err(invalid(&key, reason));
         };
         if keys.iter().any(|known| known.sha256 == sha256) {
-            return Err(invalid(&key, "sha256 is that of another key"));
+            return Err(invalid(&key, "sha256 duplicates that of another key"));
         }
         keys.push(ApiKey {
             name,
@@ -360,7 +361,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (sections, named) in [
-            ("[auth]", "lets nobody in"),
+            ("[auth]", "rejects all clients"),
             ("[auth]\njwks_url = 'https://id.test'", "auth.audience"),
             (
                 "[auth]\njwks_url = 'id.test'\naudience = 'a'",

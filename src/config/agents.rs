@@ -1,12 +1,11 @@
-//! `[[agent]]` of `cluster.toml`, checked: what a node needs to know to call an agent.
+//! Parses and validates the `[[agent]]` sections of `cluster.toml`.
 //!
-//! Errors name the agent and the key. A key that has no meaning for the agent's kind is an error too, since the
-//! operator who wrote it meant something by it.
+//! Errors name the agent and the key. A key that does not apply to the agent's kind is an error, because the
+//! operator expected it to have an effect.
 //!
-//! The nodes of a cluster should be given the same agents, but they do not compare them: a new
-//! model or another key must not need all nodes to stop at once. What a difference does is
-//! bounded: a job names its agent, and a leader that does not know that agent lets the job wait for
-//! its next attempt, as if the agent had not answered (docs/adr/0020).
+//! All nodes should have the same agents, but they do not compare them, so a model or API key can change in a
+//! rolling restart. A mismatch has a limited effect: a leader that does not know a job's agent leaves the job
+//! for its next attempt, as if the agent had not responded (docs/adr/0020).
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -22,19 +21,19 @@ use super::error::invalid;
 use super::error::within;
 use super::secret::SecretSource;
 
-/// What the built-in agent understands; no agent may have such a name.
+/// The commands of the built-in agent. These names are reserved.
 pub const WORDS: [&str; 4] = ["help", "summary", "roll", "cancel"];
-/// Most agents of a node: each has its own metrics.
+/// The maximum number of agents. Each agent has its own metric series.
 const AGENTS_MAX: usize = 32;
-/// Most characters of a name: it is the username of the replies.
+/// The maximum length of an agent's name, which is also the username of its replies.
 pub const NAME_CHARS_MAX: usize = 32;
 const DESCRIPTION_CHARS_MAX: usize = 200;
 const SYSTEM_PROMPT_BYTES_MAX: usize = 64 << 10;
 const MODEL_CHARS_MAX: usize = 200;
-/// Most messages that an agent is given besides the command.
+/// The maximum number of context messages sent to an agent with a command.
 pub const CONTEXT_MESSAGES_MAX: usize = 200;
 
-/// One `[[agent]]` as serde sees it.
+/// An unvalidated `[[agent]]` section.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentSection {
@@ -66,28 +65,28 @@ pub struct AgentSection {
     pub concurrency: Option<usize>,
 }
 
-/// An agent that can be called.
+/// The validated configuration of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentConfig {
-    /// Lower-case letters, digits, hyphens and underscores, a letter first.
+    /// Lower-case letters, digits, hyphens and underscores, starting with a letter.
     pub name: String,
     pub description: String,
     pub kind: AgentKind,
     pub retry: RetryPolicy,
-    /// Attempts of this agent that a node runs at a time.
+    /// The maximum number of concurrent attempts for this agent on one node.
     pub concurrency: usize,
 }
 
-/// How often and how soon.
+/// The attempt limit and exponential backoff of an agent's jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
     pub attempts_max: u32,
-    /// After the first attempt; doubles with each further one.
+    /// The delay after the first attempt. It doubles after each further attempt.
     pub backoff: Duration,
     pub backoff_max: Duration,
 }
 
-/// What answers.
+/// The agent's kind, with the settings specific to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AgentKind {
     Builtin,
@@ -97,16 +96,16 @@ pub enum AgentKind {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenAiConfig {
-    /// Of `chat/completions` itself.
+    /// The full URL, including `chat/completions`.
     pub endpoint: Endpoint,
     pub model: String,
     pub api_key: Option<SecretSource>,
-    /// Holds the key alone; without it that is a bearer's `Authorization`.
+    /// The header that carries the bare API key. `None` sends `Authorization: Bearer`.
     pub api_key_header: Option<HeaderName>,
     pub system_prompt: Option<String>,
-    /// Whether the system prompt is a message of its own.
+    /// Whether the system prompt is sent as a separate message with the `system` role.
     pub system_role: bool,
-    /// Whether to ask for the answer in pieces.
+    /// Whether to request a streamed response.
     pub stream: bool,
     pub reply_tokens_max: Option<u32>,
     pub context: ContextConfig,
@@ -121,31 +120,31 @@ pub struct WebhookConfig {
     pub timeouts: Timeouts,
 }
 
-/// How much of the channel an agent is shown besides the command.
+/// Limits on the channel history sent to an agent with a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContextConfig {
     pub messages_max: usize,
-    /// By estimate, see `question.rs`.
+    /// The limit on the estimated number of model tokens.
     pub tokens_max: usize,
 }
 
-/// How long the parts of an attempt may take.
+/// The timeouts of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// All of it.
+    /// The timeout of the whole attempt.
     pub total: Duration,
-    /// Until there is a connection, TLS included.
+    /// The timeout for connecting, including the TLS handshake.
     pub connect: Duration,
-    /// As long as there is none, from when the job is due: nothing is spent meanwhile.
+    /// The time that a due job waits for an unreachable agent. Waiting uses no attempts.
     pub away: Duration,
-    /// From the request until the first word of the answer.
+    /// The maximum time from the request to the first text of the response.
     pub first_byte: Duration,
-    /// Between two pieces of the answer.
+    /// The maximum time between two chunks of the response.
     pub idle: Duration,
 }
 
 impl AgentKind {
-    /// As `kind` in the file and in the API.
+    /// Returns the value of `kind` in the configuration and the API.
     pub fn name(&self) -> &'static str {
         match self {
             AgentKind::Builtin => "builtin",
@@ -163,10 +162,10 @@ impl AgentKind {
     }
 }
 
-/// Checks all of them, and that they get along.
+/// Validates each section, and checks that names are unique and at most one agent is built in.
 pub fn check_agents(sections: Vec<AgentSection>) -> Result<Vec<AgentConfig>, ConfigError> {
     if sections.len() > AGENTS_MAX {
-        let reason = format!("may appear {AGENTS_MAX} times at most");
+        let reason = format!("may appear at most {AGENTS_MAX} times");
         return Err(invalid("agent", reason));
     }
     let mut agents: Vec<AgentConfig> = Vec::with_capacity(sections.len());
@@ -180,7 +179,7 @@ pub fn check_agents(sections: Vec<AgentSection>) -> Result<Vec<AgentConfig>, Con
         }
         let builtin = |agent: &AgentConfig| agent.kind == AgentKind::Builtin;
         if builtin(&agent) && agents.iter().any(builtin) {
-            return Err(invalid("agent", "may have kind \"builtin\" once only"));
+            return Err(invalid("agent", "may have kind \"builtin\" only once"));
         }
         agents.push(agent);
     }
@@ -234,7 +233,7 @@ fn openai(keys: &Keys<'_>, section: &AgentSection) -> Result<OpenAiConfig, Confi
     keys.text("model", &model, MODEL_CHARS_MAX)?;
     let prompt = section.system_prompt.as_deref().unwrap_or_default();
     if prompt.len() > SYSTEM_PROMPT_BYTES_MAX {
-        let reason = format!("must have {SYSTEM_PROMPT_BYTES_MAX} bytes at most");
+        let reason = format!("must be at most {SYSTEM_PROMPT_BYTES_MAX} bytes");
         return Err(keys.invalid("system_prompt", reason));
     }
     if let Some(tokens) = section.reply_tokens_max {
@@ -266,7 +265,8 @@ fn webhook(keys: &Keys<'_>, section: &AgentSection) -> Result<WebhookConfig, Con
     )?;
     Ok(WebhookConfig {
         endpoint: keys.endpoint("url", section.url.as_deref())?,
-        // Without a signature anybody who finds the URL could speak for this cluster.
+        // The secret is required. Without signatures, anyone who knows the URL could impersonate the
+        // cluster.
         secret: keys.required("secret_env", secret)?,
         context: context(keys, section)?,
         timeouts: timeouts(keys, section, SERVICE_PATIENCE)?,
@@ -282,14 +282,14 @@ fn context(keys: &Keys<'_>, section: &AgentSection) -> Result<ContextConfig, Con
     })
 }
 
-/// How long a whole attempt takes if nothing is said about it, and a pause in the answer.
+/// The default total and idle timeouts of an agent kind.
 struct Patience {
     total_ms: u64,
     idle_ms: u64,
 }
 
-/// A model is silent while it is loaded, reads a long conversation or thinks. Some servers begin anew when
-/// the client hangs up, so that one that is in a hurry never gets an answer.
+/// Long defaults, because a model sends nothing while it loads, reads a long prompt or reasons. Some servers
+/// discard their progress when the client disconnects, so with a short timeout no attempt would ever finish.
 const MODEL_PATIENCE: Patience = Patience {
     total_ms: 600_000,
     idle_ms: 120_000,
@@ -333,7 +333,7 @@ fn retry(keys: &Keys<'_>, section: &AgentSection) -> Result<RetryPolicy, ConfigE
         "backoff_max_ms",
         most,
         backoff.max(30_000),
-        // The store takes a longer wait for the result of a wrong clock.
+        // The store treats a longer delay as a clock error.
         backoff..=accord_raft::RETRY_MS_MAX,
     )?;
     Ok(RetryPolicy {
@@ -351,7 +351,7 @@ fn check_name(name: &str) -> Result<(), ConfigError> {
     if !good {
         let reason = format!(
             "must be 1 to {NAME_CHARS_MAX} lower-case letters, digits, hyphens or underscores, \
-             a letter first, not \"{}\"",
+             starting with a letter, not \"{}\"",
             name.escape_debug()
         );
         return Err(invalid("agent.name", reason));
@@ -363,7 +363,7 @@ fn check_name(name: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// A key and whether a section has it.
+/// A key's name, and a function that tests whether a section sets the key.
 type KeyGiven = (&'static str, fn(&AgentSection) -> bool);
 
 const OPENAI_KEYS: &[KeyGiven] = &[
@@ -384,7 +384,7 @@ const WEBHOOK_KEYS: &[KeyGiven] = &[
     ("secret_file", |s| s.secret_file.is_some()),
 ];
 
-/// Of both kinds that call an external service.
+/// Keys shared by both kinds that call an external service.
 const OUTWARD_KEYS: &[KeyGiven] = &[
     ("context_messages", |s| s.context_messages.is_some()),
     ("context_tokens_max", |s| s.context_tokens_max.is_some()),
@@ -397,7 +397,7 @@ const OUTWARD_KEYS: &[KeyGiven] = &[
     ("idle_timeout_ms", |s| s.idle_timeout_ms.is_some()),
 ];
 
-/// Errors about keys of the agent of this name.
+/// Validates the keys of the named agent, and includes that name in errors.
 struct Keys<'a>(&'a str);
 
 impl Keys<'_> {
@@ -413,7 +413,7 @@ impl Keys<'_> {
     ) -> Result<(), ConfigError> {
         let given = lists.iter().copied().flatten();
         match given.into_iter().find(|(_, given)| given(section)) {
-            Some((key, _)) => Err(self.invalid(key, format!("means nothing for kind \"{kind}\""))),
+            Some((key, _)) => Err(self.invalid(key, format!("does not apply to kind \"{kind}\""))),
             None => Ok(()),
         }
     }
@@ -453,7 +453,7 @@ impl Keys<'_> {
         Endpoint::parse(url).map_err(|error| self.invalid(key, error.to_string()))
     }
 
-    /// The name of a header for a key: none that says how the request itself is to be read.
+    /// Parses the name of the API key header. Rejects headers that the HTTP request itself needs.
     fn header(&self, key: &str, name: Option<&str>) -> Result<Option<HeaderName>, ConfigError> {
         const TAKEN: [HeaderName; 6] = [
             header::HOST,
@@ -466,7 +466,7 @@ impl Keys<'_> {
         let Some(name) = name else {
             return Ok(None);
         };
-        // What stands here may be the key itself: it must not be repeated.
+        // Do not echo the value, which may be the API key itself.
         match HeaderName::try_from(name) {
             Ok(name) if !TAKEN.contains(&name) => Ok(Some(name)),
             _ => Err(self.invalid(key, "must be the name of a header, such as \"api-key\"")),
@@ -481,11 +481,11 @@ impl Keys<'_> {
     ) -> Result<Option<SecretSource>, ConfigError> {
         match (variable, file) {
             (Some(_), Some(_)) => {
-                Err(self.invalid(keys[0], format!("and {} exclude each other", keys[1])))
+                Err(self.invalid(keys[0], format!("and {} are mutually exclusive", keys[1])))
             }
             (Some(name), None) => {
                 if !is_variable(name) {
-                    // An operator may have put the key itself here: it must not be repeated.
+                    // Do not echo the value, which may be the secret itself.
                     let reason = "must be the name of an environment variable, in upper-case \
                                   letters, digits and underscores";
                     return Err(self.invalid(keys[0], reason));
@@ -498,8 +498,8 @@ impl Keys<'_> {
     }
 }
 
-/// Upper case only: no key that a provider hands out looks like that, and a name is shown when the
-/// variable is missing.
+/// Whether `name` is a valid upper-case variable name. Errors print the name, so lower case is rejected to
+/// catch an API key pasted by mistake.
 fn is_variable(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     name.chars().all(inner) && !name.starts_with(|c: char| c.is_ascii_digit()) && !name.is_empty()
@@ -616,15 +616,15 @@ backoff_ms = 500
     fn keys_of_another_kind_are_refused() {
         refused(
             &format!("{HOOK}model = \"m\"\n"),
-            "model means nothing for kind \"webhook\"",
+            "model does not apply to kind \"webhook\"",
         );
         refused(
             &format!("{BUILTIN}timeout_ms = 1000\n"),
-            "timeout_ms means nothing for kind \"builtin\"",
+            "timeout_ms does not apply to kind \"builtin\"",
         );
         refused(
             &format!("{ASK}url = \"http://a/\"\n"),
-            "url means nothing for kind \"openai\"",
+            "url does not apply to kind \"openai\"",
         );
     }
 
@@ -633,7 +633,7 @@ backoff_ms = 500
         refused(&format!("{ASK}{ASK}"), "\"ask\" twice");
         refused(
             &format!("{BUILTIN}{}", BUILTIN.replace("accord", "other")),
-            "once only",
+            "only once",
         );
         for bad in ["", "Ask", "1a", "a b", "help", "cancel", "ä"] {
             refused(&ASK.replace("\"ask\"", &format!("\"{bad}\"")), "agent.name");

@@ -1,9 +1,9 @@
-//! Signature algorithms of tokens.
+//! Token signature algorithms.
 
 use serde::Deserialize;
 use serde::Serialize;
 
-/// By their names in RFC 7518 and 8037.
+/// A JWT signature algorithm, named as in RFC 7518 and RFC 8037.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Algorithm {
     EdDSA,
@@ -21,7 +21,7 @@ pub enum Algorithm {
 }
 
 impl Algorithm {
-    /// Where the configuration names none, as far as it has keys for them.
+    /// The default algorithms. Only those with a configured key source are enabled.
     pub const USUAL: [Algorithm; 4] = [Self::EdDSA, Self::ES256, Self::RS256, Self::HS256];
 
     /// Whether signer and verifier share a secret.

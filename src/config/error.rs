@@ -1,10 +1,10 @@
-//! What is wrong with a configuration. Each feature checks its own section, and needs only this for it.
+//! Configuration errors, and helpers that the sections use to validate their values.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-/// Why a configuration cannot be used; each is a sentence that says what to change.
+/// An unreadable or invalid configuration. The message tells the operator what to change.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read {path}: {source}")]
@@ -12,8 +12,8 @@ pub enum ConfigError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// Not TOML, a key that does not exist, or a value of another type. The line itself is not shown:
-    /// it may hold a secret.
+    /// Invalid TOML, an unknown key, or a value of the wrong type. The message omits the line's text, which
+    /// may contain a secret.
     #[error("{origin} is not a valid configuration: {place}{message}")]
     Syntax {
         origin: String,
@@ -26,7 +26,7 @@ pub enum ConfigError {
     NoSuchNode { node: u64, known: String },
 }
 
-/// Where in the file, as far as that is known.
+/// The line and column of an error, if known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location(pub Option<(usize, usize)>);
 

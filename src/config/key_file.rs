@@ -1,13 +1,13 @@
-//! Files that the configuration names for keys and certificates.
+//! Reads the key and certificate files named in the configuration.
 
 use std::io::Read as _;
 use std::path::Path;
 
 use super::error::ConfigError;
 
-/// The bytes of a file with keys or certificates, without the mark with which some editors begin a text.
+/// Reads a key or certificate file, and strips any UTF-8 byte order mark.
 pub fn read_key_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    /// More than all authorities of a system; what is longer is the wrong file, or a device.
+    /// Larger than a system's whole CA bundle. A longer file is the wrong file, or a device.
     const BYTES_MAX: u64 = 1 << 20;
     let mut bytes = Vec::new();
     let read =

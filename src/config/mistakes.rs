@@ -1,30 +1,28 @@
-//! What people type where TOML wants something else, in words that name it: quotation marks and spaces that a
-//! word processor or a web page has replaced, a file in another encoding, a bracket too few.
+//! Clear error messages for common mistakes in a TOML file: typographic quotes and spaces from a word
+//! processor or web page, the wrong encoding, or a missing bracket.
 
-/// The text of a file.
+/// Decodes a file as UTF-8.
 ///
 /// # Errors
-/// It is not UTF-8: the line where that shows, and what to do.
+/// Returns a line number and advice if the file is not UTF-8.
 pub fn decode(bytes: Vec<u8>) -> Result<String, (usize, &'static str)> {
-    // Without a mark at its beginning, UTF-16 is a text in which every second byte is zero.
+    // UTF-16 without a byte order mark is recognizable by its zero bytes.
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
         return Err((1, "this is UTF-16 text: save it as UTF-8"));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-        (
-            line,
-            "there is a character that is not UTF-8: save the file as UTF-8",
-        )
+        (line, "this line is not UTF-8: save the file as UTF-8")
     })
 }
 
-/// The parser's `message` about what stands in a `line` at `column`, or a better one. It shows nothing of the
-/// line but its key.
+/// Returns a clearer version of the parser's `message` for the error at `column` of `line`, if there is one.
+/// The result quotes only the line's key, never its value.
 pub fn explain(line: &str, column: usize, message: String) -> String {
     let at_column = line.chars().nth(column - 1);
-    // A text that ends with another mark than it began with is not at its end for the parser.
+    // The parser reports a string that ends in a typographic quote as unterminated, so check the last
+    // character too.
     let is_open = message.contains("basic string") || message.contains("literal string");
     let last = line.trim_end().chars().next_back().filter(|_| is_open);
     let suspects = [at_column, last].into_iter().flatten();
@@ -43,15 +41,15 @@ pub fn explain(line: &str, column: usize, message: String) -> String {
     for (applies, instead) in [
         (
             begins("```"),
-            "``` belongs to the page that this was copied from",
+            "``` is a Markdown code fence: delete this line",
         ),
         (
             begins("[") && !begins("[[") && message.ends_with("expected a sequence"),
-            "there can be several of these: write two brackets, as in [[node]]",
+            "this section can repeat: write two brackets, as in [[node]]",
         ),
         (
             message.starts_with("invalid float") || message.starts_with("invalid integer"),
-            "this is no number; a text stands in quotes, \"…\"",
+            "this is not a number; a string needs quotes, \"…\"",
         ),
     ] {
         if applies {
@@ -65,7 +63,7 @@ pub fn explain(line: &str, column: usize, message: String) -> String {
         })
 }
 
-/// What is the matter with a character that everybody but a parser takes for another one.
+/// Returns advice for a character that is invisible or looks like an ASCII character.
 fn trouble(c: char) -> Option<&'static str> {
     match c {
         '“' | '”' | '„' | '‟' | '«' | '»' | '＂' => {
@@ -74,7 +72,7 @@ fn trouble(c: char) -> Option<&'static str> {
         '‘' | '’' | '‚' | '‛' | '´' | '＇' => Some("only looks like ': type it again"),
         '\u{2010}'..='\u{2015}' | '−' => Some("only looks like -: type it again"),
         '＝' => Some("only looks like =: type it again"),
-        '\u{200b}'..='\u{200d}' | '\u{2060}' | '\u{feff}' => Some("cannot be seen: delete it"),
+        '\u{200b}'..='\u{200d}' | '\u{2060}' | '\u{feff}' => Some("is invisible: delete it"),
         _ if c.is_ascii() || !c.is_whitespace() => None,
         _ => Some("only looks like a space: type it again"),
     }
@@ -110,7 +108,7 @@ mod tests {
             ),
             (
                 "name\u{200b} = \"a\"",
-                "line 2, column 5: the character U+200B cannot be seen: delete it",
+                "line 2, column 5: the character U+200B is invisible: delete it",
             ),
         ] {
             check(&format!("[cluster]\n{line}"), says);
@@ -120,14 +118,14 @@ mod tests {
     #[test]
     fn common_slips_have_words_of_their_own() {
         for (text, says) in [
-            ("```toml\n[cluster]", "that this was copied from"),
+            ("```toml\n[cluster]", "code fence: delete this line"),
             (
                 "[node]\nid = 1",
-                "line 1, column 1: there can be several of these: write two brackets, as in [[node]]",
+                "line 1, column 1: this section can repeat: write two brackets, as in [[node]]",
             ),
             (
                 "[cluster]\nname = 127.0.0.1",
-                "a text stands in quotes, \"…\"",
+                "a string needs quotes, \"…\"",
             ),
             (
                 "[cluster]\nreplication = \"3\"",

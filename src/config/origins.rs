@@ -3,7 +3,7 @@
 use super::error::ConfigError;
 use super::error::invalid;
 
-/// `allowed_origins`, as browsers write them.
+/// The allowed origins, normalized to the form that browsers send.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Origins(Vec<String>);
 
@@ -23,7 +23,8 @@ impl Origins {
     }
 }
 
-/// People copy an origin from the address bar, with a slash, and browsers leave the usual port out.
+/// Normalizes an origin: converts it to lower case, and removes a trailing slash and a default port. Returns
+/// `None` if it is invalid.
 pub fn normal(text: &str) -> Option<String> {
     let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
     if text == "*" {

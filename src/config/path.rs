@@ -1,9 +1,9 @@
-//! Paths as people write them: `~`, `$NAME` and `${NAME}` mean what they mean in a shell, which does not
-//! see what stands in a file, in an environment variable or behind `--flag=`.
+//! Expands `~`, `$NAME` and `${NAME}` in paths. A shell does not expand them in a file, in an environment
+//! variable or after `--flag=`.
 //!
-//! Invariant: no folder is ever made whose name is such a word by mistake. What exists under the very
-//! name that is written is meant all the same, be it a name with a dollar sign or the data of a node that once
-//! took the word for a name.
+//! Invariant: a directory is never created under an unexpanded name by mistake. However, a path that exists
+//! literally is used unchanged. Its name may really contain a dollar sign, or an older version may have
+//! stored data there.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -14,30 +14,33 @@ use std::path::PathBuf;
 use clap::builder::PathBufValueParser;
 use clap::builder::TypedValueParser;
 
-/// Stands for the folder of the configuration file, in that file only: what lies beside it is found
-/// wherever the folder is moved, and from wherever the node is started.
+/// The variable for the configuration file's directory, available only in that file. Paths that use it do not
+/// depend on the working directory, and stay valid when the directory is moved.
 pub const CONFIG_DIR: &str = "ACCORD_CONFIG_DIR";
-/// Stands for the id of the node that reads the file, so that one file can name a certificate for each.
+/// The variable for the id of the node that reads the file. It lets one file name a different certificate for
+/// each node.
 pub const NODE: &str = "ACCORD_NODE";
 
-/// Why a path means nothing; each is a sentence.
+/// An error in expanding a path.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     #[error("the environment variable {0} is not set")]
     Unset(String),
     #[error(
-        "only $NAME and ${{NAME}} are replaced, by environment variables; \
-         a folder with another $ in its name has to exist before"
+        "only $NAME and ${{NAME}} are expanded, as environment variables; \
+         a path with any other $ must already exist"
     )]
     Dollar,
-    #[error("only ~ and ~/… are replaced, by your home; write ./~… for a folder of such a name")]
+    #[error(
+        "only ~ and ~/… are expanded, to your home directory; write ./~… for a name that starts with ~"
+    )]
     OtherHome,
 }
 
-/// What the path means.
+/// Expands a path, looking up variables with `variable`.
 ///
 /// # Errors
-/// It names a variable that is not set, or something that only a shell knows.
+/// Fails if a variable is unset or empty, or if the path uses unsupported shell syntax.
 pub fn expand(
     path: &Path,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -46,30 +49,30 @@ pub fn expand(
         return Ok(path.to_owned());
     }
     let value = |name: &str| {
-        // Set to nothing, `$DATA/accord` would be a folder of the root.
+        // Treat empty as unset. Otherwise `$DATA/accord` would expand to `/accord`.
         let value = variable(name).filter(|value| !value.is_empty());
         value.ok_or_else(|| PathError::Unset(name.to_owned()))
     };
     let mut rest = path.as_os_str().as_bytes();
-    let mut meant = Vec::with_capacity(rest.len());
+    let mut expanded = Vec::with_capacity(rest.len());
     if let Some(after) = rest.strip_prefix(b"~") {
         if !matches!(after.first(), None | Some(b'/')) {
             return Err(PathError::OtherHome);
         }
-        meant.extend(value("HOME")?.as_bytes());
+        expanded.extend(value("HOME")?.as_bytes());
         rest = after;
     }
     while let Some(at) = rest.iter().position(|byte| *byte == b'$') {
         let (name, after) = split_name(&rest[at + 1..]).ok_or(PathError::Dollar)?;
-        meant.extend(&rest[..at]);
-        meant.extend(value(name)?.as_bytes());
+        expanded.extend(&rest[..at]);
+        expanded.extend(value(name)?.as_bytes());
         rest = after;
     }
-    meant.extend(rest);
-    Ok(OsString::from_vec(meant).into())
+    expanded.extend(rest);
+    Ok(OsString::from_vec(expanded).into())
 }
 
-/// The variable named behind a dollar sign, and what follows it.
+/// Splits the text after a dollar sign into the variable's name and the remainder.
 fn split_name(text: &[u8]) -> Option<(&str, &[u8])> {
     let (name, after) = match text.strip_prefix(b"{") {
         Some(inner) => {
@@ -90,7 +93,7 @@ fn split_name(text: &[u8]) -> Option<(&str, &[u8])> {
     Some((name, after))
 }
 
-/// For flags, and the environment variables that stand for them.
+/// Returns a clap parser that expands paths in flags and their environment variables.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| expand(&path, |name| std::env::var_os(name)))
 }

@@ -1,4 +1,4 @@
-//! Where a request comes from when proxies stand between. Pure.
+//! Determines a client's address behind trusted proxies.
 
 use std::net::IpAddr;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use axum::http::HeaderName;
 use ipnet::IpNet;
 
-/// The proxies that are believed, and the header in which they name their client.
+/// The trusted proxy networks, and the header that carries the client's address.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proxies {
     pub header: HeaderName,
@@ -21,8 +21,9 @@ impl Proxies {
             .any(|network| network.contains(&address))
     }
 
-    /// Each proxy appends the address that it sees, so the header is read from its end: what stands before the
-    /// first stranger was written by that stranger.
+    /// Returns the client's address. Each proxy appends the address that it sees, so the header is read from
+    /// right to left. Reading stops at the first untrusted address, because that client could have forged the
+    /// earlier entries.
     pub fn client(&self, mut address: IpAddr, headers: &HeaderMap) -> IpAddr {
         let values = headers.get_all(&self.header).iter();
         for hop in values

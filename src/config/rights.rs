@@ -5,17 +5,17 @@ use std::ops::BitOr;
 use serde::Deserialize;
 use serde::Serialize;
 
-/// The numbers are the bits that the directory stores.
+/// A permission. The discriminants are the bits stored in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Right {
-    /// Messages, lists, jobs and live streams
+    /// Read messages, lists, jobs and live streams
     Read = 1,
-    /// Post, and cancel what one has posted
+    /// Post messages, and cancel own jobs and scheduled messages
     Write = 2,
-    /// Create, grant, ban, operate; includes read and write
+    /// Create servers and channels, grant, ban, and operate the cluster; includes read and write
     Manage = 4,
-    /// Write under any user's name
+    /// Post under any username
     Impersonate = 8,
 }
 
@@ -32,7 +32,7 @@ impl Right {
     }
 }
 
-/// A set of them.
+/// A bit set of rights.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rights(pub u8);
 
@@ -42,7 +42,7 @@ impl Rights {
         self.names(right) || is_included && self.names(Right::Manage)
     }
 
-    /// Those that were named, without what they include.
+    /// Returns the rights that are set explicitly, without those that `Manage` implies.
     pub fn named(self) -> Vec<Right> {
         Right::ALL
             .into_iter()

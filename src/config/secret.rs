@@ -1,24 +1,26 @@
-//! Keys and secrets of agents: where they come from, and what keeps them out of logs.
+//! Loads the API keys and secrets of agents, and keeps them out of logs.
 //!
-//! Invariants: the configuration file names a variable or a file and never holds the secret itself;
-//! a [`Secret`] has no form for people, so it cannot get into a log, an error or an answer.
+//! Invariants:
+//! - The configuration names an environment variable or a file, and never contains the secret.
+//! - [`Secret`] has no `Display` and a redacted `Debug`, so it cannot leak into a log, an error or a
+//!   response.
 
 use std::fmt;
 use std::path::PathBuf;
 
-/// Most bytes of a secret; more is the wrong file.
+/// The maximum size of a secret file. A larger file is assumed to be the wrong one.
 const SECRET_BYTES_MAX: u64 = 16 << 10;
 
-/// Where a secret is read from when the node starts.
+/// The source that a secret is read from at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretSource {
     /// An environment variable.
     Variable(String),
-    /// A file; a line break at its end is not part of the secret.
+    /// A file. Trailing newlines are ignored.
     File(PathBuf),
 }
 
-/// Why there is no secret; each is the end of a sentence.
+/// An error in reading a secret. The message is written to follow a prefix.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     #[error("the environment variable {0} is not set")]
@@ -34,7 +36,7 @@ pub enum SecretError {
     Empty(String),
     #[error("the file {0} has more than 16384 bytes")]
     TooLong(PathBuf),
-    #[error("{0} holds characters that cannot stand in a header")]
+    #[error("{0} contains characters that are not allowed in an HTTP header")]
     NotVisible(String),
 }
 
@@ -70,7 +72,7 @@ impl fmt::Display for SecretSource {
     }
 }
 
-/// A key that nobody gets to see by accident.
+/// A secret that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -86,15 +88,15 @@ impl Secret {
         Ok(Secret(text.to_owned()))
     }
 
-    /// The secret itself; the name makes each use stand out.
+    /// Returns the secret. The method's name makes each use easy to audit.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// A text from a server that knows the secret, without it; also if the text ends in the middle of it.
+    /// Redacts the secret from a server's response text, including a truncated copy at the end.
     pub fn hidden_in(&self, text: &str) -> String {
         let mut hidden = text.replace(&self.0, "…");
-        // Fewer letters say nothing about it, and many a word ends with them.
+        // A prefix shorter than four characters reveals little, and often matches ordinary words.
         let mut begun = (4..self.0.len()).rev().map(|end| &self.0[..end]);
         if let Some(begun) = begun.find(|begun| hidden.ends_with(begun)) {
             hidden.truncate(hidden.len() - begun.len());

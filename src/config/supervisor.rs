@@ -1,15 +1,16 @@
-//! How a node knows that `accord dev` started it, and what it may ask of that supervisor.
+//! Lets a node detect that `accord dev` started it, and send commands to that supervisor.
 //!
-//! An order is a line on the node's standard output, which is a pipe to the supervisor: no port is opened for it.
+//! A command is a line on the node's standard output, which is a pipe to the supervisor. No port is opened.
 
 use std::io;
 use std::io::Write as _;
 use std::os::unix::process::parent_id;
 
-/// Holds the supervisor's process id, so that a value which is set by accident switches nothing on.
+/// The environment variable that holds the supervisor's PID. It must match the parent's PID, so setting it by
+/// accident enables nothing.
 pub const VARIABLE: &str = "ACCORD_DEV_SUPERVISOR";
 
-/// Proof that the parent of this process takes orders.
+/// Proof that the parent process is a supervisor that accepts commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Supervisor(());
 
@@ -43,8 +44,8 @@ impl Order {
     }
 }
 
-/// How many of so many `nodes` must run to take the order that starts the others. Checking a user's right to
-/// manage takes a majority, which an open cluster does not need.
+/// Returns the number of nodes that must stay up to accept a command to restart the others. Checking the
+/// `manage` right needs a quorum, but an open cluster skips that check.
 pub fn running_min(nodes: usize, is_open: bool) -> usize {
     if is_open { 1 } else { nodes / 2 + 1 }
 }

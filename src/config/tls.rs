@@ -7,7 +7,8 @@ use serde::Deserialize;
 use super::error::ConfigError;
 use super::error::invalid;
 
-/// The two files are for clients; either port may be encrypted without the other.
+/// TLS settings. `cert_file` and `key_file` are for the client port. The client and peer ports are configured
+/// independently.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
@@ -22,7 +23,7 @@ pub struct PeerConfig {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
     pub ca_file: PathBuf,
-    /// Nodes without TLS are still talked to: for the restarts that switch it on, or off.
+    /// Whether to allow unencrypted peer connections, for a rolling restart that enables or disables TLS.
     #[serde(default)]
     pub allow_plain: bool,
 }
@@ -31,11 +32,14 @@ impl TlsConfig {
     pub fn check(self) -> Result<TlsConfig, ConfigError> {
         match self.cert_file.is_some() == self.key_file.is_some() {
             true => Ok(self),
-            false => Err(invalid("tls.cert_file", "and tls.key_file go together")),
+            false => Err(invalid(
+                "tls.cert_file",
+                "and tls.key_file must be set together",
+            )),
         }
     }
 
-    /// Of the URLs of clients.
+    /// Returns the URL scheme of the client port.
     pub fn scheme(&self) -> &'static str {
         if self.cert_file.is_some() {
             "https"

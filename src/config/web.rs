@@ -1,4 +1,4 @@
-//! The section `[web]`: what a node serves to browsers besides the API.
+//! The `[web]` section, which selects the pages and files that a node serves besides the API.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::error::ConfigError;
 use super::error::invalid;
 
-/// As it is written.
+/// The unvalidated `[web]` section.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WebSection {
@@ -18,14 +18,14 @@ pub struct WebSection {
     pub dir: Option<PathBuf>,
 }
 
-/// Checked: no page is on without the file that it loads.
+/// The validated `[web]` section. A page is enabled only if the file that it loads is enabled too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebConfig {
     pub page: bool,
     pub client: bool,
     pub docs: bool,
     pub openapi: bool,
-    /// Replaces the embedded copy of `web/`, so that work on the page needs no build.
+    /// A directory to serve instead of the embedded `web/`, so that editing the page needs no rebuild.
     pub dir: Option<PathBuf>,
 }
 

@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use stall::StallGuard;
 use tls::Stream;
 
-/// A connection as hyper has it, and gives it back when it is upgraded.
+/// The stream type that hyper serves, and returns after an upgrade.
 pub type Accepted = StallGuard<Stream>;
 
-/// The other end of a request's connection, among its extensions.
+/// The remote address of a request's connection, stored in the request extensions.
 #[derive(Clone, Copy, Debug)]
 pub struct Remote(pub IpAddr);

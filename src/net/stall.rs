@@ -1,5 +1,4 @@
-//! A stream whose writing fails when the other side has not read for too long, and that knows whether the
-//! other side is at rest.
+//! A stream wrapper that times out stalled writes and tracks whether the client is idle.
 
 use std::future::Future as _;
 use std::io;
@@ -21,14 +20,14 @@ use tokio::time::sleep_until;
 
 use super::tls::Stream;
 
-/// What is known of the client at the other end of a connection.
+/// The activity of the client on one connection.
 #[derive(Debug, Default)]
 pub struct Client {
-    /// It has sent something since it was last answered.
+    /// Whether the client has sent bytes since the last write to it.
     has_spoken: AtomicBool,
-    /// It has sent something since that was last asked for.
+    /// Whether the client has sent bytes since the last idle check.
     is_active: AtomicBool,
-    /// Its answer ends when it ends its side.
+    /// Whether a half-close by the client aborts the response.
     only_listens: AtomicBool,
 }
 
@@ -37,20 +36,22 @@ impl Client {
         self.has_spoken.load(Relaxed)
     }
 
-    /// Whether it has sent nothing since the last call.
+    /// Returns whether the client has sent nothing since the previous call.
     pub fn rests(&self) -> bool {
         !self.is_active.swap(false, Relaxed)
     }
 
-    /// Until this is dropped its answer goes on until it leaves. Who ends its side after a request may still wait for
-    /// an answer, but not for one without an end; and a page that was closed must not be taken for one that listens.
+    /// Treats a half-close as a disconnect until the returned guard is dropped.
+    ///
+    /// A client may normally half-close after its request and still read the response. An endless response
+    /// must stop instead, or a closed browser tab would remain a subscriber.
     pub fn only_listens(self: Arc<Client>) -> Listening {
         self.only_listens.store(true, Relaxed);
         Listening(self)
     }
 }
 
-/// See [`Client::only_listens`].
+/// The guard returned by [`Client::only_listens`].
 #[derive(Debug)]
 pub struct Listening(Arc<Client>);
 
@@ -60,9 +61,10 @@ impl Drop for Listening {
     }
 }
 
-/// A stream that can tell when the other side has ended, without reading.
+/// A stream that can detect, without consuming data, that the remote side has closed.
 pub trait Ending {
-    /// False if that is not known yet, and the task is woken when it may be.
+    /// Returns whether the remote side has closed. If the socket is not readable, returns false and registers
+    /// the waker.
     fn has_ended(&mut self, context: &mut Context<'_>) -> bool;
 }
 
@@ -74,7 +76,8 @@ impl Ending for Stream {
             Stream::Encrypted(tls) => (tls.get_ref().0, true),
         };
         match tcp.poll_peek(context, &mut ReadBuf::new(&mut byte)) {
-            // TLS says goodbye in a record before the end, and a listener has nothing else to say.
+            // TLS sends a close_notify record before EOF. A subscriber sends nothing else, so any data means
+            // a close.
             Poll::Ready(Ok(read)) => read == 0 || is_encrypted,
             Poll::Ready(Err(_)) => true,
             Poll::Pending => false,
@@ -82,13 +85,13 @@ impl Ending for Stream {
     }
 }
 
-/// See the module. Reading is passed through.
+/// A stream whose writes fail after making no progress for `stall_max`. Reads have no timeout.
 #[derive(Debug)]
 pub struct StallGuard<S> {
     inner: S,
     client: Arc<Client>,
     stall_max: Duration,
-    /// Runs while a write waits for the other side.
+    /// The timer that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
@@ -167,7 +170,7 @@ impl<S: AsyncWrite + Ending + Unpin> AsyncWrite for StallGuard<S> {
         self.inner.is_write_vectored()
     }
 
-    /// Comes after whatever the connection's task was woken for.
+    /// Also checks for a disconnect, because hyper flushes every time it polls the connection.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.client.only_listens.load(Relaxed) && self.inner.has_ended(context) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));

@@ -1,4 +1,4 @@
-//! Ids and JSON objects, as clients write them in requests, frames and tokens.
+//! Parses the ids and JSON objects in requests, frames and tokens.
 
 pub mod query;
 
@@ -7,22 +7,22 @@ use uuid::Uuid;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The hyphenated form only: it is what we mint and show, and one thing has one name.
+/// Parses a UUID. Accepts only the hyphenated form, which is the form that the API returns.
 pub fn parse_id(text: &str) -> Option<Uuid> {
     let hyphenated = text.len() == uuid::fmt::Hyphenated::LENGTH;
     hyphenated.then(|| Uuid::try_parse(text).ok()).flatten()
 }
 
-/// Reads a JSON object. Errors are sentences that say what is wrong and where.
+/// Parses a JSON object. The error is a message for the client that gives the problem and its position.
 pub fn object<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    // As some editors and PowerShell begin a file; JSON itself lets a reader pass over it (RFC 8259, 8.1).
+    // Some editors and PowerShell write a byte order mark, which parsers may ignore (RFC 8259, section 8.1).
     let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
-    // Serde would also take an array as the fields in their order, which nobody was promised.
+    // Serde would also accept an array of the fields in order, which is not part of the API.
     let first = bytes.iter().find(|byte| !byte.is_ascii_whitespace());
     if first.is_some_and(|byte| *byte != b'{')
         && serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok()
     {
-        return Err("A JSON object is needed.".to_owned());
+        return Err("Expected a JSON object.".to_owned());
     }
     if std::str::from_utf8(bytes).is_err() {
         return Err("The JSON is not valid UTF-8.".to_owned());
@@ -30,7 +30,7 @@ pub fn object<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|error| {
         use serde_json::error::Category;
         match error.classify() {
-            Category::Data => format!("The JSON object does not fit: {error}."),
+            Category::Data => format!("The JSON object is invalid: {error}."),
             Category::Syntax | Category::Eof | Category::Io => {
                 format!("This is not valid JSON: {error}.")
             }
@@ -64,8 +64,8 @@ mod tests {
         refused(b"", "not valid JSON");
         refused(b"{\"name\":\"a\"", "not valid JSON");
         refused(b"{\"name\":\"a\"} x", "not valid JSON");
-        refused(b"[\"a\"]", "object is needed");
-        refused(b"\"a\"", "object is needed");
+        refused(b"[\"a\"]", "Expected a JSON object");
+        refused(b"\"a\"", "Expected a JSON object");
         refused(b"{\"name\":3}", "invalid type");
         refused(b"{\"name\":null}", "invalid type");
         refused(b"{}", "missing field `name`");

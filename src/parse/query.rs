@@ -1,13 +1,13 @@
-//! Query strings: tolerant of odd percent-encoding, strict about UTF-8.
+//! A query string parser that is lenient about percent-encoding and strict about UTF-8.
 //!
-//! A `%` that two hexadecimal digits do not follow stands for itself, because the front end does
-//! not encode usernames fully (`?username=100%%20me` is "100% me"). A `+` is a space: of the two
-//! ways in which browsers build queries, `URLSearchParams` writes a space so, and
-//! `encodeURIComponent` writes neither a space nor a plus as `+`; both write a plus as `%2B`.
-//! Decoded bytes that are not UTF-8 are refused, never replaced.
+//! - A `%` that is not followed by two hexadecimal digits is literal, because the front end does not fully
+//!   encode usernames (`?username=100%%20me` is "100% me").
+//! - A `+` is a space, as `URLSearchParams` encodes it. This is also safe for `encodeURIComponent`, which
+//!   never emits `+`. Both encode a plus sign as `%2B`.
+//! - Invalid UTF-8 is rejected, never replaced.
+//! - Unknown parameters are ignored. A repeated known parameter is rejected as ambiguous.
 //!
-//! Parameters that are not known are ignored; a known one given twice is refused, since either
-//! choice could be the wrong one. Nothing here panics, whatever the text.
+//! No input causes a panic.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -16,13 +16,13 @@ use std::str::FromStr;
 use accord_raft::Consistency;
 use percent_encoding::percent_decode;
 
-/// A decoded query string. Its length is bounded by that of the request's head.
+/// A decoded query string. The request head limit bounds its size.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Query {
     pairs: Vec<(String, String)>,
 }
 
-/// Why a query string cannot be used; each is a sentence for the client.
+/// An invalid query string. The message is sent to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
     #[error("The query string is not valid UTF-8.")]
@@ -36,7 +36,7 @@ pub enum QueryError {
         name: &'static str,
         expected: String,
     },
-    #[error("The query parameters \"{one}\" and \"{other}\" exclude each other.")]
+    #[error("The query parameters \"{one}\" and \"{other}\" are mutually exclusive.")]
     Exclusive {
         one: &'static str,
         other: &'static str,
@@ -44,7 +44,7 @@ pub enum QueryError {
 }
 
 impl Query {
-    /// Decodes what follows the question mark.
+    /// Parses the part of a URL after the `?`.
     pub fn parse(raw: Option<&str>) -> Result<Query, QueryError> {
         let raw = raw.unwrap_or_default();
         let pairs = raw.split('&').filter(|pair| !pair.is_empty());
@@ -57,7 +57,7 @@ impl Query {
         })
     }
 
-    /// The value of a parameter that may be given once.
+    /// Returns an optional parameter. Fails if it is repeated.
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {
         let mut values = self.pairs.iter().filter(|(known, _)| known == name);
         let first = values.next().map(|(_, value)| value.as_str());
@@ -67,12 +67,12 @@ impl Query {
         Ok(first)
     }
 
-    /// The value of a parameter that must be given once.
+    /// Returns a required parameter. Fails if it is missing or repeated.
     pub fn required(&self, name: &'static str) -> Result<&str, QueryError> {
         self.text(name)?.ok_or(QueryError::Missing { name })
     }
 
-    /// A whole number within a range.
+    /// Parses a parameter as an unsigned integer in `range`.
     pub fn number<T>(
         &self,
         name: &'static str,
@@ -96,12 +96,12 @@ impl Query {
         }
     }
 
-    /// The seq of a message, or 0 for the beginning.
+    /// Parses a parameter as a message's `seq`. 0 is the position before the first message.
     pub fn seq(&self, name: &'static str) -> Result<Option<u64>, QueryError> {
         self.number(name, 0..=u64::MAX)
     }
 
-    /// `true` or `false`.
+    /// Parses a parameter as `true` or `false`.
     pub fn flag(&self, name: &'static str, default: bool) -> Result<bool, QueryError> {
         match self.text(name)? {
             None => Ok(default),
@@ -114,7 +114,7 @@ impl Query {
         }
     }
 
-    /// What the read may miss; nothing unless the client says otherwise.
+    /// Parses the `consistency` parameter, which defaults to linearizable.
     pub fn consistency(&self) -> Result<Consistency, QueryError> {
         match self.text("consistency")? {
             None | Some("linearizable") => Ok(Consistency::Linearizable),
@@ -128,7 +128,7 @@ impl Query {
 }
 
 fn decode(text: &str) -> Result<String, QueryError> {
-    // Before percent-decoding, so that an encoded plus stays one.
+    // Replace `+` before percent-decoding, so that `%2B` stays a plus sign.
     let spaced = text.replace('+', " ");
     let bytes: Vec<u8> = percent_decode(spaced.as_bytes()).collect();
     String::from_utf8(bytes).map_err(|_| QueryError::NotUtf8)

@@ -1,4 +1,4 @@
-//! What browsers are told with every answer: which pages may read it (CORS), and that it is no page itself.
+//! Middleware that handles CORS and adds browser security headers to every response.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> 
     );
     fill(headers, header::REFERRER_POLICY, "no-referrer");
     if app.access.config.has_credentials() {
-        // A shared cache does not know that a cookie is a credential.
+        // Shared caches do not treat a cookie as a credential, and could serve the response to another user.
         fill(headers, header::CACHE_CONTROL, "no-store");
     }
     if app.access.config.origins.is_some() || page.is_some() {
@@ -58,7 +58,8 @@ pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> 
     response
 }
 
-/// Where origins are not looked at it is as if there were none, but for the nodes' own pages, which need CORS.
+/// Classifies the request's origin. If origin checks are disabled, the result is `Absent`, except for the
+/// nodes' own web pages, which need CORS headers.
 pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
     let origins = app.access.config.origins.as_ref();
     let listed = origins.map_or(Origin::Absent, |origins| {
@@ -85,7 +86,7 @@ fn preflight(asked: &HeaderMap) -> Response {
     response
 }
 
-/// Unless the answer says otherwise.
+/// Sets a header unless the response already has it.
 fn fill(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
     headers
         .entry(name)

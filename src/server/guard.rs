@@ -1,7 +1,8 @@
-//! What stands before every handler: it makes the [`Caller`], refuses one who lacks what the route needs, and tells
+//! Authorization middleware. It builds the [`Caller`], checks the right that the route requires, and writes
 //! the audit log.
 //!
-//! Invariant: a caller without the right learns nothing of what exists, and has nothing of a body kept in memory.
+//! Invariant: an unauthorized caller cannot learn whether a resource exists, and its request body is never
+//! buffered.
 
 use std::sync::Arc;
 
@@ -33,25 +34,26 @@ use crate::protocol::problem::Problem;
 use crate::socket;
 use crate::socket::upgrade::Upgrade;
 
-/// Of a path in the audit log; enough for any user's name, encoded.
+/// The maximum length of a path in the audit log. It fits any percent-encoded username.
 const PATH_CHARS_MAX: usize = 900;
 
-/// What a caller needs, in the server or channel that the path names, or else in the whole cluster.
+/// The authorization that a route requires. The scope is the server or channel in the path, or else the whole
+/// cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     Nothing,
-    /// Nothing while metrics are public; else any API key, or `manage`.
+    /// Open if metrics are public. Otherwise requires any API key or `manage`.
     Monitor,
-    /// `read` somewhere inside. The handler is given what is [`Listed`].
+    /// Requires `read` on at least part of the scope. The handler receives the visible ids as [`Listed`].
     List,
     Read,
     Write,
-    /// `read`; the token may stand in the query.
+    /// Requires `read`, and accepts the token in the query string.
     Stream,
-    /// The same, or `write` for one that only publishes; one of many channels needs its rights when it joins them.
-    /// A refusal is a close code.
+    /// Like `Stream`, but a publish-only socket requires `write`, and a multiplexed socket is checked on each
+    /// join. A denial is sent as a close code.
     Socket,
-    /// `manage`, unless anybody may write.
+    /// Requires `manage`, unless anonymous clients may write.
     Operate,
     Manage,
 }
@@ -81,7 +83,7 @@ pub async fn guard(
     let admitted = admitted.and_then(|()| Ok(caller.begin_request(&app.access)?));
     let manages = matches!(need, Need::Operate | Need::Manage) && !method.is_safe();
     let administers = admitted.is_ok() && (manages || method == Method::DELETE);
-    let answer = async move {
+    let respond = async move {
         let response = match admitted {
             Ok(_counted) => {
                 head.extensions.insert(caller.clone());
@@ -96,7 +98,7 @@ pub async fn guard(
             .extensions()
             .get::<Problem>()
             .filter(|problem| problem.is_refusal());
-        // Any writer can try to cancel what does not exist.
+        // Do not audit failed cancellations, because any writer could flood the log with them.
         if administers && (manages || response.status().is_success()) || refusal.is_some() {
             let action = format!("{method} {:.PATH_CHARS_MAX$}", uri.path());
             app.access.audit.write(&Event {
@@ -111,11 +113,11 @@ pub async fn guard(
         closed.unwrap_or(response)
     };
     match administers {
-        // It is finished and written down also if its client hangs up.
-        true => tokio::spawn(answer)
+        // Spawn a task, so that the action completes and is audited even if the client disconnects.
+        true => tokio::spawn(respond)
             .await
             .unwrap_or_else(|_| Problem::stopping().into_response()),
-        false => answer.await,
+        false => respond.await,
     }
 }
 
@@ -129,7 +131,7 @@ async fn admit(
         Origin::Foreign => return Err(Refusal::Origin.into()),
         Origin::Trusted => true,
         Origin::Any => false,
-        // Browsers name the origin of every socket and of everything that writes.
+        // Browsers send `Origin` with every WebSocket handshake and every unsafe method.
         Origin::Absent => head.method.is_safe() && need != Need::Socket,
     };
     let credential = app.access.config.auth.as_ref().and_then(|auth| {
@@ -149,7 +151,7 @@ async fn admit(
     let scope = path::scope(head).await?;
     head.extensions.insert(scope);
     match (need, head.method.is_safe()) {
-        // An operator asks these of a node that reaches nobody.
+        // Do not wait for the directory: operators need these routes on a partitioned node.
         (Need::Monitor | Need::Operate, true) => {}
         (Need::Operate | Need::Manage, false) => caller.catch_up(&app.access, true).await?,
         _ => caller.catch_up(&app.access, false).await?,
@@ -162,7 +164,7 @@ async fn admit(
                 Scope::All => None,
                 Scope::Server(server) | Scope::Channel(server, _) => Some(server),
             };
-            // What is wrong with a query is for its handler to say.
+            // The handler reports an invalid query string.
             let asked = Query::parse(head.uri.query()).and_then(|query| query.consistency());
             let listed = caller
                 .listed(

@@ -1,7 +1,7 @@
-//! The memory that requests and answers take up on their way.
+//! Middleware that limits the memory used by in-flight requests and responses.
 //!
-//! A body is read when there is memory for it, and a page is given to its client when there is some for as long
-//! as the client takes to read it. Who would wait for that too long is asked to come again.
+//! A request reserves memory before its body is read. A response holds its reservation until the client has
+//! read it. A request that cannot get memory in time is rejected as overloaded, and the client can retry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,18 +29,18 @@ use crate::ops::app::App;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
-/// How long a request may wait for memory: longer than what is under way usually takes, and so short that its
-/// client has time left to ask another node.
+/// The maximum wait for memory. It is longer than a typical request takes, but leaves the client time to try
+/// another node.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Smaller answers are not counted: all connections together do not keep much of them.
+/// Responses up to this size are not counted, because the connection limit keeps their total small.
 const SMALL_BYTES: usize = 4 << 10;
 
-/// Has a request wait until there is memory for it and its answer, or refuses it.
+/// Reserves memory for a request and its response, or rejects the request.
 pub async fn bound(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    // A socket's connection is no request for long, and looks after itself.
+    // Exempt WebSocket upgrades, because sockets have their own memory limits.
     let is_read = *request.method() == Method::GET && !request.headers().contains_key(UPGRADE);
     let memory = match request.body().is_end_stream() {
-        // What the answer takes is known when it is there.
+        // The response size is not known yet, so only wait until the budget is not exhausted.
         true if is_read => hold(&app.answers, 0).await,
         true => return next.run(request).await,
         false => hold(app.node.commands(), body_bytes(&app, &request)).await,
@@ -50,14 +50,15 @@ pub async fn bound(State(app): State<Arc<App>>, request: Request, next: Next) ->
         return refusal();
     };
     let response = next.run(request).await;
-    // What was written is not unwritten by another answer, and its answer is no longer than it was.
+    // Never reject the response to a write. The write has already happened, and its response is about as
+    // small as its request.
     match is_read {
         true => counted(&app.answers, response).unwrap_or_else(refusal),
         false => response,
     }
 }
 
-/// None if there is nothing left for too long.
+/// Reserves `bytes`. Returns `None` on timeout.
 async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Hold> {
     let hold = budget.try_hold(bytes);
     if hold.is_some() {
@@ -67,7 +68,7 @@ async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Hold> {
     tokio::time::timeout(WAIT_MAX, hold).await.ok()
 }
 
-/// At most as many as are read.
+/// Returns an upper bound on the number of body bytes that the handler will read.
 fn body_bytes(app: &App, request: &Request) -> usize {
     let bytes = request.body().size_hint().exact();
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
@@ -76,15 +77,16 @@ fn body_bytes(app: &App, request: &Request) -> usize {
 }
 
 fn refusal() -> Response {
-    let detail = "This node has no memory left for the request: others are under way. Nothing was done; try \
-                  again soon, best on another node.";
+    let detail = "This node has no memory left for the request, because too many are in flight. Nothing was \
+                  changed. Retry soon, preferably on another node.";
     Problem::new(Kind::Overloaded, detail).into_response()
 }
 
-/// The answer, which takes up memory until its client has it. None if there is not enough.
+/// Attaches a memory reservation to the response until the client has read it. Returns `None` if the budget
+/// is exhausted.
 fn counted(answers: &Arc<Budget>, response: Response) -> Option<Response> {
     let bytes = response.body().size_hint().exact();
-    // One without a length is made as it is read.
+    // A body without a known length is streamed, and is not counted.
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
     match bytes.filter(|bytes| *bytes > SMALL_BYTES) {
         None => Some(response),
@@ -100,7 +102,7 @@ fn counted(answers: &Arc<Budget>, response: Response) -> Option<Response> {
     }
 }
 
-/// A body in memory that is counted.
+/// A response body with its memory reservation.
 struct Counted {
     body: Body,
     _memory: Hold,

@@ -1,10 +1,13 @@
-//! One node's life: start, ready, stop.
+//! Startup, readiness and shutdown of a node.
 //!
-//! Stopping takes at most [`STOP_MAX`] and goes in this order: no new connections and not ready
-//! any more; leadership moved away; what sockets have sent is answered and they are closed with
-//! 1001; the store is closed. A second signal ends the process at once.
+//! Shutdown takes at most [`STOP_MAX`] and has these steps:
+//! 1. Stop accepting connections, and report not ready.
+//! 2. Transfer leadership to other nodes.
+//! 3. Respond to the frames already received, and close the sockets with code 1001.
+//! 4. Close the store.
 //!
-//! SIGHUP never stops a node: it reopens the log file and reloads the certificates.
+//! A second signal exits the process immediately. SIGHUP never stops a node: it reopens the log file and
+//! reloads the certificates.
 
 mod browsers;
 mod guard;
@@ -62,23 +65,23 @@ use crate::server::listen::address::ListenError;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::logging;
 
-/// The line on standard output that tells a supervisor that the node can serve. Its address would not do:
-/// another program may answer there.
+/// The line that a node writes to standard output to tell its supervisor that it is ready. Probing the port
+/// would be unreliable, because another program may be listening on it.
 pub const READY: &str = "ready";
-/// All of stopping, measured from the signal.
+/// The deadline for the whole shutdown, measured from the signal.
 const STOP_MAX: Duration = Duration::from_millis(4_500);
-/// Moving leadership away, at most.
+/// The timeout for transferring leadership.
 const DRAIN_MAX: Duration = Duration::from_millis(2_000);
-/// Kept of the whole for closing the store.
+/// The part of the shutdown time that is reserved for closing the store.
 const STORE_CLOSE_MIN: Duration = Duration::from_millis(1_000);
-/// How often the log says what a node still waits for.
+/// The minimum interval between log lines about why the node is still not ready.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
-/// How often readiness is looked at until there is some, and afterwards.
+/// The readiness polling interval while the node is not ready. A ready node checks on every beat.
 const READY_CHECK_FIRST: Duration = Duration::from_millis(20);
-/// Files that the store, peers and plain requests may need besides sockets.
+/// File descriptors reserved for the store, peer links and plain HTTP connections.
 const FILES_BESIDES_SOCKETS: u64 = 5_000;
 
-/// Why a node could not start; each is a sentence.
+/// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("{0}")]
@@ -95,7 +98,8 @@ pub enum ServeError {
     Start(#[from] accord_raft::StartError),
 }
 
-/// Runs a node until it is told to stop. `writers` have the messages of wide channels to write.
+/// Runs a node until shutdown is requested. `writers` is the runtime for fan-out to channels with many
+/// subscribers.
 pub async fn serve(
     config: Config,
     own: NodeConfig,
@@ -115,25 +119,26 @@ pub async fn serve(
         "starting"
     );
     if config.has_secrets() {
-        // No core dump, and no other process of the same user reads this one's memory or environment.
+        // Disable core dumps. This also stops other processes of the same user from reading this process's
+        // memory and environment.
         if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-            tracing::warn!(%error, "core dumps, which would hold secrets, cannot be switched off");
+            tracing::warn!(%error, "cannot disable core dumps, which could contain secrets");
         }
     }
     let access_files = AccessFiles::open(&config.access)?;
     let tls = Tls::load(&config.tls, &own)?;
-    // Before the store is opened, which can take long.
+    // Handle SIGHUP before opening the store, which can take a long time.
     let reloading = reload_on_hangup(hangups, tls.ports().cloned().collect());
     tokio::spawn(vital::task("hangup", reloading));
     let agents = Agents::start(config.agents.clone(), config.access.is_open())?;
     let mut memory = config.memory(&own);
     if tls.clients.is_some() {
-        // The keys and buffers of TLS take as much again.
+        // TLS keys and buffers double the memory per socket.
         memory.sockets /= 2;
     }
     let sockets_max = sockets_within_memory(config.limits.sockets_max, &memory);
     let sockets_max = sockets_within_open_files(sockets_max);
-    // Before anything else is opened, so that a second process on the same address fails early.
+    // Bind before opening the store, so that a second process on the same address fails early.
     let listeners = address::for_clients(&config, &own).await?;
     let peer_listen = address::for_peers(&config, &own).await?;
     let is_exposed = listeners
@@ -172,7 +177,7 @@ pub async fn serve(
     let (phase, phase_seen) = watch::channel(Phase::Running);
     let node = tokio::select! {
         node = Node::start(options, hub.clone(), Arc::new(executor.clone())) => node?,
-        // Nothing is open yet that would have to be closed.
+        // Nothing needs a graceful shutdown yet.
         () = told_to_stop(&mut signals, exit_with_parent) => return Ok(()),
     };
     executor.started(node.clone());
@@ -226,7 +231,7 @@ pub async fn serve(
     told_to_stop(&mut signals, exit_with_parent).await;
     tokio::spawn(async move {
         signals.next().await;
-        tracing::warn!("a second signal: exiting at once");
+        tracing::warn!("received a second signal, exiting immediately");
         accord_raft::exit(1);
     });
     readiness.abort();
@@ -247,7 +252,7 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
         .await
         .is_err()
     {
-        tracing::warn!("leadership could not be moved away in time");
+        tracing::warn!("leadership transfer timed out");
     }
     phase.send_replace(Phase::Closing);
     let connections_end = end - STORE_CLOSE_MIN;
@@ -255,20 +260,23 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
         .await
         .is_err()
     {
-        tracing::warn!(connections = app.open.count(), "connections are cut off");
+        tracing::warn!(
+            connections = app.open.count(),
+            "timed out waiting for connections to close"
+        );
     }
     if tokio::time::timeout_at(end, app.node.stop()).await.is_err() {
-        // Whatever was acknowledged is synced; the next start replays the rest.
+        // This is safe: acknowledged writes are fsynced, and the next start replays the journal.
         tracing::warn!("the store could not be closed in time");
     }
     let took_ms = began.elapsed().as_millis() as u64;
     tracing::info!(took_ms, "stopped");
 }
 
-/// Handles SIGHUP. The audit log needs nothing: its file is opened for each write.
+/// Handles SIGHUP. The audit log needs no reopening, because its file is opened for each batch.
 async fn reload_on_hangup(mut hangups: Signal, ports: Vec<Arc<Port>>) {
     while hangups.recv().await.is_some() {
-        // A panic has been logged, and leaves the old file in use.
+        // A panic has already been logged, and the old file stays in use.
         let _ = tokio::task::spawn_blocking(logging::reopen).await;
         tls::reload(&ports).await;
         tracing::info!("SIGHUP: checked the log file and the certificates");
@@ -280,7 +288,7 @@ async fn refresh_credentials(app: Arc<App>) {
     tokio::join!(app.access.run(), app.tls.watch(&app.node));
 }
 
-/// Keeps the other nodes and this node's sockets up to date on who is here.
+/// Exchanges presence with the other nodes, and notifies local sockets of changes.
 async fn share_presence(app: Arc<App>) {
     let hub = &app.hub;
     hub.presence
@@ -288,25 +296,25 @@ async fn share_presence(app: Arc<App>) {
         .await;
 }
 
-/// Has idle channels give their messages away while busy ones lack the memory.
+/// Periodically evicts the tails of idle channels while the tail memory is over its limit.
 async fn tidy_tails(app: Arc<App>) {
     loop {
-        // Nothing tells that a channel is idle.
+        // Poll, because no event signals that a channel has become idle.
         tokio::time::sleep_until(app.node.next_beat()).await;
         app.hub.tidy();
     }
 }
 
-/// Says when the node becomes able to serve, and when it no longer is; to a supervisor once.
+/// Logs changes in readiness. Also notifies the supervisor the first time that the node is ready.
 async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) {
     let mut was: Option<Result<(), String>> = None;
-    let mut said = Instant::now();
+    let mut logged_at = Instant::now();
     loop {
         let is = app.ready();
-        // A reason may count what is left to do, and so be another one at each look.
-        let is_news = is.is_ok() || was.as_ref().is_none_or(Result::is_ok);
-        if was.as_ref() != Some(&is) && (is_news || said.elapsed() >= SAY_AGAIN) {
-            said = Instant::now();
+        // The reason may include a progress count that changes on every poll, so rate-limit those lines.
+        let is_transition = is.is_ok() || was.as_ref().is_none_or(Result::is_ok);
+        if was.as_ref() != Some(&is) && (is_transition || logged_at.elapsed() >= SAY_AGAIN) {
+            logged_at = Instant::now();
             match &is {
                 Ok(()) => tracing::info!(%url, "ready"),
                 Err(reason) if was == Some(Ok(())) => tracing::warn!(%reason, "cannot serve"),
@@ -314,7 +322,7 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
             }
         }
         if is.is_ok() && std::mem::take(&mut has_supervisor) {
-            // A supervisor that has gone is noticed elsewhere. These few bytes always fit into its pipe.
+            // This short write never blocks on the pipe. The supervisor's exit is detected elsewhere.
             let _ = writeln!(io::stdout(), "{READY}");
         }
         let next = match &is {
@@ -322,23 +330,26 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
             Err(_) => Instant::now() + READY_CHECK_FIRST,
         };
         was = Some(is);
-        // Readiness is asked for, it does not tell.
+        // Poll, because there is no notification for readiness.
         tokio::time::sleep_until(next).await;
     }
 }
 
-/// Where the node has little memory the usual number of sockets would not fit into it, idle as they are. Another
-/// one is taken as it is meant.
+/// Lowers the default socket limit if that many idle sockets would not fit in memory. A non-default limit is
+/// returned unchanged.
 fn sockets_within_memory(sockets_max: usize, memory: &Shares) -> usize {
     if sockets_max != Limits::default().sockets_max || sockets_max <= memory.sockets {
         return sockets_max;
     }
-    tracing::info!(sockets = memory.sockets, "sockets are bounded by memory");
+    tracing::info!(
+        sockets = memory.sockets,
+        "lowered the socket limit to fit the available memory"
+    );
     memory.sockets
 }
 
-/// Each socket is a file. Where the system allows fewer than `sockets_max`, that is the bound:
-/// refusing a socket is better than a store that cannot open a file.
+/// Lowers the socket limit to fit the open file limit. Rejecting a socket is better than leaving the store
+/// unable to open a file.
 fn sockets_within_open_files(sockets_max: usize) -> usize {
     let Some(open_files) = process::raise_open_files() else {
         return sockets_max;
@@ -351,13 +362,13 @@ fn sockets_within_open_files(sockets_max: usize) -> usize {
         tracing::info!(
             open_files,
             sockets = within,
-            "sockets are bounded by the limit of open files"
+            "lowered the socket limit to fit the open file limit"
         );
     }
     within
 }
 
-/// The two signals that mean the same: stop, please.
+/// SIGTERM and SIGINT, which both request a graceful shutdown.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -388,14 +399,14 @@ async fn told_to_stop(signals: &mut Signals, exit_with_parent: bool) {
     };
     tokio::select! {
         () = signals.next() => {}
-        () = parent_gone => tracing::warn!("the supervisor has gone"),
+        () = parent_gone => tracing::warn!("the supervisor has exited"),
     }
 }
 
-/// Returns when standard input ends, which is a pipe that the supervisor holds open while it lives.
+/// Waits for EOF on standard input, a pipe that the supervisor keeps open until it exits.
 async fn parent_gone() {
-    // A thread of its own: reading standard input cannot be cancelled, and a runtime's blocking
-    // thread would keep the process from ending.
+    // Use a dedicated thread. The read cannot be cancelled, so on the runtime's blocking pool it would
+    // prevent the process from exiting.
     let (gone, seen) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());

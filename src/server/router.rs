@@ -18,7 +18,7 @@ use crate::protocol::path;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
-/// All paths of the node.
+/// Builds the router with all routes and middleware.
 pub fn router(app: Arc<App>) -> Router {
     routes::all(&app)
         .fallback(unknown_path)
@@ -32,16 +32,15 @@ async fn unknown_path() -> Problem {
     Problem::new(Kind::UnknownPath, "There is nothing at this path.")
 }
 
-/// The router adds `Allow`.
+/// The router adds the `Allow` header.
 async fn method_not_allowed() -> Problem {
     Problem::new(
         Kind::MethodNotAllowed,
-        "This path exists, but not for this method; see the header Allow.",
+        "This path does not support this method. The Allow header lists the supported ones.",
     )
 }
 
-/// What every answer has in common: it is counted, and says what is wrong with the cluster if that is why it
-/// is an error.
+/// Counts every response. If the state of the cluster caused an error, adds that explanation to the problem.
 async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let uri = request.uri().clone();
     let mut response = next.run(request).await;

@@ -1,4 +1,5 @@
-//! Every route, with what its caller needs. There is no other way into the router, so no route lacks a guard.
+//! All routes, each with the authorization that it requires. Routes are added only here, so every route has a
+//! guard.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ use crate::api::web;
 use crate::ops::app::App;
 use crate::socket;
 
-/// A line for each: `tests/it/access` reads them here, and tries each with every right.
+/// Returns all routes. Keep each on one line: `tests/it/access` parses this file and tries every route with
+/// every right.
 #[rustfmt::skip]
 pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
     Routes(app, Router::new())
@@ -97,7 +99,8 @@ impl Routes<'_> {
     ) -> Self {
         let Routes(app, router) = self;
         let mut route = on(method, handler);
-        // An operator asks those of a node that has no memory left.
+        // Exempt `/api/cluster` and the paths outside the API, because operators need them on a node that is
+        // out of memory.
         if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
             route = route.route_layer(from_fn_with_state(app.clone(), memory::bound));
         }

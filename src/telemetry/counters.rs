@@ -1,35 +1,34 @@
-//! What the node counts about its clients, for `/metrics`.
+//! Counters of client activity, exported at `/metrics`.
 //!
-//! Plain atomics without labels that grow with use: a counter exists from the start and there is
-//! none per channel, user or address.
+//! The counters are plain atomics with fixed cardinality. There are none per channel, user or address.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// All since the process started.
+/// Totals since the process started.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// HTTP answers by the first digit of their status, 1 to 5.
+    /// HTTP responses by status class, 1xx to 5xx.
     pub http_answers: [Counter; 5],
-    /// Connections closed because what came was no HTTP/1.1 request.
+    /// Connections closed because of a malformed HTTP request.
     pub http_rejected_malformed: Counter,
-    /// Connections closed because no whole request head came in time.
+    /// Connections closed because the request head timed out.
     pub http_rejected_slow: Counter,
     /// Connections that ended in the middle of a request.
     pub http_rejected_incomplete: Counter,
-    /// Connections whose handshake of TLS failed.
+    /// Connections whose TLS handshake failed.
     pub http_rejected_tls: Counter,
-    /// Connections closed because their address had or made too many.
+    /// Connections closed because their address exceeded its connection or handshake limit.
     pub http_rejected_address: Counter,
     /// WebSockets opened.
     pub sockets_opened: Counter,
-    /// WebSockets refused because there were too many.
+    /// WebSockets rejected because the socket limit was reached.
     pub sockets_refused: Counter,
     /// Sockets closed because their client did not read.
     pub slow_readers: Counter,
     /// Sockets closed because their client did not answer pings.
     pub silent_sockets: Counter,
-    /// Messages that clients asked to be written, over REST and sockets.
+    /// Messages that clients submitted, over REST and sockets.
     pub messages_in: Counter,
     /// Message frames written to sockets.
     pub messages_out: Counter,
@@ -37,9 +36,9 @@ pub struct Counters {
     pub acks: Counter,
     /// Error frames written to sockets.
     pub errors: Counter,
-    /// Pages read from storage for sockets that had fallen behind, or resumed.
+    /// Pages read from storage for lagging or resuming sockets.
     pub catch_up_pages: Counter,
-    /// Ephemeral events that were not passed on: too fast, too large, or not text.
+    /// Ephemeral events dropped because they were rate-limited, too large or not text.
     pub ephemeral_dropped: Counter,
 }
 

@@ -1,4 +1,4 @@
-//! The keys that tokens are verified with, from a secret, from PEM or from a key set (RFC 7517). Pure.
+//! Token verification keys, loaded from a shared secret, PEM or a JSON Web Key Set (JWKS, RFC 7517).
 
 use ring::hmac;
 use ring::signature;
@@ -14,9 +14,9 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 
 use crate::config::algorithm::Algorithm;
 
-/// Most keys of a set: a token without `kid` is tried with each of them.
+/// The maximum number of keys taken from a JWKS. A token without `kid` is tried against every key.
 const KEYS_MAX: usize = 32;
-/// The sizes of a modulus that are verified: 2,048 to 8,192 bits.
+/// The supported RSA modulus sizes: 2,048 to 8,192 bits.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
 impl Algorithm {
@@ -31,11 +31,11 @@ impl Algorithm {
     }
 }
 
-/// It has no `Debug`: it may be a secret.
+/// A verification key. It does not implement `Debug`, because it may hold a secret.
 #[derive(Clone)]
 pub struct Key {
     id: Option<String>,
-    /// The only one that it is for, if its set says so.
+    /// The only algorithm that the key may be used with, if its JWKS entry has `alg`.
     algorithm: Option<Algorithm>,
     material: Material,
 }
@@ -54,7 +54,7 @@ impl Key {
         Key::bare(Material::Secret(secret))
     }
 
-    /// The usable keys of a file: public keys or certificates in PEM, or a key set.
+    /// Parses the supported keys in a file of PEM public keys, PEM certificates or a JWKS.
     pub fn all_of_file(bytes: &[u8]) -> Vec<Key> {
         let certified = CertificateDer::pem_slice_iter(bytes)
             .flatten()
@@ -74,14 +74,16 @@ impl Key {
         keys.chain(Key::all_of_set(bytes)).collect()
     }
 
-    /// The usable keys of a set. Providers list others too, such as keys for encryption; a published secret is none.
+    /// Parses the supported keys in a JWKS. Skips encryption keys, and symmetric keys because a published key
+    /// is not secret.
     pub fn all_of_set(bytes: &[u8]) -> Vec<Key> {
         let set: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let listed = set["keys"].as_array().into_iter().flatten();
         listed.filter_map(Key::of_json).take(KEYS_MAX).collect()
     }
 
-    /// Whether the signature is good; `None` if this is not the key for a token of that `id` and `algorithm`.
+    /// Returns whether the signature is valid, or `None` if this key does not match the token's `id` and
+    /// `algorithm`.
     pub(super) fn verifies(
         &self,
         id: Option<&str>,
@@ -139,7 +141,7 @@ impl Key {
         if key.get("use").is_some_and(|purpose| purpose != "sig") {
             return None;
         }
-        // Some providers pad what RFC 7517 leaves bare.
+        // Some providers add base64 padding, although RFC 7517 omits it.
         let bytes = |name| super::decode(key[name].as_str()?.trim_end_matches('=')).ok();
         let point = || Some([vec![4], bytes("x")?, bytes("y")?].concat());
         let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
@@ -158,7 +160,7 @@ impl Key {
 }
 
 impl Material {
-    /// Of a `SubjectPublicKeyInfo` (RFC 5280, section 4.1).
+    /// Parses a DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1).
     fn of_info(der: &[u8]) -> Option<Material> {
         let info = yasna::parse_der(der, |info| {
             info.read_sequence(|info| {

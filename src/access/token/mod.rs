@@ -1,8 +1,10 @@
-//! JSON Web Tokens (RFC 7519) in the compact form of a signature (RFC 7515). Pure but for `keyring`.
+//! JSON Web Tokens (RFC 7519) in the JWS compact serialization (RFC 7515). Only `keyring` does I/O.
 //!
-//! Invariants: the algorithm must be one of the configuration, and a key serves its own family of algorithms only;
-//! `kid` is compared and nothing else, and keys or URLs in a header are not looked at; no claim is read before the
-//! signature is known to be good; an error holds nothing of the token.
+//! Invariants:
+//! - The algorithm must be a configured one, and a key is used only with its own family of algorithms.
+//! - `kid` is only compared with known key ids. Keys and URLs in the token's header are ignored.
+//! - Claims are parsed only after the signature is verified.
+//! - Errors contain no part of the token.
 
 pub mod key;
 pub mod keyring;
@@ -23,21 +25,22 @@ use crate::config::rights::Right;
 use crate::parse::parse_id;
 use key::Key;
 
-/// Half of a request's head, and what proxies let pass in one header: some fifty channels named one by one.
+/// The maximum token size: half the request head limit, and a common proxy limit for one header. It fits
+/// grants for about 50 channels.
 pub const TOKEN_BYTES_MAX: usize = 8 << 10;
 
-/// Why a token is refused. For the audit log: its bearer learns nothing of it.
+/// The reason for rejecting a token. It appears in the audit log, but is never sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("the token has more than {TOKEN_BYTES_MAX} bytes")]
     TooLong,
-    #[error("the token is no signed JWT")]
+    #[error("the token is not a signed JWT")]
     Malformed,
-    #[error("the token's algorithm is not among auth.algorithms")]
+    #[error("the token's algorithm is not in auth.algorithms")]
     Algorithm,
-    #[error("the token needs an extension (crit)")]
+    #[error("the token requires an unsupported extension (crit)")]
     Critical,
-    #[error("no key has the token's kid and algorithm")]
+    #[error("no key matches the token's kid and algorithm")]
     UnknownKey,
     #[error("no keys could be fetched from auth.jwks_url yet")]
     NoKeys,
@@ -49,17 +52,17 @@ pub enum TokenError {
     Expired,
     #[error("the token is not valid yet")]
     Early,
-    #[error("the token's iss is not auth.issuer")]
+    #[error("the token's iss does not match auth.issuer")]
     Issuer,
-    #[error("the token's aud does not name auth.audience")]
+    #[error("the token's aud does not include auth.audience")]
     Audience,
     #[error("the token has no name of 1 to 64 characters in auth.username_claim")]
     Username,
-    #[error("the token's claim accord is no list of {{server, channel, allow}}")]
+    #[error("the token's accord claim is not a list of {{server, channel, allow}}")]
     Grants,
 }
 
-/// What a good token says.
+/// The claims of a verified token.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Claims {
     pub user: Username,
@@ -67,7 +70,8 @@ pub struct Claims {
     pub until_ms: u64,
 }
 
-/// An item of the claim `accord`. A misspelt `channel` must not come to mean all of them.
+/// An element of the `accord` claim. Unknown fields are rejected, so that a misspelled `channel` does not
+/// grant all channels.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Claimed {
@@ -103,7 +107,7 @@ pub fn verify(token: &str, keys: &[Key], auth: &Auth, now_ms: u64) -> Result<Cla
     Err(error)
 }
 
-/// A token of these claims; `None` if the algorithm is not one of shared secrets.
+/// Signs `claims` with a shared secret. Returns `None` if `algorithm` is not an HMAC algorithm.
 pub fn sign(claims: &Value, algorithm: Algorithm, secret: &[u8]) -> Option<String> {
     let header = json!({ "alg": algorithm, "typ": "JWT" });
     let signed = [&header, claims]
@@ -117,7 +121,7 @@ pub fn sign(claims: &Value, algorithm: Algorithm, secret: &[u8]) -> Option<Strin
 }
 
 fn judge(claims: &Map<String, Value>, auth: &Auth, now_ms: u64) -> Result<Claims, TokenError> {
-    // Seconds, which may have a fraction. The cast saturates.
+    // JWT times are seconds and may be fractional. The cast saturates.
     let millis = |time: &Value| Ok((time.as_f64().ok_or(TokenError::Malformed)? * 1e3) as u64);
     let until_ms = millis(claims.get("exp").ok_or(TokenError::Endless)?)?;
     if now_ms >= until_ms.saturating_add(auth.leeway_ms) {
@@ -157,7 +161,7 @@ fn grants(claim: &Value) -> Option<Vec<Grant>> {
         text => Some(Some(parse_id(text)?.into_bytes())),
     };
     let grant = |claimed: Claimed| {
-        // A right of a later version allows nothing here.
+        // Ignore unknown rights, which a later version may define.
         let is_named = |right: &Right| claimed.allow.iter().any(|name| name == right.name());
         Some(Grant {
             server: id(&claimed.server)?,

@@ -1,4 +1,5 @@
-//! `accord cert new`: an authority of the cluster's own, and a certificate of it for each node.
+//! `accord cert new`: creates a certificate authority (CA) for the cluster and issues a certificate for each
+//! node.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -32,18 +33,19 @@ use crate::config::path;
 use crate::config::read;
 use crate::net::tls::certificates;
 
-/// Each handshake signs with it, and ring is many times faster at this curve than at the larger one.
+/// P-256. Every handshake needs a signature, and ring signs many times faster with P-256 than with P-384.
 const CURVE: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
-/// A certificate begins so long ago, for machines whose clocks are behind.
+/// Certificates are backdated, so that machines with slow clocks accept them.
 const BACKDATED_DAYS: u32 = 2;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Write a certificate and a key for each node, and their authority if the folder has none.
+    /// Create a certificate and key for each node, and a certificate authority (CA) if there is none.
     ///
-    /// Run it again to renew them: running nodes take the new files up by themselves.
+    /// Prints the TLS sections to add to cluster.toml. Run the command again to renew the certificates.
+    /// Running nodes reload the files automatically.
     New(Options),
 }
 
@@ -51,13 +53,13 @@ pub enum Command {
 pub struct Options {
     #[command(flatten)]
     file: ConfigFile,
-    /// The folder for the files
+    /// Directory to write the files to
     #[arg(long, value_name = "DIR", default_value = "tls", value_parser = path::parser())]
     out: PathBuf,
-    /// More names or addresses under which clients reach the nodes, with commas
+    /// Additional host names or IP addresses that clients use to reach the nodes, comma-separated
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     host: Vec<String>,
-    /// How long the nodes' certificates are valid
+    /// Validity of the node certificates, in days
     #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3_650))]
     days: u32,
 }
@@ -99,18 +101,19 @@ pub fn run(Command::New(options): Command) -> Result<(), Box<dyn Error>> {
     .map(|name| toml::Value::from(out.join(name).display().to_string()));
     Ok(writeln!(
         std::io::stdout(),
-        "\n# Each node needs ca.pem and its own two files. Keep ca.key away from them: it only renews.\n\
+        "\n# Each node needs ca.pem and its own two files. Keep ca.key off the nodes: only renewal needs it.\n\
          [tls]\ncert_file = {cert}\nkey_file = {key}\n\n\
          [tls.peer]\ncert_file = {cert}\nkey_file = {key}\nca_file = {ca}"
     )?)
 }
 
-/// The folder's authority, or a new one. Its name follows from its key, so that two can be trusted side by side.
+/// Loads the CA in `out`, or creates one. Its name is derived from its key, so that nodes can trust two CAs
+/// during a rotation.
 fn authority(out: &Path) -> Result<Issuer<'static, KeyPair>, Box<dyn Error>> {
     let (cert_path, key_path) = (out.join("ca.pem"), out.join("ca.key"));
     let foreign = || {
         format!(
-            "{} holds an authority that this command did not make: choose another --out",
+            "{} contains a CA that this command did not create: choose another --out",
             out.display()
         )
     };
@@ -148,7 +151,7 @@ fn params(hosts: Vec<String>, name: &str, days: u32) -> Result<CertificateParams
     Ok(params)
 }
 
-/// Loopback is among them for probes on the node's own machine.
+/// Returns a node's subject alternative names. They include loopback, for local health checks.
 fn hosts(node: &NodeConfig, more: &[String]) -> Vec<String> {
     let own = [&node.api, &node.peer]
         .into_iter()

@@ -1,4 +1,4 @@
-//! `accord key new`: an API key, and the section of `cluster.toml` that lets it in.
+//! `accord key new`: generates an API key and its `[[api_key]]` section for `cluster.toml`.
 
 use std::error::Error;
 use std::io::Write as _;
@@ -13,12 +13,15 @@ use crate::config::rights::Right;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Print a new key, once, and the lines for cluster.toml, which hold only its hash.
+    /// Generate an API key.
+    ///
+    /// Prints the key once, followed by a section to add to cluster.toml. The section contains only the key's
+    /// hash.
     New {
-        /// What the audit log calls it, and under which name it writes
+        /// Name of the key, used in the audit log and as the username of its messages
         #[arg(long, default_value = "backend")]
         name: String,
-        /// Its rights, with commas
+        /// Rights of the key, comma-separated
         #[arg(long, value_name = "RIGHTS", value_delimiter = ',', num_args = 1.., default_value = "read,write")]
         allow: Vec<Right>,
     },

@@ -1,4 +1,4 @@
-//! The commands that make tokens, API keys and certificates. None of them takes a secret as an argument.
+//! Commands that create tokens, API keys and certificates. None of them takes a secret as an argument.
 
 pub mod cert;
 pub mod key;
@@ -13,18 +13,19 @@ use std::path::Path;
 use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
 
-/// The modes of a file with a secret, and of one without.
+/// File modes for secret and public files.
 const PRIVATE: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
-/// 256 bits that nobody can guess, as text.
+/// Returns 256 cryptographically random bits, encoded as base64url.
 fn random_text() -> io::Result<String> {
     let bytes = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
-    let bytes = bytes.map_err(|_| io::Error::other("the system has no random numbers"))?;
+    let bytes =
+        bytes.map_err(|_| io::Error::other("the system's random number generator failed"))?;
     Ok(BASE64URL_NOPAD.encode(&bytes.expose()))
 }
 
-/// As a whole or not at all: a node may be reading the file.
+/// Writes a file atomically, because a running node may be reading it.
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let write = || {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;

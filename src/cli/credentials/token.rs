@@ -17,25 +17,25 @@ use crate::config::access::Auth;
 use crate::config::rights::Right;
 use crate::telemetry::logging;
 
-const NO_SECRET: &str = "there is no secret to sign with: put hmac_secret_file = \"token.secret\" under [auth], and this command makes it";
+const NO_SECRET: &str = "there is no secret to sign with: set hmac_secret_file = \"token.secret\" under [auth], and this command will create the file";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
     #[command(flatten)]
     file: ConfigFile,
-    /// Whose token it is
+    /// User to issue the token for
     #[arg(long, value_name = "NAME")]
     user: String,
-    /// Its rights, with commas [default: only what the user was granted]
+    /// Rights of the token, comma-separated [default: only the user's existing grants]
     #[arg(long, value_name = "RIGHTS", value_delimiter = ',', num_args = 1..)]
     allow: Vec<Right>,
-    /// The rights hold in this server only
+    /// Limit the rights to this server
     #[arg(long, value_name = "ID", requires = "allow")]
     server: Option<Uuid>,
-    /// The rights hold in this channel of it only
+    /// Limit the rights to this channel of the server
     #[arg(long, value_name = "ID", requires = "server")]
     channel: Option<Uuid>,
-    /// For how long, such as 90s, 12h or 30d
+    /// Lifetime of the token, such as 90s, 12h or 30d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     valid: Duration,
 }
@@ -51,7 +51,7 @@ pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
             super::PRIVATE,
         )?;
         logging::say(&format!(
-            "accord: made the secret {}; every node needs this same file",
+            "accord: created the secret {}; copy this file to every node",
             path.display()
         ));
     }
@@ -65,7 +65,7 @@ pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
     )?)
 }
 
-/// A token that nodes of this configuration take.
+/// Signs a token that nodes with this `auth` configuration accept.
 pub fn sign(
     auth: &Auth,
     user: &str,
@@ -88,5 +88,5 @@ pub fn sign(
         .algorithms
         .iter()
         .find_map(|algorithm| token::sign(&claims, *algorithm, &secret));
-    Ok(token.ok_or("auth.algorithms lacks HS256, so the nodes would refuse the token")?)
+    Ok(token.ok_or("auth.algorithms lacks HS256, so the nodes would reject the token")?)
 }

@@ -1,4 +1,4 @@
-//! One node's process.
+//! The child process of one node.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::config::supervisor;
 use crate::config::supervisor::Order;
 use crate::server::READY;
 
-/// Keys of a single node that would otherwise be replaced for all of them alike.
+/// Per-node overrides. Children do not inherit them, because every node would get the same value.
 const NOT_INHERITED: [&str; 6] = [
     "ACCORD_API",
     "ACCORD_API_LISTEN",
@@ -29,7 +29,7 @@ const NOT_INHERITED: [&str; 6] = [
     "ACCORD_ZONE",
 ];
 
-/// A process that is running, or has ended without the supervisor having heard yet.
+/// A handle to a node's process. The process may already have exited.
 #[derive(Debug)]
 pub struct Child {
     pid: u32,
@@ -37,7 +37,7 @@ pub struct Child {
 }
 
 impl Child {
-    /// Starts a node; what becomes of it comes as events.
+    /// Spawns a node. Its log lines, readiness and exit are reported on `events`.
     pub fn start(
         config_path: &Path,
         node: &NodeConfig,
@@ -46,7 +46,7 @@ impl Child {
         Child::start_with_orders(config_path, node, events, None)
     }
 
-    /// The same. With `orders`, the node's page has buttons that kill and start nodes.
+    /// Like `start`. With `orders`, the node's web page can also kill and start nodes.
     pub fn start_with_orders(
         config_path: &Path,
         node: &NodeConfig,
@@ -63,7 +63,8 @@ impl Child {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Ctrl-C on the terminal is for the supervisor, which then stops the nodes in order.
+            // Use a new process group, so that Ctrl-C reaches only the supervisor, which then stops the
+            // nodes gracefully.
             .process_group(0)
             .kill_on_drop(true);
         for name in NOT_INHERITED {
@@ -75,8 +76,8 @@ impl Child {
         let child = command.spawn()?;
         let pid = child
             .id()
-            .ok_or_else(|| io::Error::other("it ended at once"))?;
-        // One signal to kill is as good as many.
+            .ok_or_else(|| io::Error::other("the process exited immediately"))?;
+        // If the queue is full, further signals are redundant and can be dropped.
         let (signals, signalled) = mpsc::channel(4);
         tokio::spawn(watch(child, pid, node.id, signalled, events, orders));
         Ok(Child { pid, signals })
@@ -86,12 +87,12 @@ impl Child {
         self.pid
     }
 
-    /// At once, as a crash would.
+    /// Sends SIGKILL, which simulates a crash.
     pub fn kill(&self) {
         let _ = self.signals.try_send(Signal::KILL);
     }
 
-    /// Please.
+    /// Sends SIGTERM, which requests a graceful shutdown.
     pub fn terminate(&self) {
         let _ = self.signals.try_send(Signal::TERM);
     }
@@ -105,13 +106,13 @@ async fn watch(
     events: mpsc::Sender<Event>,
     orders: Option<mpsc::Sender<Order>>,
 ) {
-    // Held open: its end is how the child learns that the supervisor has gone.
+    // Keep the pipe open: the child treats EOF as the supervisor's exit.
     let _stdin = child.stdin.take();
     let out = child
         .stdout
         .take()
         .map(|out| pass_on(node, out, &events, orders));
-    // The log may quote a client, so no line of it is an order.
+    // Never parse stderr as supervisor commands, because the log may quote client input.
     let err = child
         .stderr
         .take()
@@ -122,18 +123,18 @@ async fn watch(
             Some(signal) = signalled.recv() => send(pid, signal),
         }
     };
-    // What it said last should be shown before it is said to have ended.
+    // Forward the remaining output before reporting the exit.
     for lines in [out, err].into_iter().flatten() {
         let _ = lines.await;
     }
     let _ = events.send(Event::Ended { node, status }).await;
 }
 
-/// The child is not reaped while this can be called, so the id is still its own.
+/// Signals the child's process group. The child has not been reaped yet, so its PID cannot have been reused.
 fn send(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
     if let Some(pid) = pid {
-        // It fails only when the process has ended, which is heard of in any case.
+        // This fails only if the process has exited, which is reported separately.
         let _ = kill_process_group(pid, signal);
     }
 }
@@ -149,7 +150,7 @@ fn pass_on(
         let mut lines = BufReader::new(stream).lines();
         while let Ok(Some(text)) = lines.next_line().await {
             if let Some((orders, order)) = orders.as_ref().zip(Order::parse(&text)) {
-                // Dropped if too many wait: the node must never block on its pipe.
+                // Drop the command if the queue is full. The node must never block on its pipe.
                 let _ = orders.try_send(order);
                 continue;
             }

@@ -1,6 +1,7 @@
-//! Tells a closed terminal from a SIGHUP that a hook has sent.
+//! Distinguishes a closed terminal from a SIGHUP sent by a hook, such as log rotation.
 //!
-//! The nodes need no signal passed on: they log to the supervisor, and notice new certificates by themselves.
+//! The signal is not forwarded to the nodes. They log through the supervisor and detect new certificates
+//! themselves.
 
 use std::future::pending;
 use std::io;
@@ -15,8 +16,8 @@ use tokio::signal::unix::SignalKind;
 use tokio::signal::unix::signal;
 use tokio::sync::oneshot;
 
-/// Handles SIGHUP from now on. The future completes when one has come and the terminal is closed, in either order.
-/// Without a terminal, as under `nohup`, it never does.
+/// Installs a SIGHUP handler. The returned future completes once SIGHUP has arrived and the terminal has
+/// closed, in either order. It never completes without a terminal, as under `nohup`.
 pub fn terminal_closed() -> io::Result<impl Future<Output = ()>> {
     let mut hangups = signal(SignalKind::hangup())?;
     let streams = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
@@ -27,9 +28,9 @@ pub fn terminal_closed() -> io::Result<impl Future<Output = ()>> {
         };
         hangups.recv().await;
         let (closed, seen) = oneshot::channel();
-        // A thread of its own, because the wait cannot be cancelled.
+        // Use a dedicated thread, because `poll` cannot be cancelled.
         std::thread::spawn(move || {
-            // A hang-up is reported without being asked for.
+            // `poll` reports POLLHUP even with an empty event mask.
             let mut watched = [PollFd::new(&terminal, PollFlags::empty())];
             let _ = retry_on_intr(|| poll(&mut watched, None));
             let _ = closed.send(());

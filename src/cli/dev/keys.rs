@@ -1,4 +1,4 @@
-//! Single key presses from the terminal.
+//! Reads single key presses from the terminal.
 
 use std::io;
 use std::io::IsTerminal as _;
@@ -13,25 +13,25 @@ use tokio::sync::mpsc;
 
 use super::Event;
 
-/// While it lives, keys come as events; then the terminal is as it was.
+/// A guard that keeps the terminal in non-canonical mode, and restores its settings on drop.
 #[derive(Debug)]
 pub struct Keys {
     before: Termios,
 }
 
 impl Keys {
-    /// `None` when there is no terminal to take keys from.
+    /// Starts sending key presses to `events`. Returns `None` if there is no terminal.
     pub fn take(events: &mpsc::Sender<Event>) -> Option<Keys> {
         if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
             return None;
         }
         let before = tcgetattr(io::stdin()).ok()?;
         let mut modes = before.clone();
-        // Key by key and unseen; signals such as Ctrl-C and line ends stay as they are.
+        // Disable line buffering and echo. Ctrl-C and newline translation keep working.
         modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
         tcsetattr(io::stdin(), OptionalActions::Now, &modes).ok()?;
         let events = events.clone();
-        // A thread of its own, because reading a terminal cannot be cancelled.
+        // Use a dedicated thread, because a terminal read cannot be cancelled.
         std::thread::spawn(move || {
             for byte in io::stdin().lock().bytes() {
                 let Ok(byte) = byte else {
@@ -48,7 +48,7 @@ impl Keys {
 
 impl Drop for Keys {
     fn drop(&mut self) {
-        // If the terminal has gone there is nothing to restore.
+        // If the terminal is closed, there is nothing to restore.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
     }
 }

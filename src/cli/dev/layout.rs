@@ -1,9 +1,9 @@
-//! The local cluster's configuration file: written once, then kept, so that a second start finds
-//! the same nodes on the same ports with their data.
+//! The local cluster's configuration file. It is generated once and then reused, so that a restart gets the
+//! same nodes, ports and data.
 //!
-//! The file is the user's: only single values in it are replaced, ports that are asked for and paths
-//! that a move of the folder has made wrong. Where it holds no absolute path, the folder can be moved
-//! and copied with its data.
+//! Users may edit the file, so only individual values are ever replaced: ports given on the command line, and
+//! paths that became stale when the directory was moved. If the file has no absolute paths, the directory can
+//! be moved or copied with its data.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -26,23 +26,23 @@ use crate::config::path::CONFIG_DIR;
 
 const FILE_NAME: &str = "cluster.toml";
 const NODES_DEFAULT: u16 = 3;
-/// One key per node.
+/// Each node is controlled by one digit key.
 const NODES_MAX: u16 = 9;
 const API_PORT_DEFAULT: u16 = 8081;
 const PEER_PORT_DEFAULT: u16 = 9081;
 
-/// Where everything is.
+/// The paths and configuration of the local cluster.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// The configuration file.
+    /// The path of the configuration file.
     pub path: PathBuf,
     pub dir: PathBuf,
     pub config: Config,
-    /// What the file is to hold.
+    /// The contents to write to the file.
     text: String,
 }
 
-/// Why there is no layout; each is a sentence.
+/// An error in preparing the local cluster's configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
     #[error("cannot use {path}: {source}")]
@@ -51,14 +51,14 @@ pub enum LayoutError {
     Nodes(u16),
     #[error(
         "{dir} holds a cluster of {found} nodes, not {asked}: \
-         leave --nodes away, or choose another --data-dir"
+         omit --nodes, or choose another --data-dir"
     )]
     OtherNodes {
         dir: PathBuf,
         found: usize,
         asked: u16,
     },
-    #[error("the ports from {0} on do not suffice")]
+    #[error("there are not enough ports starting at {0}")]
     Ports(u16),
     #[error(
         "another `accord dev` runs in {0}: stop it, or give this one its own --data-dir, --api-port \
@@ -66,8 +66,8 @@ pub enum LayoutError {
     )]
     InUse(PathBuf),
     #[error(
-        "{path} keeps the data of node {node} in {data_dir}, and they are neither there nor beside the \
-         file: put them back, or remove the file to begin anew"
+        "{path} expects the data of node {node} in {data_dir}, but it is neither there nor next to the \
+         file: restore the data, or remove the file to start a new cluster"
     )]
     DataGone {
         path: PathBuf,
@@ -78,7 +78,7 @@ pub enum LayoutError {
     Config(#[from] ConfigError),
 }
 
-/// The file's values that may have to be replaced, and where in its text they stand.
+/// The replaceable values of the file, with their byte ranges.
 #[derive(Debug, Deserialize)]
 struct Values {
     node: Vec<NodeValues>,
@@ -92,12 +92,12 @@ struct NodeValues {
     data_dir: Spanned<PathBuf>,
 }
 
-/// Held by the one `accord dev` that uses a data directory, until it is dropped.
+/// An exclusive lock on the data directory, released on drop.
 #[derive(Debug)]
 pub struct Hold(#[expect(dead_code, reason = "the lock lives as long as the file is open")] File);
 
-/// Makes the directory if there is none, and keeps others out: a second supervisor would give the
-/// nodes of the first one other ports.
+/// Creates the directory if needed and locks it. Without the lock, a second supervisor could rewrite the
+/// ports of running nodes.
 pub fn hold(dir: &Path) -> Result<Hold, LayoutError> {
     let error = |source| LayoutError::Io {
         path: dir.to_owned(),
@@ -107,20 +107,19 @@ pub fn hold(dir: &Path) -> Result<Hold, LayoutError> {
     let file = File::open(dir).map_err(error)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => Err(LayoutError::InUse(dir.to_owned())),
-        // Some file systems know no locks.
+        // Some file systems do not support locks.
         Ok(()) | Err(_) => Ok(Hold(file)),
     }
 }
 
-/// As [`plan`], and writes the file.
+/// Calls [`plan`] and writes the file.
 pub fn prepare(options: &Options) -> Result<Layout, LayoutError> {
     let layout = plan(options)?;
     layout.save()?;
     Ok(layout)
 }
 
-/// Reads the configuration of a data directory, or thinks one up. Ports that are asked for replace those
-/// that it has.
+/// Reads the data directory's configuration, or generates one. Ports in `options` replace those in the file.
 pub fn plan(options: &Options) -> Result<Layout, LayoutError> {
     if let Some(nodes) = options
         .nodes
@@ -157,7 +156,7 @@ pub fn plan(options: &Options) -> Result<Layout, LayoutError> {
 }
 
 impl Layout {
-    /// Writes the file as a whole or not at all.
+    /// Writes the file atomically.
     pub fn save(&self) -> Result<(), LayoutError> {
         let temporary = self.path.with_extension("toml.new");
         let written = std::fs::create_dir_all(&self.dir)
@@ -176,7 +175,7 @@ fn parse(text: &str, path: &Path) -> Result<Config, ConfigError> {
 
 fn new_text(options: &Options) -> Result<String, LayoutError> {
     let mut text = String::from(
-        "# Written by `accord dev`, and yours to change: it only replaces ports that are asked for.\n\
+        "# Generated by `accord dev`. You can edit this file. --api-port and --peer-port replace its ports.\n\
          [cluster]\n\
          name = \"dev\"\n",
     );
@@ -193,10 +192,10 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
              data_dir = \"{}\"\n",
             beside_the_file(id.into())
         )
-        .expect("a String takes any text");
+        .expect("writing to a String cannot fail");
     }
     text.push_str("\n[auth]\nanonymous = \"write\"\nanonymous_from = \"loopback\"\n");
-    // So that `/help` works at once.
+    // Include the built-in agent, so that `/help` works without setup.
     text.push_str("\n[[agent]]\nname = \"accord\"\nkind = \"builtin\"\n");
     Ok(text)
 }
@@ -209,7 +208,7 @@ fn beside_the_file(node: u64) -> String {
     format!("${{{CONFIG_DIR}}}/node-{node}")
 }
 
-/// The text of the file at `path` with the ports that are asked for, and with the data that lie beside it.
+/// Returns `text` with the requested ports, and with stale data paths pointing next to the file at `path`.
 fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, LayoutError> {
     let values: Values = toml::from_str(&text).map_err(|error| ConfigError::Syntax {
         origin: path.display().to_string(),
@@ -230,7 +229,7 @@ fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, L
             replaced.push((node.data_dir.span(), beside_the_file(node.id)));
         }
     }
-    // From the end, so that the places before stay what they are.
+    // Replace from the end, so that earlier byte ranges stay valid.
     replaced.sort_by_key(|(place, _)| std::cmp::Reverse(place.start));
     for (place, value) in replaced {
         text.replace_range(place, &toml::Value::String(value).to_string());
@@ -238,8 +237,8 @@ fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, L
     Ok(text)
 }
 
-/// Whether the file names the absolute path that the node's data had before the folder was moved or
-/// copied. Such paths stand in files of `accord dev` from before it wrote relative ones.
+/// Whether the node's `data_dir` is an absolute path from before the directory was moved or copied. Older
+/// versions of `accord dev` wrote absolute paths.
 fn is_left_behind(node: &NodeValues, path: &Path) -> Result<bool, LayoutError> {
     let data_dir = node.data_dir.get_ref();
     let beside = path.with_file_name(format!("node-{}", node.id));

@@ -1,12 +1,12 @@
 //! `accord dev`: a local cluster of real processes under one supervisor.
 //!
-//! The supervisor starts one `accord serve` per node, passes on what they log, and says what becomes
-//! of them. It restarts nothing by itself: a node that dies is a thing to look at. On a terminal,
-//! keys kill and start nodes; so do the buttons of the page.
+//! The supervisor spawns one `accord serve` per node, forwards their logs, and reports when they become ready
+//! or exit. It never restarts a node automatically, so that a crash gets noticed. The user can kill and start
+//! nodes with keys in the terminal or with buttons on the web page.
 //!
-//! Invariant: no child outlives the supervisor. Each holds a pipe from it as standard input and stops
-//! when that ends, however the supervisor ended; on the orderly way each is asked first and killed
-//! if it does not go.
+//! Invariant: no child outlives the supervisor. Each child's standard input is a pipe from the supervisor,
+//! and the child stops at EOF, even if the supervisor was killed. In a graceful shutdown the supervisor sends
+//! SIGTERM, and SIGKILL after a timeout.
 //!
 //! SIGHUP stops the cluster only if the terminal has been closed.
 
@@ -36,31 +36,32 @@ use crate::config::path;
 use crate::config::supervisor::Order;
 use crate::config::supervisor::running_min;
 
-/// Events that may wait for the supervisor; beyond that the children's logging waits.
+/// The capacity of the supervisor's event queue. When it is full, the children's log output blocks.
 const EVENTS_MAX: usize = 1_024;
-/// Presses of the page's buttons that may wait; far more than a person makes.
+/// The capacity of the queue for commands from the web page, far above what a person can click.
 const ORDERS_MAX: usize = 32;
-/// How long the nodes may take to stop; each gives itself five seconds.
+/// The time that the nodes get to shut down. Each node's own deadline is under five seconds.
 const STOP_MAX: Duration = Duration::from_secs(6);
 
-/// Where and how large.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Where the configuration and the nodes' data are kept
+    /// Directory for the configuration and the nodes' data
     #[arg(long, value_name = "DIR", default_value = "data/dev", value_parser = path::parser())]
     pub data_dir: PathBuf,
-    /// How many nodes, 1 to 9 [default: 3, or as many as the data directory has]
+    /// Number of nodes, 1 to 9 [default: 3, or the number in the existing configuration]
     #[arg(long, value_name = "COUNT")]
     pub nodes: Option<u16>,
-    /// Port for clients of node 1; node 2 has the next one, and so on [default: 8081, or as before]
+    /// Client port of node 1; the other nodes use the following ports [default: 8081, or the port of the last
+    /// run]
     #[arg(long, value_name = "PORT")]
     pub api_port: Option<u16>,
-    /// Port for the peers of node 1; node 2 has the next one, and so on [default: 9081, or as before]
+    /// Peer port of node 1; the other nodes use the following ports [default: 9081, or the port of the last
+    /// run]
     #[arg(long, value_name = "PORT")]
     pub peer_port: Option<u16>,
 }
 
-/// Why there is no cluster; each is a sentence.
+/// An error that stops the local cluster or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     #[error("{0}")]
@@ -71,19 +72,19 @@ pub enum DevError {
     Signals(std::io::Error),
     #[error("cannot start node {node}: {source}")]
     Start { node: u64, source: std::io::Error },
-    #[error("all nodes have ended")]
+    #[error("all nodes have exited")]
     AllEnded,
 }
 
-/// What the supervisor hears of.
+/// An event for the supervisor.
 #[derive(Debug)]
 pub enum Event {
-    /// A node logged something.
+    /// A node wrote a log line.
     Line {
         node: u64,
         text: String,
     },
-    /// A node that was started can serve.
+    /// A node is ready to serve.
     Ready {
         node: u64,
     },
@@ -94,7 +95,7 @@ pub enum Event {
     Key(char),
 }
 
-/// Runs a cluster until told to stop.
+/// Runs a cluster until a signal arrives or the user quits.
 pub async fn run(options: Options) -> Result<(), DevError> {
     let _held = layout::hold(&options.data_dir)?;
     let layout = layout::plan(&options)?;
@@ -103,7 +104,7 @@ pub async fn run(options: Options) -> Result<(), DevError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(DevError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(DevError::Signals)?;
     let mut terminal_closed = pin!(hangup::terminal_closed().map_err(DevError::Signals)?);
-    let (events, mut heard) = mpsc::channel(EVENTS_MAX);
+    let (events, mut event_queue) = mpsc::channel(EVENTS_MAX);
     let (orders, mut ordered) = mpsc::channel(ORDERS_MAX);
     let keys = Keys::take(&events);
     let mut supervisor = Supervisor::new(layout, events, orders, keys.is_some());
@@ -114,7 +115,7 @@ pub async fn run(options: Options) -> Result<(), DevError> {
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
             () = &mut terminal_closed => break Ok(()),
-            event = heard.recv() => event,
+            event = event_queue.recv() => event,
             Some(order) = ordered.recv() => {
                 supervisor.obey(order);
                 continue;
@@ -128,7 +129,7 @@ pub async fn run(options: Options) -> Result<(), DevError> {
             break Err(DevError::AllEnded);
         }
     };
-    supervisor.stop(&mut heard).await;
+    supervisor.stop(&mut event_queue).await;
     drop(keys);
     result
 }
@@ -142,11 +143,11 @@ struct Supervisor {
     welcomed: bool,
 }
 
-/// One node as the supervisor sees it.
+/// The supervisor's state for one node.
 struct Node {
     child: Option<Child>,
     ready: bool,
-    /// It was asked, or killed on purpose; its end is no news.
+    /// Whether the supervisor has sent the node SIGTERM or SIGKILL.
     expected_to_end: bool,
 }
 
@@ -223,7 +224,7 @@ impl Supervisor {
         let was = &mut self.nodes[index];
         was.child = None;
         was.ready = false;
-        let how = status.map_or_else(|| "in an unknown way".to_owned(), |s| s.to_string());
+        let how = status.map_or_else(|| "exit status unknown".to_owned(), |s| s.to_string());
         let again = match self.has_keys {
             true => format!("; press {node} to start it again"),
             false => String::new(),
@@ -231,7 +232,7 @@ impl Supervisor {
         match was.expected_to_end {
             true => say(&format!("accord | node {node} is down ({how}){again}")),
             false => say(&format!(
-                "accord | node {node} has ended by itself ({how}){again}"
+                "accord | node {node} exited unexpectedly ({how}){again}"
             )),
         }
     }
@@ -254,7 +255,7 @@ impl Supervisor {
         let Some(index) = self.index(node) else {
             return;
         };
-        // The node has counted too, but two windows may each kill the other's last node at the same moment.
+        // The node checks this too, but two browser windows can kill the last two nodes concurrently.
         let running = self
             .nodes
             .iter()
@@ -262,9 +263,9 @@ impl Supervisor {
         let has_spare =
             running.count() > running_min(self.nodes.len(), self.layout.config.access.is_open());
         match (order, self.nodes[index].child.is_some()) {
-            (Order::Kill(_), true) if !has_spare => {
-                say(&format!("accord | node {node} stays up: the page needs it"))
-            }
+            (Order::Kill(_), true) if !has_spare => say(&format!(
+                "accord | node {node} stays up: the web page needs it"
+            )),
             (Order::Kill(_), true) | (Order::Start(_), false) => self.kill_or_start(index),
             (Order::Kill(_), false) | (Order::Start(_), true) => {}
         }
@@ -286,12 +287,12 @@ impl Supervisor {
         }
     }
 
-    /// Nothing runs any more, and there is nobody who could start it again.
+    /// Whether all nodes have exited and there is no terminal to restart them from.
     fn is_lost(&self) -> bool {
         !self.has_keys && self.nodes.iter().all(|node| node.child.is_none())
     }
 
-    async fn stop(&mut self, heard: &mut mpsc::Receiver<Event>) {
+    async fn stop(&mut self, event_queue: &mut mpsc::Receiver<Event>) {
         say("accord | stopping");
         for node in &mut self.nodes {
             if let Some(child) = &node.child {
@@ -299,11 +300,11 @@ impl Supervisor {
                 node.expected_to_end = true;
             }
         }
-        // Its own keys and its own messages no longer matter, the nodes' do.
+        // Ignore key presses during shutdown, but keep forwarding the nodes' events.
         self.has_keys = false;
         let end = Instant::now() + STOP_MAX;
         while !self.is_lost() {
-            match tokio::time::timeout_at(end, heard.recv()).await {
+            match tokio::time::timeout_at(end, event_queue.recv()).await {
                 Ok(Some(Event::Key(_))) => {}
                 Ok(Some(event)) => self.hear(event),
                 Ok(None) | Err(_) => break,

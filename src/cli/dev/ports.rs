@@ -1,15 +1,15 @@
-//! Whether the local cluster's ports are free, asked before anything starts.
+//! Checks that the local cluster's ports are free before any node starts.
 
 use std::io;
 use std::net::TcpListener;
 
 use crate::config::node::NodeConfig;
 
-/// A port that no node could use; a sentence.
+/// A node's port cannot be bound.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {node} cannot listen on {address}: {source}. Stop what uses the port, perhaps another \
-     `accord dev`, or choose other ports with --api-port and --peer-port"
+    "node {node} cannot listen on {address}: {source}. Stop the process that uses the port (perhaps \
+     another `accord dev`), or choose other ports with --api-port and --peer-port"
 )]
 pub struct PortError {
     node: u64,
@@ -17,7 +17,7 @@ pub struct PortError {
     source: io::Error,
 }
 
-/// Takes each port for a moment.
+/// Binds each port and releases it immediately.
 pub fn check(nodes: &[NodeConfig]) -> Result<(), PortError> {
     for node in nodes {
         for address in [node.api_listens_at(), node.peer_listens_at()] {

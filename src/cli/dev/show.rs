@@ -1,4 +1,4 @@
-//! What the supervisor prints.
+//! The supervisor's terminal output.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use super::layout::Layout;
 use crate::cli::probe::Probe;
 use crate::config::node::NodeConfig;
 
-/// Prints one text and a line end. If nobody reads any more there is nobody to tell.
+/// Prints a line to standard output, ignoring write errors.
 pub fn say(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{text}");
@@ -29,14 +29,14 @@ pub fn starting(layout: &Layout) -> String {
     )
 }
 
-/// Where the cluster is and how to try it. The lines are meant to be pasted.
+/// Returns the welcome text: the nodes' URLs, and example commands to paste.
 pub fn welcome(layout: &Layout, has_keys: bool) -> String {
     let mut text = String::from("\nThe cluster is ready:\n");
     for node in &layout.config.nodes {
         writeln!(text, "  node {}  {}", node.id, url(layout, node))
-            .expect("a String takes any text");
+            .expect("writing to a String cannot fail");
     }
-    text.push_str("\nTry it in another terminal, each line at another node:\n");
+    text.push_str("\nTry it in another terminal. Each command uses a different node:\n");
     for line in curl_lines(layout) {
         text.push_str("  ");
         text.push_str(&line);
@@ -48,7 +48,7 @@ pub fn welcome(layout: &Layout, has_keys: bool) -> String {
             text,
             "\nOpen {url}/ to chat, watch the cluster, and kill a node."
         )
-        .expect("a String takes any text");
+        .expect("writing to a String cannot fail");
     }
     if has_keys {
         let count = layout.config.nodes.len();
@@ -59,14 +59,14 @@ pub fn welcome(layout: &Layout, has_keys: bool) -> String {
         };
         writeln!(
             text,
-            "\nKeys: {range} kills a node, or starts it again; s shows the state; q quits."
+            "\nKeys: {range} kills or restarts a node; s shows the status; q quits."
         )
-        .expect("a String takes any text");
+        .expect("writing to a String cannot fail");
     }
     text
 }
 
-/// Makes a server, a channel in it, and a message in that, which it then reads.
+/// Returns commands that create a server and a channel, post a message and read it.
 fn curl_lines(layout: &Layout) -> [String; 3] {
     const POST: &str = "curl -s -H 'content-type: application/json' -d";
     const ID: &str = r#"sed 's/.*"id":"\([^"]*\)".*/\1/'"#;
@@ -95,7 +95,7 @@ fn curl_lines(layout: &Layout) -> [String; 3] {
     ]
 }
 
-/// The part of `/api/cluster` that is shown.
+/// The displayed fields of the `/api/cluster` response.
 #[derive(Debug, Deserialize)]
 struct Overview {
     groups: Groups,
@@ -114,7 +114,7 @@ struct Directory {
     term: u64,
 }
 
-/// Asks every node how it is and prints it.
+/// Fetches and prints the status of every node.
 pub async fn state(layout: Layout, pids: Vec<Option<u32>>) {
     let probe = Probe::new(&layout.config);
     for (node, pid) in layout.config.nodes.iter().zip(pids) {
@@ -143,10 +143,10 @@ async fn of_node(probe: &Probe, node: &NodeConfig) -> String {
     };
     let leader = match directory.leader {
         Some(leader) => format!("node {leader}"),
-        None => "nobody".to_owned(),
+        None => "unknown".to_owned(),
     };
     format!(
-        "{ready}, leads {} of {} open groups, sees {leader} lead the directory in term {}",
+        "{ready}, leads {} of {} open groups, directory leader is {leader} in term {}",
         groups.leading, groups.open, directory.term
     )
 }

@@ -1,23 +1,22 @@
-//! How much memory this process may have before the kernel ends it.
+//! Detects the memory limit of this process.
 //!
-//! A container or a service has the limit of its control group, or that of one around it, whichever is least;
-//! without one it is the machine's memory. Both versions of control groups are understood, also where a
-//! container sees its own group as the root of all. Whatever cannot be read is left out, as where there
-//! is no `/proc`.
+//! The limit is the smallest of the machine's memory and the limits of the process's cgroup and its
+//! ancestors. Both cgroup v1 and v2 are supported, including containers that see their own cgroup as the
+//! root. Unreadable files are ignored, for example when `/proc` is not mounted.
 
 use std::fs;
 use std::path::Path;
 use std::path::PathBuf;
 
-/// What a node is thought to have where nothing can be found out.
+/// The limit to assume if detection fails.
 const UNKNOWN: u64 = 1 << 30;
 
-/// Bytes, of this process.
+/// Returns this process's memory limit in bytes.
 pub fn of_process() -> u64 {
     within(Path::new("/"))
 }
 
-/// As [`of_process`], with the files of the system below `root`.
+/// Like [`of_process`], but reads the system files under `root`.
 fn within(root: &Path) -> u64 {
     let machine = read(&root.join("proc/meminfo")).and_then(|text| machine_bytes(&text));
     let groups = read(&root.join("proc/self/cgroup")).unwrap_or_default();
@@ -29,17 +28,17 @@ fn within(root: &Path) -> u64 {
     limits.chain(machine).min().unwrap_or(UNKNOWN)
 }
 
-/// Where the control groups that bound memory are to be seen.
+/// A mounted cgroup hierarchy that can limit memory.
 struct Mount<'a> {
-    /// The group that is shown at `point`.
+    /// The cgroup that is mounted at `point`.
     group: &'a str,
     point: &'a str,
-    /// Groups of the second version have all bounds in one tree.
+    /// True for cgroup v2, which has one hierarchy for all controllers.
     is_unified: bool,
 }
 
 impl Mount<'_> {
-    /// From a line of `/proc/self/mountinfo`; none for all other mounts.
+    /// Parses a line of `/proc/self/mountinfo`. Returns `None` for unrelated mounts.
     fn parse(line: &str) -> Option<Mount<'_>> {
         let (mount, source) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
@@ -55,10 +54,11 @@ impl Mount<'_> {
         })
     }
 
-    /// The limits of this process's group and of those around it.
+    /// Returns the limits of this process's cgroup and its ancestors.
     fn limits(&self, root: &Path, groups: &str) -> Vec<u64> {
         let names: &[&str] = match self.is_unified {
-            // Above the first one the kernel only slows the process down, which is no way to serve either.
+            // Above `memory.high` the kernel only throttles the process, but a throttled node cannot serve
+            // either.
             true => &["memory.high", "memory.max"],
             false => &["memory.limit_in_bytes"],
         };
@@ -66,19 +66,19 @@ impl Mount<'_> {
         let own = PathBuf::from(own.unwrap_or_default().trim_start_matches('/'));
         let shown = Path::new(self.group.trim_start_matches('/'));
         let is_shown = |below: &&Path| !below.starts_with("..");
-        // Otherwise what is shown is all that can be known.
+        // If the process's cgroup is outside the mount, only the mount's root can be read.
         let below = own.strip_prefix(shown).ok().filter(is_shown);
         let below = below.unwrap_or(Path::new(""));
         let top = root.join(self.point.trim_start_matches('/'));
         let folders = below.ancestors().map(|folder| top.join(folder));
         let files = folders.flat_map(|folder| names.iter().map(move |name| folder.join(name)));
-        // Where there is no limit it says "max", or a number beyond any memory.
+        // An unlimited cgroup has "max", which fails to parse, or a huge number.
         files
             .filter_map(|file| read(&file)?.trim().parse().ok())
             .collect()
     }
 
-    /// The group of this process by a line of `/proc/self/cgroup`, if it is about this mount.
+    /// Returns the cgroup path in a line of `/proc/self/cgroup`, if the line belongs to this mount.
     fn own_group<'a>(&self, line: &'a str) -> Option<&'a str> {
         let (number, rest) = line.split_once(':')?;
         let (controllers, group) = rest.split_once(':')?;

@@ -1,53 +1,53 @@
-//! How the memory that a node may have is shared out.
+//! Divides a node's memory among its buffers and caches.
 //!
-//! Everything that grows with use has a bound elsewhere, one by one; here they are made to fit together. With
-//! a gigabyte they are as follows, and with less each is smaller by as much:
+//! Each component enforces its own limit. This module sizes the limits so that they fit together. The table
+//! shows them for 1 GiB, and they scale down proportionally.
 //!
-//! | MiB | what | when it is used up |
+//! | MiB | use | at the limit |
 //! |---|---|---|
-//! | 128 | messages of this node's clients that are not acknowledged | clients' sockets and bodies are not read on |
-//! | 128 | messages that other nodes sent to leaders here | those nodes keep them and ask again |
-//! | 64 | answers and pages of history that clients have yet to read | the next ones wait, or are refused |
-//! | 64 | the newest messages of channels that have sockets here | slow sockets are served from storage |
-//! | 64 | the newest log entries of open channels | they are read from storage |
-//! | 32 | what waits for the disk; 128 of what other leaders decide | leaders hold back; entries are refused |
-//! | 64 | what waits for another node, for each that is slow | it has to catch up from the log |
-//! | 96 | rows that are not in tables yet | tables are written |
-//! | 64 | blocks of tables (`storage.block_cache_bytes`) | they are read again |
+//! | 128 | unacknowledged messages from this node's clients | the node stops reading sockets and request bodies |
+//! | 128 | messages that peers forwarded to leaders on this node | the peers keep them and retry |
+//! | 64 | responses and history pages that clients have not read yet | new ones wait or are rejected |
+//! | 64 | the tails of channels with sockets on this node | slow sockets are served from storage |
+//! | 64 | the newest log entries of open channels | entries are read from storage |
+//! | 32 | the disk write queue (128 for entries from remote leaders) | leaders throttle; entries are rejected |
+//! | 64 | the send queue of each slow peer | the peer catches up from the log |
+//! | 96 | memtables | they are flushed to SST files |
+//! | 64 | the block cache (`storage.block_cache_bytes`) | blocks are evicted |
 //!
-//! What is left is for the program itself, for idle sockets and their channels, whose numbers are bounded by it, and
-//! for what an allocator cannot use.
+//! The remainder covers the program itself, allocator overhead, and idle sockets and their joined channels.
+//! It also determines the limits on sockets and joins.
 
 mod limit;
 
 use accord_raft::Memory;
 
-/// More is taken only if the configuration says so: it makes a node hold more that is lost with it, and serve
-/// nobody better.
+/// The most memory that buffers and caches are sized for by default. Larger buffers do not improve service,
+/// and hold more in-flight work that a crash would lose.
 const USUAL_MAX: usize = 1 << 30;
-/// Of an idle socket, here and in the kernel.
+/// The memory used by an idle socket, including kernel memory.
 const SOCKET_BYTES: usize = 10_000;
 
-/// Of a channel that a socket has joined, with its user's presence on three nodes.
+/// The memory used by one joined channel, including the user's presence on three nodes.
 const JOIN_BYTES: usize = 300;
 
-/// Bytes for each purpose.
+/// The memory limit of each component, in bytes unless noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
     pub store: Memory,
     pub block_cache: usize,
-    /// The newest messages of channels with sockets.
+    /// The limit on the tails of channels that have sockets.
     pub tails: usize,
-    /// What clients have asked for and not read yet.
+    /// The limit on responses that clients have not read yet.
     pub answers: usize,
-    /// How many sockets the memory allows.
+    /// The maximum number of sockets.
     pub sockets: usize,
-    /// How many channels all sockets of many channels may have joined together.
+    /// The maximum number of joined channels across all multiplexed sockets.
     pub joins: usize,
 }
 
 impl Shares {
-    /// Of one of so many nodes that share what this process's container or machine has.
+    /// Returns the default limits when `nodes_here` nodes share this container or machine.
     pub fn usual(nodes_here: usize) -> Shares {
         let bytes = usize::try_from(limit::of_process()).unwrap_or(usize::MAX) / nodes_here.max(1);
         Shares {
@@ -57,7 +57,7 @@ impl Shares {
         }
     }
 
-    /// Of a node that may have `bytes`.
+    /// Returns the limits for a node with `bytes` of memory.
     pub fn of(bytes: usize) -> Shares {
         let unit = bytes / 32;
         let usual = Memory::default();
@@ -66,7 +66,7 @@ impl Shares {
                 commands: 4 * unit,
                 parts: 4 * unit,
                 recent: 2 * unit,
-                // More of these two would only make the disk's work come in larger heaps.
+                // Cap the write queue and the memtables, because larger ones only make disk I/O burstier.
                 writes: unit.min(usual.writes),
                 peer_queue: 2 * unit,
                 write_buffers: (3 * unit).min(usual.write_buffers),

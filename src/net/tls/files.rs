@@ -1,4 +1,4 @@
-//! From the files of one port to what its handshakes are made with.
+//! Builds the rustls configuration of one port from its certificate and key files.
 
 use std::path::Path;
 use std::path::PathBuf;
@@ -21,14 +21,14 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use crate::config::error::ConfigError;
 use crate::config::key_file::read_key_file;
 
-/// Why files cannot be used; each is a sentence.
+/// An error in loading a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(transparent)]
     Read(#[from] ConfigError),
-    #[error("{0} holds no whole certificate in PEM (BEGIN CERTIFICATE)")]
+    #[error("{0} contains no complete PEM certificate (BEGIN CERTIFICATE)")]
     NoCertificate(PathBuf),
-    #[error("{0} holds no private key in PEM, or one with a password")]
+    #[error("{0} contains no private key in PEM format, or the key is password-protected")]
     NoKey(PathBuf),
     #[error("the certificate {0} has expired")]
     Expired(PathBuf),
@@ -39,8 +39,8 @@ pub enum TlsError {
         source: rustls::Error,
     },
     #[error(
-        "other nodes would refuse the certificate {0}: {1}. It must come from an authority in ca_file, be for \
-         servers and clients, and name the host of this node's `peer`"
+        "other nodes would reject the certificate {0}: {1}. It must be issued by a CA in ca_file, allow \
+         server and client authentication, and match the host of this node's `peer`"
     )]
     Stranger(PathBuf, rustls::Error),
 }
@@ -49,22 +49,23 @@ pub enum TlsError {
 pub struct Files {
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// Between nodes: the authorities, and the host that this node is dialled as, if it knows.
+    /// For the peer port: the CA file, and the host name that peers use to reach this node, if known.
     pub mutual: Option<(PathBuf, Option<ServerName<'static>>)>,
 }
 
-/// What was made of them.
+/// The rustls configuration loaded from a port's files.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     pub server: Arc<ServerConfig>,
-    /// Between nodes.
+    /// The configuration for outgoing connections. Only the peer port has one.
     pub client: Option<Arc<ClientConfig>>,
-    /// When the certificate ends, in Unix seconds.
+    /// The certificate's expiry time, in Unix seconds.
     pub until_s: i64,
 }
 
 impl Files {
-    /// Differs when any file does. Times and sizes would miss a swapped link or a restored file.
+    /// Hashes the files' contents to detect changes. Modification times and sizes would miss a swapped
+    /// symlink or a restored file.
     pub fn digest(&self) -> Vec<u8> {
         let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
         for path in [&self.cert, &self.key]
@@ -109,7 +110,8 @@ impl Files {
         let of_servers = WebPkiServerVerifier::builder(roots)
             .build()
             .map_err(no_roots)?;
-        // Links outlive their certificates, so a wrong one would otherwise show at the next restart of another node.
+        // Verify this node's own certificate now. Open links are not verified again, so a bad certificate
+        // would otherwise go unnoticed until a peer restarts.
         let stranger = |error| TlsError::Stranger(self.cert.clone(), error);
         of_clients
             .verify_client_cert(&chain[0], &chain[1..], UnixTime::now())
@@ -128,7 +130,7 @@ impl Files {
         let client =
             ClientConfig::builder_with_protocol_versions(versions).with_webpki_verifier(of_servers);
         let mut client = client.with_client_auth_cert(chain, key).map_err(unpaired)?;
-        // Each link shows a certificate of today.
+        // Disable session resumption, so that every new link presents the current certificate.
         server.send_tls13_tickets = 0;
         client.resumption = Resumption::disabled();
         Ok(Loaded {
@@ -140,13 +142,13 @@ impl Files {
 }
 
 impl Loaded {
-    /// Negative when the certificate has expired.
+    /// Returns the seconds until the certificate expires, or a negative number if it has expired.
     pub fn seconds_left(&self) -> i64 {
         self.until_s - UnixTime::now().as_secs().cast_signed()
     }
 }
 
-/// Those of a file, at least one.
+/// Reads all certificates in a PEM file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_key_file(path)?).collect();
     all.ok()
@@ -154,7 +156,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
         .ok_or_else(|| TlsError::NoCertificate(path.to_owned()))
 }
 
-/// The validity is the fifth field of what is signed, and its end the second of that (RFC 5280, section 4.1).
+/// Returns a DER certificate's `notAfter` time in Unix seconds. It is the second field of `validity`, which
+/// is the fifth field of `tbsCertificate` (RFC 5280, section 4.1).
 fn not_after(certificate: &[u8]) -> Option<i64> {
     let field = |der: &[u8], place| {
         let fields = yasna::parse_der(der, |all| all.collect_sequence_of(|field| field.read_der()));

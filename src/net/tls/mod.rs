@@ -1,7 +1,8 @@
-//! TLS on the node's two ports, from files that may change while it runs.
+//! TLS for the client and peer ports, with certificates that are reloaded while the node runs.
 //!
-//! Invariants: files that cannot be used leave the last good ones in force; a new certificate is for new
-//! connections, and ends none that is open.
+//! Invariants:
+//! - If the new files are invalid, the last valid certificate stays in use.
+//! - A reload affects only new connections, and closes none.
 
 mod files;
 mod peer;
@@ -26,12 +27,12 @@ pub use files::TlsError;
 pub use files::certificates;
 use peer::Mutual;
 
-/// A connection of a client.
+/// A client connection, plain or encrypted.
 pub type Stream = accord_raft::Stream<TlsStream<TcpStream>>;
 
-/// The first byte of a client's hello (RFC 8446, section 5.1).
+/// The first byte of a TLS ClientHello record (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
-/// An end that is nearer is among the cluster's problems.
+/// A certificate that expires within this time is reported as a cluster problem.
 const EXPIRY_WARNING_S: i64 = 7 * 86_400;
 
 pub struct Tls {
@@ -39,7 +40,7 @@ pub struct Tls {
     peers: Option<Arc<Mutual>>,
 }
 
-/// The certificate of one port.
+/// The reloadable certificate of one port.
 #[derive(Debug)]
 pub struct Port {
     /// `api` or `peer`.
@@ -53,9 +54,9 @@ pub struct Port {
 #[derive(Debug)]
 struct PortState {
     loaded: Loaded,
-    /// Of the files that it was made of.
+    /// The hash of the files that `loaded` came from.
     digest: Vec<u8>,
-    /// Of those that are there now, if they cannot be used.
+    /// The hash of the current files, if they failed to load.
     failure: Option<Vec<u8>>,
 }
 
@@ -102,7 +103,7 @@ impl Tls {
             .chain(self.peers.as_ref().map(|peers| &peers.port))
     }
 
-    /// What an operator should mend, in sentences.
+    /// Returns a description of each TLS problem that needs an operator's attention.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for port in self.ports() {
@@ -119,12 +120,12 @@ impl Tls {
             }
         }
         if self.peers.as_ref().is_some_and(|peers| peers.allows_plain) {
-            problems.push("tls.peer.allow_plain lets nodes in that show no certificate".to_owned());
+            problems.push("tls.peer.allow_plain accepts peers without a certificate".to_owned());
         }
         problems
     }
 
-    /// Reloads changed files at each beat, for ever if there are any.
+    /// Reloads changed files on every beat. Returns only if no port uses TLS.
     pub async fn watch(&self, node: &Node) {
         let ports: Vec<_> = self.ports().cloned().collect();
         if ports.is_empty() {
@@ -140,12 +141,12 @@ impl Tls {
 /// Reloads the certificates whose files have changed.
 pub async fn reload(ports: &[Arc<Port>]) {
     let ports = ports.to_vec();
-    // A panic over a file has been logged, and leaves the old certificate.
+    // A panic has already been logged, and the old certificate stays in use.
     let _ = tokio::task::spawn_blocking(move || ports.iter().for_each(|port| port.reload())).await;
 }
 
 impl Port {
-    /// Makes the handshake, if the other end begins one.
+    /// Performs the TLS handshake if the client starts one. Otherwise returns the plain stream.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<Stream> {
         let mut first = [0];
         match (tcp.peek(&mut first).await?, first) {
@@ -162,7 +163,7 @@ impl Port {
         self.loaded().seconds_left()
     }
 
-    /// Whether the files have changed and cannot be used.
+    /// Whether the files have changed and failed to load.
     pub fn is_failing(&self) -> bool {
         lock(&self.state).failure.is_some()
     }

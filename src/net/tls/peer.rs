@@ -1,5 +1,5 @@
-//! Mutual TLS between nodes. A peer with a certificate of the cluster's authority is a node of it; the one that is
-//! dialled must also be the host that was meant.
+//! Mutual TLS between nodes. Any peer with a certificate from the cluster's CA is trusted as a node. The
+//! accepting node's certificate must also match the host that was dialed.
 
 use std::io;
 use std::io::ErrorKind;
@@ -15,8 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::Port;
 use crate::config::node::host_of;
 
-const SPEAKS_NONE: &str =
-    "the other end speaks no TLS; tls.peer.allow_plain bridges the time until all nodes do";
+const SPEAKS_NONE: &str = "the peer does not use TLS; set tls.peer.allow_plain until all nodes do";
 
 #[derive(Debug)]
 pub struct Mutual {
@@ -35,15 +34,16 @@ impl Encryption for Mutual {
                 .port
                 .loaded()
                 .client
-                .expect("the files of this port have authorities");
+                .expect("the peer port has a client configuration");
             match TlsConnector::from(client)
                 .connect(name_of(addr)?, tcp)
                 .await
             {
                 Ok(tls) => Ok(Some(Stream::Encrypted(Box::new(tls) as _))),
-                // A wrong certificate is never bridged, so that it shows while the others can still serve.
+                // Never fall back to plain TCP after a certificate error, so that it is noticed while the
+                // other nodes can still serve.
                 Err(error) if error.kind() == ErrorKind::InvalidData => Err(error),
-                // A node without TLS hangs up on what is not its protocol.
+                // A node without TLS closes the connection when it receives a handshake.
                 Err(_) if self.allows_plain => Ok(None),
                 Err(error) => Err(io::Error::other(format!("{error}; perhaps {SPEAKS_NONE}"))),
             }
@@ -61,7 +61,7 @@ impl Encryption for Mutual {
     }
 }
 
-/// What the certificate at `host:port` has to name.
+/// Returns the server name that the certificate at `host:port` must match.
 pub fn name_of(address: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)
 }

@@ -1,9 +1,11 @@
-//! Where a node listens.
+//! Chooses the addresses that a node listens on.
 //!
-//! `api` and `peer` say where others find the node. That need not be an address of its machine: a port can
-//! be published under another number, a name belong to a load balancer, and Debian maps a machine's own
-//! name to 127.0.1.1, where nobody else gets in. `api_listen` and `peer_listen` say where the node listens;
-//! without them that is found out here, and every refusal names the key that helps.
+//! `api` and `peer` are the advertised addresses, which need not be local. A port may be published under
+//! another number, or a name may belong to a load balancer. Debian also maps the machine's own name to
+//! 127.0.1.1, which other machines cannot reach.
+//!
+//! `api_listen` and `peer_listen` set the listen addresses explicitly. Without them, this module derives the
+//! addresses, and its errors name the key to set.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,12 +22,12 @@ use super::ACCEPT_QUEUE;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
 
-/// Why a node cannot listen; each is a sentence.
+/// An error in resolving or binding a listen address.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error(
-        "cannot resolve {written}: {source}. With {key}_listen = \"0.0.0.0:{port}\" the node listens \
-         whatever its name is"
+        "cannot resolve {written}: {source}. Set {key}_listen = \"0.0.0.0:{port}\" to listen \
+         without resolving the name"
     )]
     Resolve {
         written: String,
@@ -34,8 +36,8 @@ pub enum ListenError {
         source: io::Error,
     },
     #[error(
-        "{written} is no address of this machine. With {key}_listen = \"0.0.0.0:{port}\" the node listens \
-         on all that it has, wherever others find it"
+        "{written} is not an address of this machine. Set {key}_listen = \"0.0.0.0:{port}\" to listen \
+         on all interfaces and keep advertising that address"
     )]
     Elsewhere {
         written: String,
@@ -50,19 +52,19 @@ pub enum ListenError {
     },
 }
 
-/// One of a node's two ports.
+/// The configuration of the client port or the peer port.
 struct Port<'a> {
     key: &'static str,
     whom: &'static str,
-    /// Where others find it.
+    /// The advertised address.
     found_at: &'a str,
     listen: Option<&'a str>,
 }
 
-/// Listens for clients, on each address of this machine that the node's name stands for.
+/// Listens for clients on every local address that `api_listen` or `api` resolves to.
 ///
 /// # Errors
-/// There is none, or one is in use.
+/// Fails if no resolved address is local, or if one cannot be bound.
 pub async fn for_clients(
     config: &Config,
     own: &NodeConfig,
@@ -75,10 +77,10 @@ pub async fn for_clients(
     };
     let addresses = port.addresses().await?;
     if port.is_shut_in(&addresses) && is_spread(config, own).await {
-        // It stays so, since a proxy on this machine may be all that is to get in.
+        // Only warn: the operator may want just a local proxy to connect.
         tracing::warn!(
-            "api = \"{}\" is {} on this machine: no client on another one can connect, unless \
-             api_listen = \"0.0.0.0:{}\" lets them in",
+            "api = \"{}\" resolves to {} on this machine, so remote clients cannot connect; set \
+             api_listen = \"0.0.0.0:{}\" to accept them",
             own.api,
             addresses[0].ip(),
             addresses[0].port(),
@@ -90,10 +92,10 @@ pub async fn for_clients(
         .collect()
 }
 
-/// Where to listen for the other nodes; nobody else does.
+/// Returns the address to listen on for peers, after checking that it can be bound.
 ///
 /// # Errors
-/// There is no such place, or it is in use.
+/// Fails if no resolved address is local, or if the address cannot be bound.
 pub async fn for_peers(config: &Config, own: &NodeConfig) -> Result<SocketAddr, ListenError> {
     let port = Port {
         key: "peer",
@@ -108,8 +110,8 @@ pub async fn for_peers(config: &Config, own: &NodeConfig) -> Result<SocketAddr, 
         address.set_ip(every_address());
         let here: Vec<_> = addresses.iter().map(|here| here.ip().to_string()).collect();
         tracing::info!(
-            "peer = \"{}\" is {} on this machine, and may be another address to others: listening on \
-             {address}, unless peer_listen says otherwise",
+            "peer = \"{}\" resolves to {} on this machine, but may resolve differently on peers: listening on \
+             {address}; set peer_listen to override this",
             own.peer,
             here.join(", "),
         );
@@ -119,7 +121,7 @@ pub async fn for_peers(config: &Config, own: &NodeConfig) -> Result<SocketAddr, 
 }
 
 impl Port<'_> {
-    /// The addresses of this machine that it stands for; at least one.
+    /// Resolves the configured address and returns the local results. Fails if there are none.
     async fn addresses(&self) -> Result<Vec<SocketAddr>, ListenError> {
         let key = self.key;
         let (address, written) = match self.listen {
@@ -141,7 +143,7 @@ impl Port<'_> {
         };
         let mut here = Vec::new();
         for address in found.filter(|address| is_here(*address)) {
-            // A list of hosts may name one twice.
+            // A hosts file may list an address twice.
             if !here.contains(&address) {
                 here.push(address);
             }
@@ -152,8 +154,8 @@ impl Port<'_> {
         }
     }
 
-    /// Nobody said where to listen, and what others find it by is a name. `localhost` says that nobody
-    /// else is meant.
+    /// Whether the listen address is derived from a host name. `localhost` does not count, because it is
+    /// deliberately local.
     fn is_named(&self) -> bool {
         let host = self.found_at.rsplit_once(':').map_or("", |(host, _)| host);
         let is_address =
@@ -161,7 +163,7 @@ impl Port<'_> {
         self.listen.is_none() && !is_address && host.split('.').next() != Some("localhost")
     }
 
-    /// The name of this machine means only itself here.
+    /// Whether the advertised host name resolves only to loopback addresses on this machine.
     fn is_shut_in(&self, addresses: &[SocketAddr]) -> bool {
         self.is_named() && addresses.iter().all(|address| address.ip().is_loopback())
     }
@@ -175,7 +177,7 @@ impl Port<'_> {
     }
 }
 
-/// Whether another node is on another machine. One whose name this machine does not know, or not yet, is.
+/// Whether any peer is on another machine. A peer whose name does not resolve counts as remote.
 async fn is_spread(config: &Config, own: &NodeConfig) -> bool {
     for node in config.nodes.iter().filter(|node| node.id != own.id) {
         let found = lookup_host(&node.peer).await;
@@ -186,8 +188,8 @@ async fn is_spread(config: &Config, own: &NodeConfig) -> bool {
     false
 }
 
-/// Whether this machine has the address: the system lets nobody use another's. The port does not
-/// matter, nor whether this process may use it.
+/// Whether the IP address is local, tested by binding to it. The port is ignored, and a permission error
+/// counts as local.
 fn is_here(mut address: SocketAddr) -> bool {
     address.set_port(0);
     match UdpSocket::bind(address) {
@@ -196,7 +198,8 @@ fn is_here(mut address: SocketAddr) -> bool {
     }
 }
 
-/// IPv6's means those of IPv4 too, where there is IPv6.
+/// Returns the wildcard address: `::` if IPv6 is available, since it also accepts IPv4, and otherwise
+/// `0.0.0.0`.
 fn every_address() -> IpAddr {
     let every = Ipv6Addr::UNSPECIFIED;
     match is_here((every, 0).into()) {
@@ -209,7 +212,7 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     bind(address)?.listen(ACCEPT_QUEUE)
 }
 
-/// Fails as listening would, before anything is opened that would have to be closed.
+/// Checks that the address can be bound, so that startup fails before the store is opened.
 fn try_address(address: SocketAddr) -> io::Result<()> {
     bind(address).map(drop)
 }
@@ -219,7 +222,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    // Connections of the node that ran here before may still be closing.
+    // Connections of the previous process may still be in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)

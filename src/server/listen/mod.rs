@@ -1,10 +1,13 @@
-//! From accepted connections to requests.
+//! Accepts client connections and serves HTTP on them.
 //!
-//! Invariants: the number of connections that are not WebSockets is bounded, and so are the bytes
-//! and the time that each may take before it has sent a whole request head, and the time that it may
-//! leave an answer unread. What is no HTTP is counted and closed, and nothing else. A client that ends its
-//! side after its request gets its answer (RFC 9112 has no rule against it, and probes and `nc -N` do so). Where all
-//! places are taken, those who use theirs keep it.
+//! Invariants:
+//! - The number of non-WebSocket connections is limited. At the limit, idle connections are closed and active
+//!   ones are kept.
+//! - The size of a request head, the time to send it, and the time that a response may stay unread are all
+//!   limited.
+//! - A connection that does not speak HTTP is only counted and closed.
+//! - A client that half-closes after its request still gets the response. RFC 9112 allows this, and health
+//!   checks and `nc -N` do it.
 
 pub mod address;
 mod slash;
@@ -40,28 +43,30 @@ use crate::net::tls::Stream;
 use crate::ops::app::App;
 use crate::ops::app::Phase;
 
-/// Most connections that are not, or not yet, WebSockets; more wait in the kernel. Sockets have a
-/// bound of their own (`sockets_max`) and free their place here when they are upgraded.
+/// The maximum number of HTTP connections. Further ones wait in the listen backlog. A WebSocket releases its
+/// slot on upgrade, and then counts against `sockets_max`.
 const CONNECTIONS_MAX: usize = 4_096;
-/// How many may wait there, or fewer if the system's `somaxconn` says so. When a node dies all its clients come to
-/// the others at once, and one that finds the queue full gets in a second later: TCP's first repetition.
+/// The listen backlog, which the kernel caps at `somaxconn`. When a node dies, all its clients reconnect to
+/// the other nodes at once. A client that finds the backlog full waits one second for the SYN retransmission.
 const ACCEPT_QUEUE: u32 = 4_096;
-/// Where there is no place left, connections on which nothing came for this long, or up to twice as long, are closed.
+/// The idle timeout while all connection slots are taken. An idle connection is closed after one to two times
+/// this duration.
 const REST_IN_A_CROWD: Duration = Duration::from_secs(1);
-/// Most bytes of a request line and headers, which bounds paths and queries too.
+/// The maximum size of the request line and headers. This also limits paths and query strings.
 const REQUEST_HEAD_BYTES_MAX: usize = 16 << 10;
-/// Pause after a failed accept: out of file descriptors, most likely, and trying at once would only
-/// burn time until a connection closes.
+/// The delay after a failed accept. The usual cause is running out of file descriptors, so an immediate retry
+/// would only spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// How long an answer may make no progress because its client does not read.
+/// The maximum time that a response may stall because the client is not reading.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long the handshake of TLS may take.
+/// The TLS handshake timeout.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 const NOT_TLS: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
-    This port speaks TLS: use https:// or wss://.\n";
+    This port requires TLS: use https:// or wss://.\n";
 
-/// Serves until the phase is no longer [`Phase::Running`]; connections that are open then go on.
+/// Accepts connections until the node leaves [`Phase::Running`]. Open connections are still served after
+/// that.
 pub async fn serve(listeners: Vec<TcpListener>, app: Arc<App>, router: Router) {
     let places = Places {
         free: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -73,10 +78,10 @@ pub async fn serve(listeners: Vec<TcpListener>, app: Arc<App>, router: Router) {
     join_all(accepting).await;
 }
 
-/// Those of connections that are no WebSockets.
+/// The slots for non-WebSocket connections.
 struct Places {
     free: Arc<Semaphore>,
-    /// Changes while a new client waits for one.
+    /// Notified periodically while all slots are taken, so that idle connections close.
     wanted: watch::Sender<()>,
 }
 
@@ -125,21 +130,24 @@ async fn accept(listener: &TcpListener, places: &Places, app: &Arc<App>, router:
             Err(error) if belongs_to_the_connection(&error) => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections");
-                #[expect(clippy::disallowed_methods, reason = "the system says no sooner")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "no event signals a free descriptor"
+                )]
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
     }
 }
 
-/// The connection, encrypted if the port is; `None` if nothing is to be served on it.
+/// Performs the TLS handshake if the port uses TLS. Returns `None` if the connection should be closed.
 async fn handshake(
     tcp: TcpStream,
     app: &App,
     place_wanted: &mut watch::Receiver<()>,
 ) -> Option<Stream> {
-    // Frames are small and go out whole; waiting for more would only delay them. If it cannot be
-    // set the connection is ending anyway.
+    // Disable Nagle's algorithm, which would only delay small, complete frames. If this fails, the
+    // connection is already closing.
     let _ = tcp.set_nodelay(true);
     let Some(port) = &app.tls.clients else {
         return Some(Stream::Plain(tcp));
@@ -149,13 +157,14 @@ async fn handshake(
             Stream::Plain(mut tcp) => {
                 tcp.write_all(NOT_TLS).await?;
                 tcp.shutdown().await?;
-                // Closed with its request unread, the connection would be reset before the answer is read.
+                // Drain the request. Closing with unread data would reset the connection before the client
+                // reads the response.
                 tokio::io::copy(
                     &mut tcp.take(REQUEST_HEAD_BYTES_MAX as u64),
                     &mut tokio::io::sink(),
                 )
                 .await?;
-                Err(io::Error::other("the client speaks no TLS"))
+                Err(io::Error::other("the client does not use TLS"))
             }
             encrypted => Ok(encrypted),
         }
@@ -163,7 +172,7 @@ async fn handshake(
     let error = tokio::select! {
         done = tokio::time::timeout(HANDSHAKE_MAX, handshake) => match done {
             Ok(Ok(stream)) => return Some(stream),
-            // A balancer's probe.
+            // Probably a load balancer's health check.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
             Ok(Err(error)) => error,
             Err(late) => late.into(),
@@ -171,7 +180,7 @@ async fn handshake(
         _ = place_wanted.changed() => return None,
     };
     app.counters.http_rejected_tls.one();
-    tracing::debug!(%error, "no TLS with a client");
+    tracing::debug!(%error, "TLS handshake with a client failed");
     None
 }
 
@@ -185,7 +194,7 @@ async fn serve_connection(
     let client = Arc::new(Client::default());
     let guarded: Accepted = StallGuard::new(stream, client.clone(), STALL_MAX);
     let router = TowerToHyperService::new(router);
-    let answer = service_fn(|mut request: Request<Incoming>| {
+    let service = service_fn(|mut request: Request<Incoming>| {
         slash::tidy(request.uri_mut());
         request.extensions_mut().insert(client.clone());
         request.extensions_mut().insert(remote);
@@ -193,20 +202,20 @@ async fn serve_connection(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        // For a request head, and for the idle time before it.
+        // This also limits the idle time between requests.
         .header_read_timeout(app.limits.keep_alive)
         .max_buf_size(REQUEST_HEAD_BYTES_MAX)
         .half_close(true)
-        .serve_connection(TokioIo::new(guarded), answer)
+        .serve_connection(TokioIo::new(guarded), service)
         .with_upgrades();
     let mut connection = pin!(connection);
     let mut phase = app.phase.clone();
     let stopping = async {
-        // It cannot fail while the process lives; what it answers is a lock, not to be kept.
+        // This cannot fail while the node runs. Drop the result immediately, because it holds a read lock.
         let _ = phase.wait_for(|phase| *phase >= Phase::Closing).await;
     };
     let unused = async {
-        // The sender outlives the accepting of connections only.
+        // The sender is dropped when the accept loop ends.
         while place_wanted.changed().await.is_ok() {
             if client.rests() {
                 return;
@@ -216,7 +225,7 @@ async fn serve_connection(
     };
     let served = tokio::select! {
         served = connection.as_mut() => served,
-        // An answer that is under way is finished.
+        // Let an in-flight response finish.
         () = async { tokio::select! { () = stopping => {}, () = unused => {} } } => {
             connection.as_mut().graceful_shutdown();
             connection.await
@@ -232,17 +241,17 @@ fn count(app: &App, error: &hyper::Error, has_spoken: bool) {
     if error.is_parse() {
         counters.http_rejected_malformed.one();
     } else if error.is_timeout() {
-        // Who was silent has been refused nothing.
+        // An idle keep-alive timeout is not a rejected request.
         if has_spoken {
             counters.http_rejected_slow.one();
         }
     } else if error.is_incomplete_message() {
         counters.http_rejected_incomplete.one();
     }
-    tracing::debug!(%error, "a connection of a client ended");
+    tracing::debug!(%error, "a client connection ended with an error");
 }
 
-/// Whether a failed accept says something about that connection only.
+/// Whether an accept error affects only that connection, not the listener.
 fn belongs_to_the_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),

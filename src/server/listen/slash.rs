@@ -1,8 +1,8 @@
-//! What is done to a path before it is routed.
+//! Path normalization before routing.
 
 use axum::http::Uri;
 
-/// A slash at the end of a path says nothing.
+/// Removes trailing slashes from the path.
 pub fn tidy(uri: &mut Uri) {
     let path = uri.path().trim_end_matches('/');
     if path.len() == uri.path().len() || path.is_empty() {
@@ -12,7 +12,7 @@ pub fn tidy(uri: &mut Uri) {
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
-    // A part of what was a path and a query is one.
+    // This cannot fail, because the original path and query were valid.
     if let Ok(target) = target.parse() {
         *uri = target;
     }

@@ -15,7 +15,7 @@ use rustix::stdio::stderr;
 use rustix::stdio::stdout;
 
 pub struct LogFile {
-    /// The file's name when the process started.
+    /// The file's path at process start.
     pub path: PathBuf,
 }
 
@@ -28,15 +28,16 @@ impl LogFile {
         (is_regular && refers_to(stderr(), &named)).then_some(LogFile { path })
     }
 
-    /// Points standard error at the path again, and standard output too if it shared the file. A missing file is
-    /// created with the mode of the old one.
+    /// Reopens the path as standard error, and as standard output too if both shared the file. A missing file
+    /// is created with the old file's mode.
     pub fn reopen(&self) -> io::Result<()> {
         let old = fstat(stderr())?;
         // NONBLOCK: opening a named pipe without a reader would never return.
         let flags =
             OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let new = rustix::fs::open(&self.path, flags, Mode::from_raw_mode(old.st_mode))?;
-        // Other processes may share the old descriptor's offset, and would overwrite what is appended.
+        // Keep the descriptor if the file was not rotated. Other processes may share its offset, and would
+        // overwrite lines appended through a new one.
         if refers_to(&new, &old) {
             return Ok(());
         }

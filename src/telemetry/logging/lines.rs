@@ -1,11 +1,12 @@
-//! Lines on their way out of the process, written by a thread that does nothing else.
+//! A bounded queue of log lines, drained by a dedicated writer thread.
 //!
-//! Their reader may be slow, stuck or gone, and the disk that they go to may be full. Lines are lost then, and
-//! counted, and nothing else happens: a thread that logs never waits, and never gets an error.
+//! The reader may be slow, stuck or gone, and the disk may be full. Lines are then dropped and counted. A
+//! thread that logs never blocks and never gets an error.
 //!
-//! `tracing-appender` comes close. It bounds lines and not bytes, counts none whose writing failed, takes a pipe that
-//! is full and does not block for a broken one, and can be flushed once only, by dropping its guard, which panics
-//! where standard output is gone as well.
+//! `tracing-appender` is similar, but does not fit:
+//! - It limits lines, not bytes, and does not count lines that fail to be written.
+//! - It treats a full non-blocking pipe as broken.
+//! - It can be flushed only once, by dropping its guard, which panics if standard output is closed too.
 
 use std::os::fd::AsFd;
 use std::sync::Condvar;
@@ -19,14 +20,14 @@ use rustix::event::PollFlags;
 use rustix::event::poll;
 use rustix::io::Errno;
 
-/// Bytes that may wait, and as many again that are being written: some ten thousand lines, which a node does not log
-/// in the seconds that a reader takes to start again, and little beside what else it keeps in memory.
+/// The queue's capacity. The batch being written can be equally large. This holds about 10,000 lines, more
+/// than a node logs while a log reader restarts, and is small next to the node's other buffers.
 const WAITING_BYTES_MAX: usize = 2 << 20;
 
-/// See the module.
+/// A queue of log lines that never blocks its producers.
 pub struct Lines {
     state: Mutex<Backlog>,
-    /// There are lines to write, or all are written.
+    /// Notified when lines are queued, and when a batch has been written.
     changed: Condvar,
 }
 
@@ -34,7 +35,7 @@ struct Backlog {
     waiting: Vec<u8>,
     is_writing: bool,
     lost: u64,
-    /// As many of them have been reported.
+    /// The value of `lost` at the last report.
     reported: u64,
 }
 
@@ -51,7 +52,7 @@ impl Lines {
         }
     }
 
-    /// Takes one or more whole lines, unless too many wait.
+    /// Queues one or more complete lines, or drops them if the queue is full.
     pub fn push(&self, lines: &[u8]) {
         let mut state = self.state();
         if state.waiting.len() + lines.len() > WAITING_BYTES_MAX {
@@ -63,12 +64,12 @@ impl Lines {
         self.changed.notify_all();
     }
 
-    /// How many have been lost since the process began.
+    /// Returns the number of lines lost since the process started.
     pub fn lost(&self) -> u64 {
         self.state().lost
     }
 
-    /// Waits until all that was pushed is written or lost, but no longer than `within`.
+    /// Waits up to `within` for all queued lines to be written or lost.
     pub fn flush(&self, within: Duration) {
         let is_under_way = |state: &mut Backlog| state.is_writing || !state.waiting.is_empty();
         let waited = self
@@ -77,14 +78,14 @@ impl Lines {
         drop(waited);
     }
 
-    /// Has `write` write whatever is pushed, for ever; it answers with how many bytes it did. When all lines get
-    /// through again after some were lost, `on_gap` is called with how many that have been since the process began.
+    /// Runs the writer loop forever. `write` returns the number of bytes that it wrote. When writing recovers
+    /// after a loss, the loop calls `on_gap` with the total number of lost lines.
     pub fn write_by(&self, mut write: impl FnMut(&[u8]) -> usize, on_gap: impl Fn(u64)) {
         let mut is_torn = false;
         loop {
             let batch = self.next();
             let mut written = 0;
-            // What follows a torn line must not become a part of it.
+            // Terminate a partially written line, so that the next line starts cleanly.
             if !is_torn || write(b"\n") == 1 {
                 written = write(&batch);
                 is_torn = batch[..written].last().is_some_and(|last| *last != b'\n');
@@ -93,18 +94,18 @@ impl Lines {
             state.lost += count(&batch[written..]);
             let gets_through = written == batch.len() && state.waiting.is_empty();
             let lost = state.lost;
-            let is_news = gets_through && lost > state.reported;
-            if is_news {
+            let should_report = gets_through && lost > state.reported;
+            if should_report {
                 state.reported = lost;
             }
             drop(state);
-            if is_news {
+            if should_report {
                 on_gap(lost);
             }
         }
     }
 
-    /// All that waits, as soon as there is anything. What was taken before has been written.
+    /// Marks the previous batch as written, waits for more lines, and takes all of them.
     fn next(&self) -> Vec<u8> {
         let mut state = self.state();
         state.is_writing = false;
@@ -117,7 +118,7 @@ impl Lines {
     }
 
     fn state(&self) -> MutexGuard<'_, Backlog> {
-        // Nothing panics while holding it.
+        // No code panics while holding this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -126,7 +127,8 @@ fn count(lines: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', lines).count() as u64
 }
 
-/// Writes as much as `out` takes, waiting for its reader. Answers with how many bytes that was.
+/// Writes `bytes` to `out`, blocking as needed, until it finishes or fails. Returns the number of bytes
+/// written.
 pub fn write(out: impl AsFd, bytes: &[u8]) -> usize {
     let mut written = 0;
     while written < bytes.len() {
@@ -134,7 +136,8 @@ pub fn write(out: impl AsFd, bytes: &[u8]) -> usize {
             Ok(0) => break,
             Ok(more) => written += more,
             Err(Errno::INTR) => {}
-            // Another process that shares it may have made it non-blocking. The next write says what came of waiting.
+            // Another process may have made the shared descriptor non-blocking. If `poll` fails, the next
+            // write reports the error.
             Err(Errno::AGAIN) => drop(poll(&mut [PollFd::new(&out, PollFlags::OUT)], None)),
             Err(_) => break,
         }
