@@ -546,7 +546,7 @@ fn left_if(is_left: bool) -> Ran {
 /// Returns true if the store may offer the job again after a claim or settlement failed with `error`.
 fn may_be_offered(error: &JobError) -> bool {
     match error {
-        JobError::Superseded | JobError::NotFound => false,
+        JobError::Rejected(_) => false,
         JobError::Write(_) => true,
     }
 }
@@ -730,14 +730,7 @@ impl Asked {
             // After `Stopping`, another node takes over. The other errors do not apply to these writes.
             (
                 Asked::Claim | Asked::Settlement,
-                WriteError::Stopping
-                | WriteError::HeadMismatch { .. }
-                | WriteError::KeyReused
-                | WriteError::NoSuchServer
-                | WriteError::TooManyJobs
-                | WriteError::TooManyScheduled
-                | WriteError::Banned
-                | WriteError::TooManyRules,
+                WriteError::Stopping | WriteError::LevelTooLow { .. },
             ) => 1,
         }
     }
@@ -851,7 +844,9 @@ mod tests {
         let (times, _) = asked(Asked::Claim, &unknown).await;
         assert_eq!(times, CLAIM_TRIES_MAX as usize);
         let superseded = ask_again(Asked::Claim, || {
-            std::future::ready(Err::<(), _>(JobError::Superseded))
+            std::future::ready(Err::<(), _>(JobError::Rejected(
+                accord_raft::machine::channel::JobRejection::Superseded,
+            )))
         });
         assert!(!may_be_offered(&superseded.await.unwrap_err()));
     }

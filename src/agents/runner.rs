@@ -4,9 +4,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_raft::CancelError;
 use accord_raft::Channel;
 use accord_raft::Consistency;
+use accord_raft::ExecuteError;
 use accord_raft::Job;
 use accord_raft::Node;
 use accord_raft::Range;
@@ -269,8 +269,8 @@ async fn cancel(around: &Surroundings<'_>, question: &Question) -> Result<String
     for job in jobs.into_iter().rev() {
         match node.cancel_job(channel, job.id).await {
             Ok(()) => ended.push(format!("/{} (message {})", job.agent, job.seq)),
-            Err(CancelError::NotFound | CancelError::Over) => {}
-            Err(CancelError::Write(_)) => {
+            Err(ExecuteError::Rejected(_)) => {}
+            Err(ExecuteError::Write(_)) => {
                 return Err(internal("the command could not be cancelled"));
             }
         }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use accord_raft::Channel;
-use accord_raft::names::ChannelName;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -21,10 +20,10 @@ use super::paging::Listed;
 use super::paging::PageQuery;
 use crate::access::audit::Made;
 use crate::delivery::encode::write_json;
+use crate::ops;
 use crate::ops::app::App;
 use crate::protocol::path::ServerId;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
 use crate::protocol::problem::Subject;
 
 #[derive(Debug, Deserialize)]
@@ -68,11 +67,8 @@ pub async fn create(
     headers: HeaderMap,
     Json(create): Json<Create>,
 ) -> Result<Response, Problem> {
-    let name = ChannelName::parse(create.name)?;
     let key = extract::idempotency_key(&headers)?;
-    let channel = app.node.create_channel(server, name, key.as_ref()).await;
-    let channel =
-        channel.map_err(|error| Problem::of_write(error, Repeat::of_key(key.as_ref())))?;
+    let channel = ops::create::channel(&app, server, &create.name, key).await?;
     let view = view(&channel);
     Ok((Extension(Made::Id(view.id)), json_of(&view)).into_response())
 }

@@ -102,6 +102,8 @@ struct ChannelView<'a> {
     /// Of the state and history applied here, in hexadecimal; null unless asked for with
     /// `?hash=true` and a replica is open here. `applied` is then what it covers.
     state_hash: Option<String>,
+    /// Like `state_hash`, but of the content alone: it ignores terms, sessions and membership.
+    logical_hash: Option<String>,
 }
 
 pub async fn overview(State(app): State<Arc<App>>) -> Response {
@@ -209,6 +211,7 @@ pub async fn channel(
         applied: hash.map_or(status.raft.applied, |hash| hash.applied),
         last: status.raft.last,
         state_hash: hash.map(|hash| hex(&hash.hash)),
+        logical_hash: hash.map(|hash| hex(&hash.logical)),
     }))
 }
 

@@ -90,7 +90,7 @@ pub async fn stream(
     let permit = Permit::new(&app.access, caller, None, scope, Some(Right::Read)).await?;
     let place = app.event_streams.clone().try_acquire_owned().map_err(|_| {
         let detail = "This node has as many event streams as it may. Try another node.";
-        Problem::new(Kind::Overloaded, detail)
+        Problem::new(Kind::OVERLOADED, detail)
     })?;
     let (mut subscription, head) = subscribe(&app, &channel, after, query.text("era")?).await?;
     let era = app.node.era(&channel);
@@ -216,12 +216,11 @@ impl Events {
             Ok(None) => {}
             Ok(Some(in_ms)) => self.out.event(&frames::expiring(in_ms), None),
             Err(refusal) => {
-                let problem = Problem::of_permit(
+                let problem = Problem::from(refusal).audited(
                     &self.app.access,
                     &self.permit,
                     "close",
                     self.permit.scope(),
-                    refusal,
                 );
                 self.out.event(&frames::error(None, &problem), None);
                 self.is_over = true;

@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_raft::names::IdempotencyKey;
-use accord_raft::names::NameError;
 use axum::body::Body;
 use axum::extract::FromRequest;
 use axum::extract::Request;
@@ -41,13 +39,9 @@ pub enum HeaderError {
     },
 }
 
-/// `Idempotency-Key`, taken as it stands.
-pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
-    let Some(text) = single(headers, "Idempotency-Key")? else {
-        return Ok(None);
-    };
-    let key: Result<IdempotencyKey, NameError> = IdempotencyKey::parse(text);
-    Ok(Some(key?))
+/// Returns the `Idempotency-Key` header. The operation validates it.
+pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, HeaderError> {
+    single(headers, "Idempotency-Key")
 }
 
 /// `Last-Event-ID`: the seq of the last message that the client got.
@@ -177,10 +171,10 @@ impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Problem {
         let detail = error.to_string();
         match error {
-            BodyError::NotJsonType => Problem::new(Kind::UnsupportedMediaType, detail),
-            BodyError::Encoded => Problem::new(Kind::UnsupportedEncoding, detail),
-            BodyError::TooLarge { .. } => Problem::new(Kind::TooLarge, detail),
-            BodyError::TooSlow => Problem::new(Kind::TooSlow, detail),
+            BodyError::NotJsonType => Problem::new(Kind::UNSUPPORTED_MEDIA_TYPE, detail),
+            BodyError::Encoded => Problem::new(Kind::UNSUPPORTED_ENCODING, detail),
+            BodyError::TooLarge { .. } => Problem::new(Kind::TOO_LARGE, detail),
+            BodyError::TooSlow => Problem::new(Kind::TOO_SLOW, detail),
             BodyError::CutOff | BodyError::Malformed(_) => Problem::bad_request(detail),
         }
     }
@@ -200,12 +194,20 @@ mod tests {
 
     #[test]
     fn keys() {
-        let key = |values: &[&str]| idempotency_key(&headers("idempotency-key", values));
-        assert_eq!(key(&[]).unwrap(), None);
-        assert_eq!(key(&["k-1"]).unwrap().unwrap().as_str(), "k-1");
-        for bad in [&[""][..], &["a\tb"], &["a", "a"]] {
-            assert!(key(bad).is_err(), "{bad:?}");
-        }
+        let check = |values: &[&str], expected: Result<Option<&str>, HeaderError>| {
+            assert_eq!(
+                idempotency_key(&headers("idempotency-key", values)),
+                expected
+            );
+        };
+        check(&[], Ok(None));
+        check(&["k-1"], Ok(Some("k-1")));
+        check(
+            &["a", "a"],
+            Err(HeaderError::Repeated {
+                name: "Idempotency-Key",
+            }),
+        );
     }
 
     #[test]

@@ -20,6 +20,6 @@ pub async fn live() -> Response {
 pub async fn ready(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     match app.ready() {
         Ok(()) => Ok(json(b"{\"ready\":true}".to_vec())),
-        Err(reason) => Err(Problem::new(Kind::NotReady, reason)),
+        Err(reason) => Err(Problem::new(Kind::NOT_READY, reason)),
     }
 }

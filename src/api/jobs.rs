@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use accord_raft::Channel;
-use accord_raft::Consistency;
 use accord_raft::Job;
 use accord_raft::JobKind;
 use accord_raft::JobState;
@@ -19,13 +17,13 @@ use super::json_of;
 use super::paging::PageQuery;
 use crate::access::Caller;
 use crate::access::rights::Scope;
-use crate::config::rights::Right;
+use crate::ops;
 use crate::ops::app::App;
+use crate::ops::jobs::unknown;
 use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::path::JobIds;
-use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
@@ -61,7 +59,7 @@ pub async fn list(
     let page = PageQuery::parse(query.as_deref())?;
     let query = Query::parse(query.as_deref())?;
     let state = query.text("state")?.map(kind).transpose()?;
-    let channel = channel(&app, ids.server, ids.channel).await?;
+    let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let found = app
         .node
         .jobs(&channel, state, page.consistency, page.after, page.limit);
@@ -84,7 +82,7 @@ pub async fn show(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let consistency = Query::parse(query.as_deref())?.consistency()?;
-    let channel = channel(&app, ids.server, ids.channel).await?;
+    let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let found = app.node.job(&channel, ids.job, consistency).await;
     match found.map_err(|error| Problem::of_read(error, Subject::Channel))? {
         Some(job) => Ok(json_of(&view(&job))),
@@ -97,37 +95,10 @@ pub async fn cancel(
     Extension(caller): Extension<Caller>,
     Extension(scope): Extension<Scope>,
     ids: JobIds,
-) -> Result<Response, Problem> {
-    let channel = channel(&app, ids.server, ids.channel).await?;
-    if !caller.acts_for_all(&app.access, scope) {
-        let found = app
-            .node
-            .job(&channel, ids.job, Consistency::Linearizable)
-            .await;
-        let found = found.map_err(|error| Problem::of_read(error, Subject::Channel))?;
-        if !caller.is(&found.ok_or_else(unknown)?.username) {
-            caller.require(&app.access, Right::Manage, scope).await?;
-        }
-    }
-    app.node
-        .cancel_job(&channel, ids.job)
-        .await
-        .map_err(|error| Problem::of_cancel(error, unknown()))?;
-    let mut response = Response::default();
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    Ok(response)
-}
-
-fn unknown() -> Problem {
-    Problem::new(
-        Kind::UnknownJob,
-        "There is no such job in this channel, or it ended so long ago that it is forgotten.",
-    )
-}
-
-async fn channel(app: &App, server: Uuid, channel: Uuid) -> Result<Arc<Channel>, Problem> {
-    let found = app.node.channel(server, channel).await;
-    found.map_err(|error| Problem::of_read(error, Subject::Channel))
+) -> Result<StatusCode, Problem> {
+    let channel = ops::channel(&app, ids.server, ids.channel).await?;
+    ops::jobs::cancel(&app, &caller, scope, &channel, ids.job).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 fn view(job: &Job) -> View<'_> {

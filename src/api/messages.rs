@@ -3,12 +3,8 @@
 use std::sync::Arc;
 
 use accord_raft::Consistency;
-use accord_raft::Draft;
 use accord_raft::Messages;
 use accord_raft::Range;
-use accord_raft::WriteError;
-use accord_raft::names::MessageBody;
-use accord_raft::names::Username;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -30,18 +26,18 @@ use super::json;
 use super::link_next;
 use super::scheduled;
 use crate::access::Caller;
-use crate::access::rates::Act;
 use crate::access::rights::Scope;
 use crate::delivery::encode;
-use crate::delivery::encode::MessageView;
+use crate::ops;
 use crate::ops::app::App;
+use crate::ops::post::NewMessage;
+use crate::ops::schedule::Schedule;
 use crate::parse::parse_id;
 use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 use crate::protocol::era;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
 use crate::protocol::problem::Subject;
 
 /// Messages on a page without `limit`.
@@ -70,11 +66,7 @@ pub async fn list(
 ) -> Result<Response, Problem> {
     let query = MessagesQuery::parse(query.as_deref())?;
     let of_read = |error| Problem::of_read(error, Subject::Channel);
-    let channel = app
-        .node
-        .channel(ids.server, ids.channel)
-        .await
-        .map_err(of_read)?;
+    let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let era = era::check(&app.node, &channel, query.era.as_deref())?;
     let page = app
         .node
@@ -111,71 +103,44 @@ pub async fn post(
     Json(post): Json<Post>,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
-    let named = post.username.map(Username::parse).transpose()?;
-    let missing =
-        || Problem::bad_request("The JSON object does not fit: missing field `username`.");
-    let username = named
-        .or_else(|| caller.name().cloned())
-        .ok_or_else(missing)?;
-    caller.require_name(&app.access, &username, scope).await?;
-    caller.count(&app.access, Act::Message)?;
-    let body = MessageBody::parse(post.message, app.limits.message_bytes_max)?;
-    let call = app.agents.call(body.as_str());
-    let key = extract::idempotency_key(&headers)?;
+    let username = ops::post::author(&app, &caller, scope, post.username).await?;
     let mut expected = Heads::parse(&headers)?;
     let is_weak = expected.as_ref().is_some_and(Heads::is_none);
-    let reply_to = post.reply_to.as_deref().map(reply_to).transpose()?;
-    let channel = app
-        .node
-        .channel(ids.server, ids.channel)
-        .await
-        .map_err(|error| Problem::of_read(error, Subject::Channel))?;
+    let message = NewMessage {
+        username: &username,
+        text: &post.message,
+        key: extract::idempotency_key(&headers)?,
+        reply_to: post.reply_to.as_deref().map(reply_to).transpose()?,
+    };
+    let mut draft = ops::post::draft(&app, &caller, message)?;
+    draft.expected_head = expected.as_mut().map(Heads::first);
+    let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let era = era::check(&app.node, &channel, query.text("era")?)?;
     app.counters.messages_in.one();
-    let repeat = Repeat::of_key(key.as_ref());
-    let mut draft = Draft {
-        id: Uuid::now_v7(),
-        username: username.clone(),
-        body: body.clone(),
-        key,
-        expected_head: expected.as_mut().map(Heads::first),
-        reply_to,
-        call,
-    };
+
     if let Some(deliver_at) = post.deliver_at {
-        scheduled::check_share(&app, &caller, scope, &channel).await?;
-        return scheduled::post(&app, ids, &channel, draft, deliver_at).await;
+        let schedule = Schedule {
+            app: &app,
+            caller: &caller,
+            scope,
+            channel,
+        };
+        return Ok(scheduled::accepted(
+            ids,
+            message,
+            schedule.add(draft, deliver_at).await?,
+        ));
     }
-    let position = match expected {
-        None => app.node.submit(&channel, draft).await,
-        Some(mut others) => loop {
-            match app.node.submit(&channel, draft.clone()).await {
-                Err(WriteError::HeadMismatch { head }) if others.take(head) => {
-                    draft.expected_head = Some(head);
-                }
-                position => break position,
-            }
-        },
-    };
-    let position = position.map_err(|error| {
-        let problem = Problem::of_write(error, repeat);
-        match is_weak {
-            // A proxy that compresses makes tags weak.
-            true => problem
-                .and("A weak tag (W/) never matches; take the number from the header Accord-Seq."),
-            false => problem,
-        }
+    let accepts_head = |head| expected.as_mut().is_some_and(|others| others.take(head));
+    let position = ops::post::commit(&app, &channel, draft, accepts_head).await;
+    let position = position.map_err(|problem| match is_weak {
+        // A proxy that compresses makes tags weak.
+        true => problem
+            .and("A weak tag (W/) never matches; take the number from the header Accord-Seq."),
+        false => problem,
     })?;
-    // A repeated post gets the same answer as the first one, to the byte.
-    let view = MessageView {
-        id: position.id,
-        timestamp_ms: position.timestamp_ms,
-        username: username.as_str(),
-        message: body.as_str(),
-        seq: position.seq,
-        reply_to,
-        agent: None,
-    };
+
+    let view = ops::post::acknowledged(position, &username, message.text, message.reply_to);
     let mut out = Vec::new();
     view.write_object(&mut out);
     let mut response = json(out);

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use accord_raft::Consistency;
-use accord_raft::machine::directory::rules::Change;
 use accord_raft::machine::directory::rules::List;
-use accord_raft::names::Username;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,7 +13,6 @@ use percent_encoding::NON_ALPHANUMERIC;
 use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 use serde::Serialize;
-use uuid::Uuid;
 
 use super::extract::Json;
 use super::json_of;
@@ -25,6 +22,7 @@ use crate::access::audit::Made;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::config::rights::Rights;
+use crate::ops;
 use crate::ops::app::App;
 use crate::parse::query::Query;
 use crate::protocol::path::User;
@@ -66,14 +64,11 @@ pub async fn grant(
     Json(granted): Json<Granted>,
 ) -> (Extension<Made>, Result<StatusCode, Problem>) {
     let rights = Rights::from_iter(granted.allow);
-    let changed = match rights.allow(Right::Impersonate) {
-        // A manager could otherwise give it to themselves.
-        true => Err(Problem::bad_request(
-            "The right \"impersonate\" comes with a key or a token, and cannot be granted.",
-        )),
-        false => change(&app, &user, scope, Change::Grant(rights.0)).await,
-    };
-    (Extension(Made::Allow(rights.named())), changed)
+    let changed = ops::rules::grant(&app, &user, scope, rights).await;
+    (
+        Extension(Made::Allow(rights.named())),
+        changed.map(no_content),
+    )
 }
 
 pub async fn revoke(
@@ -81,7 +76,9 @@ pub async fn revoke(
     Extension(scope): Extension<Scope>,
     User(user): User,
 ) -> Result<StatusCode, Problem> {
-    change(&app, &user, scope, Change::Grant(0)).await
+    ops::rules::grant(&app, &user, scope, Rights::default())
+        .await
+        .map(no_content)
 }
 
 pub async fn ban(
@@ -89,7 +86,9 @@ pub async fn ban(
     Extension(scope): Extension<Scope>,
     User(user): User,
 ) -> Result<StatusCode, Problem> {
-    change(&app, &user, scope, Change::Ban(true)).await
+    ops::rules::ban(&app, &user, scope, true)
+        .await
+        .map(no_content)
 }
 
 pub async fn lift_ban(
@@ -97,18 +96,13 @@ pub async fn lift_ban(
     Extension(scope): Extension<Scope>,
     User(user): User,
 ) -> Result<StatusCode, Problem> {
-    change(&app, &user, scope, Change::Ban(false)).await
+    ops::rules::ban(&app, &user, scope, false)
+        .await
+        .map(no_content)
 }
 
-async fn change(
-    app: &App,
-    user: &Username,
-    scope: Scope,
-    change: Change,
-) -> Result<StatusCode, Problem> {
-    exists(app, scope).await?;
-    app.node.change_rule(user, scope, change).await?;
-    Ok(StatusCode::NO_CONTENT)
+fn no_content((): ()) -> StatusCode {
+    StatusCode::NO_CONTENT
 }
 
 async fn page(app: &App, list: List, scope: Scope, uri: &Uri) -> Result<Response, Problem> {
@@ -118,7 +112,7 @@ async fn page(app: &App, list: List, scope: Scope, uri: &Uri) -> Result<Response
         query.text("cursor")?.unwrap_or_default(),
         query.consistency()?,
     );
-    exists(app, scope).await?;
+    ops::rules::require_scope(app, scope).await?;
     let users = app
         .node
         .listed(list, scope, consistency, after, limit + 1)
@@ -143,17 +137,4 @@ async fn page(app: &App, list: List, scope: Scope, uri: &Uri) -> Result<Response
         );
     }
     Ok(response)
-}
-
-async fn exists(app: &App, scope: Scope) -> Result<(), Problem> {
-    let id = Uuid::from_bytes;
-    let (found, subject) = match scope {
-        Scope::All => return Ok(()),
-        Scope::Server(server) => (app.node.server(id(server)).await.map(drop), Subject::Server),
-        Scope::Channel(server, channel) => (
-            app.node.channel(id(server), id(channel)).await.map(drop),
-            Subject::Channel,
-        ),
-    };
-    found.map_err(|error| Problem::of_read(error, subject))
 }

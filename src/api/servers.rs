@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use accord_raft::Server;
-use accord_raft::names::ServerName;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -21,9 +20,9 @@ use super::paging::Listed;
 use super::paging::PageQuery;
 use crate::access::audit::Made;
 use crate::delivery::encode::write_json;
+use crate::ops;
 use crate::ops::app::App;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
 use crate::protocol::problem::Subject;
 
 #[derive(Debug, Deserialize)]
@@ -63,10 +62,8 @@ pub async fn create(
     headers: HeaderMap,
     Json(create): Json<Create>,
 ) -> Result<Response, Problem> {
-    let name = ServerName::parse(create.name)?;
     let key = extract::idempotency_key(&headers)?;
-    let server = app.node.create_server(name, key.as_ref()).await;
-    let server = server.map_err(|error| Problem::of_write(error, Repeat::of_key(key.as_ref())))?;
+    let server = ops::create::server(&app, &create.name, key).await?;
     let view = view(&server);
     Ok((Extension(Made::Id(view.id)), json_of(&view)).into_response())
 }

@@ -1,4 +1,28 @@
-//! Operations that REST and sockets share.
+//! The operations that REST and sockets share.
+//!
+//! A handler parses its request, calls an operation, and formats the result. The operation validates the
+//! input, applies rate limits and any rights that depend on the data, executes, and maps each rejection to a
+//! [`Problem`]. The route's guard or the socket's permit has already checked the basic right.
 
 pub mod app;
+pub mod create;
+pub mod jobs;
+pub mod post;
+pub mod rules;
+pub mod schedule;
 pub mod subscribe;
+
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use uuid::Uuid;
+
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
+use app::App;
+
+/// Looks up a channel of a server.
+pub async fn channel(app: &App, server: Uuid, channel: Uuid) -> Result<Arc<Channel>, Problem> {
+    let found = app.node.channel(server, channel).await;
+    found.map_err(|error| Problem::of_read(error, Subject::Channel))
+}

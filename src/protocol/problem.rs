@@ -1,18 +1,16 @@
 //! Every error that a client can meet, and how it is told: RFC 9457 over HTTP, the same text in an
 //! error frame on a socket, a close code where the socket cannot go on.
 //!
-//! This is the one place where errors become statuses and codes. Each mapping is exhaustive, so
-//! that a new kind of error cannot be forgotten here.
+//! Each mapping from an error enum is exhaustive, so that a new variant cannot be forgotten.
 
 use std::borrow::Cow;
 
-use accord_raft::CancelError;
+use accord_raft::ExecuteError;
 use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::ReadError;
 use accord_raft::WriteError;
-use accord_raft::machine::directory::rules::BANS_MAX;
-use accord_raft::machine::directory::rules::GRANTS_MAX;
+use accord_raft::machine::NoRejection;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::NameError;
 use accord_raft::nodes_named;
@@ -55,178 +53,50 @@ pub struct Problem {
     token_error: Option<TokenError>,
 }
 
-/// The kinds of problem. Their names are part of the API.
+/// A type of problem. Its name is part of the API. The types here are general; an operation declares the types
+/// of its own rejections in its module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    BadRequest,
-    Unauthenticated,
-    InvalidToken,
-    Forbidden,
-    Banned,
-    TooFast,
-    TooManyConnections,
-    TooManyRules,
-    TooManyChannels,
-    TooManySends,
-    AlreadyJoined,
-    NotJoined,
-    UnknownPath,
-    UnknownServer,
-    UnknownChannel,
-    Gone,
-    EraChanged,
-    UnknownJob,
-    UnknownScheduled,
-    JobOver,
-    UpgradeUnderWay,
-    MethodNotAllowed,
-    TooSlow,
-    HeadMismatch,
-    TooLarge,
-    UnsupportedMediaType,
-    UnsupportedEncoding,
-    KeyReused,
-    UpgradeRequired,
-    StorageFailed,
-    Unavailable,
-    OutcomeUnknown,
-    Overloaded,
-    TooManyJobs,
-    TooManyScheduled,
-    DiskFull,
-    NotReady,
+pub struct Kind {
+    /// The last segment of the problem's `type` URI.
+    name: &'static str,
+    status: StatusCode,
+    title: &'static str,
 }
 
+#[rustfmt::skip]
 impl Kind {
-    /// The last part of the problem's `type`, its status and its title.
-    fn describe(self) -> (&'static str, StatusCode, &'static str) {
-        match self {
-            Kind::BadRequest => ("bad-request", StatusCode::BAD_REQUEST, "Bad request"),
-            Kind::Unauthenticated => (
-                "unauthenticated",
-                StatusCode::UNAUTHORIZED,
-                "A token is needed",
-            ),
-            Kind::InvalidToken => ("invalid-token", StatusCode::UNAUTHORIZED, "Invalid token"),
-            Kind::Forbidden => ("forbidden", StatusCode::FORBIDDEN, "Not allowed"),
-            Kind::Banned => ("banned", StatusCode::FORBIDDEN, "Banned"),
-            Kind::TooFast => ("too-fast", StatusCode::TOO_MANY_REQUESTS, "Too fast"),
-            Kind::TooManyConnections => (
-                "too-many-connections",
-                StatusCode::TOO_MANY_REQUESTS,
-                "Too many connections",
-            ),
-            Kind::TooManyRules => (
-                "too-many-rules",
-                StatusCode::CONFLICT,
-                "Too many grants or bans",
-            ),
-            Kind::TooManyChannels => (
-                "too-many-channels",
-                StatusCode::CONFLICT,
-                "Too many channels",
-            ),
-            Kind::TooManySends => (
-                "too-many-sends",
-                StatusCode::TOO_MANY_REQUESTS,
-                "Too many unanswered sends",
-            ),
-            Kind::AlreadyJoined => (
-                "already-joined",
-                StatusCode::CONFLICT,
-                "The channel is joined already",
-            ),
-            Kind::NotJoined => (
-                "not-joined",
-                StatusCode::CONFLICT,
-                "The channel is not joined",
-            ),
-            Kind::UnknownPath => ("unknown-path", StatusCode::NOT_FOUND, "No such path"),
-            Kind::UnknownServer => ("unknown-server", StatusCode::NOT_FOUND, "No such server"),
-            Kind::UnknownChannel => ("unknown-channel", StatusCode::NOT_FOUND, "No such channel"),
-            Kind::Gone => ("gone", StatusCode::GONE, "No longer kept"),
-            Kind::EraChanged => ("era-changed", StatusCode::GONE, "The channel was recovered"),
-            Kind::UnknownJob => ("unknown-job", StatusCode::NOT_FOUND, "No such job"),
-            Kind::UnknownScheduled => (
-                "unknown-scheduled",
-                StatusCode::NOT_FOUND,
-                "No such scheduled message",
-            ),
-            Kind::JobOver => ("job-over", StatusCode::CONFLICT, "The job has ended"),
-            Kind::UpgradeUnderWay => (
-                "upgrade-under-way",
-                StatusCode::CONFLICT,
-                "Not all nodes run this version",
-            ),
-            Kind::MethodNotAllowed => (
-                "method-not-allowed",
-                StatusCode::METHOD_NOT_ALLOWED,
-                "Method not allowed",
-            ),
-            Kind::TooSlow => ("too-slow", StatusCode::REQUEST_TIMEOUT, "Too slow"),
-            Kind::HeadMismatch => (
-                "head-mismatch",
-                StatusCode::PRECONDITION_FAILED,
-                "The channel has moved on",
-            ),
-            Kind::TooLarge => ("too-large", StatusCode::PAYLOAD_TOO_LARGE, "Too large"),
-            Kind::UnsupportedMediaType => (
-                "unsupported-media-type",
-                StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                "JSON is needed",
-            ),
-            Kind::UnsupportedEncoding => (
-                "unsupported-encoding",
-                StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                "The encoding is not understood",
-            ),
-            Kind::KeyReused => (
-                "key-reused",
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "Idempotency key used before",
-            ),
-            Kind::UpgradeRequired => (
-                "upgrade-required",
-                StatusCode::UPGRADE_REQUIRED,
-                "A WebSocket is needed",
-            ),
-            Kind::StorageFailed => (
-                "storage-failed",
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "Stored data could not be read",
-            ),
-            Kind::Unavailable => (
-                "unavailable",
-                StatusCode::SERVICE_UNAVAILABLE,
-                "Unavailable for now",
-            ),
-            Kind::OutcomeUnknown => (
-                "outcome-unknown",
-                StatusCode::SERVICE_UNAVAILABLE,
-                "The outcome is not known",
-            ),
-            Kind::Overloaded => (
-                "overloaded",
-                StatusCode::SERVICE_UNAVAILABLE,
-                "Too much at once",
-            ),
-            Kind::TooManyJobs => (
-                "too-many-jobs",
-                StatusCode::TOO_MANY_REQUESTS,
-                "Too many jobs",
-            ),
-            Kind::TooManyScheduled => (
-                "too-many-scheduled",
-                StatusCode::TOO_MANY_REQUESTS,
-                "Too many scheduled messages",
-            ),
-            Kind::DiskFull => (
-                "disk-full",
-                StatusCode::INSUFFICIENT_STORAGE,
-                "The disk is nearly full",
-            ),
-            Kind::NotReady => ("not-ready", StatusCode::SERVICE_UNAVAILABLE, "Not ready"),
-        }
+    pub const BAD_REQUEST: Kind = Kind::new("bad-request", StatusCode::BAD_REQUEST, "Bad request");
+    pub const UNAUTHENTICATED: Kind = Kind::new("unauthenticated", StatusCode::UNAUTHORIZED, "A token is needed");
+    pub const INVALID_TOKEN: Kind = Kind::new("invalid-token", StatusCode::UNAUTHORIZED, "Invalid token");
+    pub const FORBIDDEN: Kind = Kind::new("forbidden", StatusCode::FORBIDDEN, "Not allowed");
+    pub const BANNED: Kind = Kind::new("banned", StatusCode::FORBIDDEN, "Banned");
+    pub const TOO_FAST: Kind = Kind::new("too-fast", StatusCode::TOO_MANY_REQUESTS, "Too fast");
+    pub const TOO_MANY_CONNECTIONS: Kind = Kind::new("too-many-connections", StatusCode::TOO_MANY_REQUESTS, "Too many connections");
+    pub const TOO_MANY_CHANNELS: Kind = Kind::new("too-many-channels", StatusCode::CONFLICT, "Too many channels");
+    pub const TOO_MANY_SENDS: Kind = Kind::new("too-many-sends", StatusCode::TOO_MANY_REQUESTS, "Too many unanswered sends");
+    pub const ALREADY_JOINED: Kind = Kind::new("already-joined", StatusCode::CONFLICT, "The channel is joined already");
+    pub const NOT_JOINED: Kind = Kind::new("not-joined", StatusCode::CONFLICT, "The channel is not joined");
+    pub const UNKNOWN_PATH: Kind = Kind::new("unknown-path", StatusCode::NOT_FOUND, "No such path");
+    pub const UNKNOWN_SERVER: Kind = Kind::new("unknown-server", StatusCode::NOT_FOUND, "No such server");
+    pub const UNKNOWN_CHANNEL: Kind = Kind::new("unknown-channel", StatusCode::NOT_FOUND, "No such channel");
+    pub const GONE: Kind = Kind::new("gone", StatusCode::GONE, "No longer kept");
+    pub const ERA_CHANGED: Kind = Kind::new("era-changed", StatusCode::GONE, "The channel was recovered");
+    pub const UPGRADE_UNDER_WAY: Kind = Kind::new("upgrade-under-way", StatusCode::CONFLICT, "Not all nodes run this version");
+    pub const METHOD_NOT_ALLOWED: Kind = Kind::new("method-not-allowed", StatusCode::METHOD_NOT_ALLOWED, "Method not allowed");
+    pub const TOO_SLOW: Kind = Kind::new("too-slow", StatusCode::REQUEST_TIMEOUT, "Too slow");
+    pub const TOO_LARGE: Kind = Kind::new("too-large", StatusCode::PAYLOAD_TOO_LARGE, "Too large");
+    pub const UNSUPPORTED_MEDIA_TYPE: Kind = Kind::new("unsupported-media-type", StatusCode::UNSUPPORTED_MEDIA_TYPE, "JSON is needed");
+    pub const UNSUPPORTED_ENCODING: Kind = Kind::new("unsupported-encoding", StatusCode::UNSUPPORTED_MEDIA_TYPE, "The encoding is not understood");
+    pub const UPGRADE_REQUIRED: Kind = Kind::new("upgrade-required", StatusCode::UPGRADE_REQUIRED, "A WebSocket is needed");
+    pub const STORAGE_FAILED: Kind = Kind::new("storage-failed", StatusCode::INTERNAL_SERVER_ERROR, "Stored data could not be read");
+    pub const UNAVAILABLE: Kind = Kind::new("unavailable", StatusCode::SERVICE_UNAVAILABLE, "Unavailable for now");
+    pub const OUTCOME_UNKNOWN: Kind = Kind::new("outcome-unknown", StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known");
+    pub const OVERLOADED: Kind = Kind::new("overloaded", StatusCode::SERVICE_UNAVAILABLE, "Too much at once");
+    pub const DISK_FULL: Kind = Kind::new("disk-full", StatusCode::INSUFFICIENT_STORAGE, "The disk is nearly full");
+    pub const NOT_READY: Kind = Kind::new("not-ready", StatusCode::SERVICE_UNAVAILABLE, "Not ready");
+
+    pub const fn new(name: &'static str, status: StatusCode, title: &'static str) -> Kind {
+        Kind { name, status, title }
     }
 }
 
@@ -302,109 +172,83 @@ impl Problem {
     }
 
     pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Problem {
-        Problem::new(Kind::BadRequest, detail)
+        Problem::new(Kind::BAD_REQUEST, detail)
     }
 
-    /// A socket or an event stream may not do `what` in `scope`. That goes into the audit log.
-    pub fn of_permit(
-        access: &Access,
-        permit: &Permit,
-        what: &str,
-        scope: Scope,
-        refusal: Refusal,
-    ) -> Problem {
-        let problem = Problem::from(refusal);
-        if problem.is_refusal() {
+    /// Adds the channel's head, for a condition on it that failed.
+    pub fn with_head(mut self, head: u64) -> Problem {
+        self.head = Some(head);
+        self
+    }
+
+    pub fn unknown_server() -> Problem {
+        Problem::new(Kind::UNKNOWN_SERVER, "There is no such server.")
+    }
+
+    /// Writes the problem to the audit log if it denies `action` to a socket or an event stream.
+    pub fn audited(self, access: &Access, permit: &Permit, action: &str, scope: Scope) -> Problem {
+        if self.is_refusal() {
             permit.audit(
                 access,
-                what,
+                action,
                 scope,
-                problem.status().as_u16(),
-                &problem.reason(),
+                self.status().as_u16(),
+                &self.reason(),
             );
         }
-        problem
+        self
     }
 
     /// A read that failed.
     pub fn of_read(error: ReadError, subject: Subject) -> Problem {
         match error {
             ReadError::NotFound => match subject {
-                Subject::Server => Problem::new(Kind::UnknownServer, "There is no such server."),
+                Subject::Server => Problem::unknown_server(),
                 Subject::Channel => Problem::new(
-                    Kind::UnknownChannel,
+                    Kind::UNKNOWN_CHANNEL,
                     "There is no such channel under this server.",
                 ),
             },
             ReadError::NoLeader => Problem::of_cluster(
-                Kind::Unavailable,
+                Kind::UNAVAILABLE,
                 "No leader could be reached in time. Try again.",
             ),
             ReadError::Busy => Problem::of_cluster(
-                Kind::Overloaded,
+                Kind::OVERLOADED,
                 "Too many reads are waiting. Try again a little later.",
             ),
             ReadError::Stopping => Problem::stopping(),
             ReadError::Recovering => Problem::new(
-                Kind::Unavailable,
+                Kind::UNAVAILABLE,
                 "This node is recovering after the loss of its disk. Try again, best on another node.",
             ),
             ReadError::Storage(reason) => {
                 // What exactly is for the operator; a client cannot do anything with it.
                 tracing::error!(%reason, "stored data could not be read");
-                Problem::new(Kind::StorageFailed, "The stored data could not be read.")
+                Problem::new(Kind::STORAGE_FAILED, "The stored data could not be read.")
             }
         }
     }
 
-    /// Something that was still to come was not cancelled; `unknown` if there is no such thing.
-    pub fn of_cancel(error: CancelError, unknown: Problem) -> Problem {
+    /// Converts the error of an operation.
+    pub fn of_execute(error: ExecuteError<impl Into<Problem>>, repeat: Repeat) -> Problem {
         match error {
-            CancelError::NotFound => unknown,
-            CancelError::Over => Problem::new(
-                Kind::JobOver,
-                "The job has ended, and its message is in the channel.",
-            ),
-            CancelError::Write(error) => Problem::of_write(error, Repeat::Harmless),
+            ExecuteError::Rejected(rejection) => rejection.into(),
+            ExecuteError::Write(error) => Problem::of_write(error, repeat),
         }
     }
 
     /// A write that did not give an answer.
     pub fn of_write(error: WriteError, repeat: Repeat) -> Problem {
         match error {
-            WriteError::HeadMismatch { head } => Problem {
-                head: Some(head),
-                ..Problem::new(
-                    Kind::HeadMismatch,
-                    format!("The channel's head is {head}; nothing was written."),
-                )
-            },
-            WriteError::KeyReused => Problem::new(
-                Kind::KeyReused,
-                "This idempotency key was used for another request; nothing was written.",
-            ),
-            WriteError::NoSuchServer => {
-                Problem::new(Kind::UnknownServer, "There is no such server.")
-            }
-            WriteError::TooManyJobs => Problem::new(
-                Kind::TooManyJobs,
-                "As many commands of this channel are under way as may be; nothing was written. Try again \
-                 when one has been answered, or cancel one.",
-            ),
-            WriteError::TooManyScheduled => Problem::new(
-                Kind::TooManyScheduled,
-                "As many messages are scheduled in this channel as may be; nothing was written. Try again \
-                 when one has been delivered, or cancel one.",
-            ),
-            WriteError::Banned => Refusal::Banned.into(),
-            WriteError::TooManyRules => Problem::new(
-                Kind::TooManyRules,
+            WriteError::LevelTooLow { needed } => Problem::new(
+                Kind::UPGRADE_UNDER_WAY,
                 format!(
-                    "A user has at most {GRANTS_MAX} grants and {BANS_MAX} bans in channels, and as many in servers; nothing was written."
+                    "This needs feature level {needed}; nothing was written. Finalize the cluster's upgrade first."
                 ),
             ),
             WriteError::NoLeader => Problem::of_cluster(
-                Kind::Unavailable,
+                Kind::UNAVAILABLE,
                 "No leader could be reached in time; nothing was written. Try again.",
             ),
             WriteError::OutcomeUnknown => {
@@ -417,21 +261,21 @@ impl Problem {
                         .into(),
                     Repeat::Harmless => "This may or may not have been done. Try again.".into(),
                 };
-                Problem::of_cluster(Kind::OutcomeUnknown, detail)
+                Problem::of_cluster(Kind::OUTCOME_UNKNOWN, detail)
             }
             WriteError::Busy => Problem::of_cluster(
-                Kind::Overloaded,
+                Kind::OVERLOADED,
                 "Too many writes are waiting; nothing was written. Try again a little later.",
             ),
             WriteError::NoRoom(nodes) => Problem::new(
-                Kind::DiskFull,
+                Kind::DISK_FULL,
                 format!(
                     "{} nearly full, so that no majority of the replicas has room; nothing was written.",
                     disks_of(&nodes)
                 ),
             ),
             WriteError::Stopping => Problem::new(
-                Kind::Unavailable,
+                Kind::UNAVAILABLE,
                 "This node is stopping; nothing was written. Try again, best on another node.",
             ),
         }
@@ -439,7 +283,7 @@ impl Problem {
 
     pub fn stopping() -> Problem {
         Problem::new(
-            Kind::Unavailable,
+            Kind::UNAVAILABLE,
             "This node is stopping. Try again, best on another node.",
         )
     }
@@ -467,7 +311,7 @@ impl Problem {
     }
 
     pub fn status(&self) -> StatusCode {
-        self.kind.describe().1
+        self.kind.status
     }
 
     /// Whether it is about who asks, or how fast.
@@ -491,18 +335,18 @@ impl Problem {
     }
 
     fn type_uri(&self) -> Option<String> {
-        Some(format!("/problems/{}", self.kind.describe().0))
+        Some(format!("/problems/{}", self.kind.name))
     }
 
     fn shown(&self) -> Shown<'_> {
-        let (_, status, title) = self.kind.describe();
+        let Kind { status, title, .. } = self.kind;
         Shown {
             kind: None,
             title,
             status: status.as_u16(),
             detail: &self.detail,
             message: &self.detail,
-            outcome: (self.kind == Kind::OutcomeUnknown).then_some("unknown"),
+            outcome: (self.kind == Kind::OUTCOME_UNKNOWN).then_some("unknown"),
             head: self.head,
         }
     }
@@ -561,17 +405,17 @@ impl IntoResponse for Problem {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S));
         }
         let facts: &[(HeaderName, &str)] = match self.kind {
-            Kind::UpgradeRequired => &[
+            Kind::UPGRADE_REQUIRED => &[
                 (header::UPGRADE, "websocket"),
                 (header::CONNECTION, "upgrade"),
                 (header::SEC_WEBSOCKET_VERSION, "13"),
             ],
-            Kind::Unauthenticated => &[(header::WWW_AUTHENTICATE, r#"Bearer realm="accord""#)],
-            Kind::InvalidToken => &[(
+            Kind::UNAUTHENTICATED => &[(header::WWW_AUTHENTICATE, r#"Bearer realm="accord""#)],
+            Kind::INVALID_TOKEN => &[(
                 header::WWW_AUTHENTICATE,
                 r#"Bearer realm="accord", error="invalid_token""#,
             )],
-            Kind::UnsupportedEncoding => &[(header::ACCEPT_ENCODING, "identity")],
+            Kind::UNSUPPORTED_ENCODING => &[(header::ACCEPT_ENCODING, "identity")],
             _ => &[],
         };
         for (name, value) in facts {
@@ -593,17 +437,20 @@ impl From<Refusal> for Problem {
                     "This needs a token or an API key with the right \"{}\".",
                     right.name()
                 );
-                Problem::new(Kind::Unauthenticated, detail)
+                Problem::new(Kind::UNAUTHENTICATED, detail)
             }
             Refusal::Token(TokenError::NoKeys) => Problem::new(
-                Kind::Unavailable,
+                Kind::UNAVAILABLE,
                 "This node cannot verify tokens before it has reached the identity provider. Try again.",
             ),
             Refusal::Token(error) => Problem {
                 token_error: Some(error),
-                ..Problem::new(Kind::InvalidToken, "The token is not valid. Get a new one.")
+                ..Problem::new(
+                    Kind::INVALID_TOKEN,
+                    "The token is not valid. Get a new one.",
+                )
             },
-            Refusal::UnknownKey => Problem::new(Kind::InvalidToken, "The API key is not known."),
+            Refusal::UnknownKey => Problem::new(Kind::INVALID_TOKEN, "The API key is not known."),
             Refusal::Lacks(right, scope) => {
                 let place = match scope {
                     Scope::All => "the whole cluster",
@@ -611,13 +458,13 @@ impl From<Refusal> for Problem {
                     Scope::Channel(..) => "this channel",
                 };
                 Problem::new(
-                    Kind::Forbidden,
+                    Kind::FORBIDDEN,
                     format!("This needs the right \"{}\" in {place}.", right.name()),
                 )
             }
-            Refusal::Banned => Problem::new(Kind::Banned, "This user is banned here."),
+            Refusal::Banned => Problem::new(Kind::BANNED, "This user is banned here."),
             Refusal::Origin => Problem::new(
-                Kind::Forbidden,
+                Kind::FORBIDDEN,
                 "The page's origin is not among allowed_origins.",
             ),
             Refusal::TooFast(party, act, rate) => {
@@ -628,18 +475,24 @@ impl From<Refusal> for Problem {
                     Act::Connection | Act::Handshake => "new connections",
                 };
                 Problem::new(
-                    Kind::TooFast,
+                    Kind::TOO_FAST,
                     format!(
                         "The limit for {acts} of one {party} is {rate} a second; nothing was done."
                     ),
                 )
             }
             Refusal::TooMany(party, most) => Problem::new(
-                Kind::TooManyConnections,
+                Kind::TOO_MANY_CONNECTIONS,
                 format!("One {party} may have {most} connections open on a node."),
             ),
             Refusal::Undecided(error) => Problem::of_read(error, Subject::Server),
         }
+    }
+}
+
+impl From<NoRejection> for Problem {
+    fn from(rejection: NoRejection) -> Problem {
+        match rejection {}
     }
 }
 
@@ -648,7 +501,7 @@ impl From<accord_raft::UpgradeError> for Problem {
         match error {
             accord_raft::UpgradeError::Write(error) => Problem::of_write(error, Repeat::Harmless),
             accord_raft::UpgradeError::Behind(_) => {
-                Problem::new(Kind::UpgradeUnderWay, error.to_string())
+                Problem::new(Kind::UPGRADE_UNDER_WAY, error.to_string())
             }
         }
     }
@@ -683,10 +536,10 @@ impl From<Gap> for Problem {
     fn from(gap: Gap) -> Problem {
         match gap {
             Gap::Removed { oldest } => {
-                Problem::new(Kind::Gone, format!("The oldest message kept is {oldest}."))
+                Problem::new(Kind::GONE, format!("The oldest message kept is {oldest}."))
             }
             Gap::EraChanged => Problem::new(
-                Kind::EraChanged,
+                Kind::ERA_CHANGED,
                 "The channel was recovered: messages may be lost and their numbers reused. Load it again.",
             ),
         }
@@ -752,8 +605,6 @@ mod tests {
         );
         let unknown = write(WriteError::OutcomeUnknown);
         assert!(text(&unknown).ends_with(",\"outcome\":\"unknown\"}"));
-        let mismatch = write(WriteError::HeadMismatch { head: 7 });
-        assert!(text(&mismatch).ends_with(",\"head\":7}"));
     }
 
     #[test]
@@ -813,9 +664,8 @@ mod tests {
 
     #[test]
     fn statuses() {
-        check(write(WriteError::HeadMismatch { head: 1 }), 412, false);
-        check(write(WriteError::KeyReused), 422, false);
-        check(write(WriteError::NoSuchServer), 404, false);
+        check(write(WriteError::LevelTooLow { needed: 5 }), 409, false);
+        check(Problem::unknown_server(), 404, false);
         check(write(WriteError::NoLeader), 503, true);
         check(write(WriteError::OutcomeUnknown), 503, true);
         check(write(WriteError::Busy), 503, true);
@@ -828,12 +678,6 @@ mod tests {
         check(read(ReadError::Stopping), 503, true);
         check(read(ReadError::Storage(String::new())), 500, false);
         check(NameError::Blank { what: "It" }.into(), 400, false);
-        let of_cancel = |error| Problem::of_cancel(error, Problem::new(Kind::UnknownJob, "Gone."));
-        check(of_cancel(CancelError::NotFound), 404, false);
-        check(of_cancel(CancelError::Over), 409, false);
-        check(of_cancel(WriteError::NoLeader.into()), 503, true);
         check(NameError::Agent.into(), 400, false);
-        check(write(WriteError::TooManyJobs), 429, true);
-        check(write(WriteError::TooManyScheduled), 429, true);
     }
 }

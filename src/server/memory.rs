@@ -79,7 +79,7 @@ fn body_bytes(app: &App, request: &Request) -> usize {
 fn refusal() -> Response {
     let detail = "This node has no memory left for the request, because too many are in flight. Nothing was \
                   changed. Retry soon, preferably on another node.";
-    Problem::new(Kind::Overloaded, detail).into_response()
+    Problem::new(Kind::OVERLOADED, detail).into_response()
 }
 
 /// Attaches a memory reservation to the response until the client has read it. Returns `None` if the budget

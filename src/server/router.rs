@@ -29,13 +29,13 @@ pub fn router(app: Arc<App>) -> Router {
 }
 
 async fn unknown_path() -> Problem {
-    Problem::new(Kind::UnknownPath, "There is nothing at this path.")
+    Problem::new(Kind::UNKNOWN_PATH, "There is nothing at this path.")
 }
 
 /// The router adds the `Allow` header.
 async fn method_not_allowed() -> Problem {
     Problem::new(
-        Kind::MethodNotAllowed,
+        Kind::METHOD_NOT_ALLOWED,
         "This path does not support this method. The Allow header lists the supported ones.",
     )
 }

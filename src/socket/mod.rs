@@ -40,6 +40,7 @@ use crate::delivery::Connection;
 use crate::delivery::Outlet;
 use crate::net::Accepted;
 use crate::net::tls::Stream;
+use crate::ops;
 use crate::ops::app::App;
 use crate::ops::app::Phase;
 use crate::ops::app::Slot;
@@ -80,11 +81,7 @@ pub async fn connect(
         return Err(Problem::stopping());
     }
     let of_read = |error| Problem::of_read(error, Subject::Channel);
-    let channel = app
-        .node
-        .channel(ids.server, ids.channel)
-        .await
-        .map_err(of_read)?;
+    let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let upgrade = Upgrade::of(&request)?;
     let permit = Permit::new(
         &app.access,

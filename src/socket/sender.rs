@@ -5,8 +5,6 @@ use std::sync::Arc;
 use accord_raft::Channel;
 use accord_raft::Draft;
 use accord_raft::Pending;
-use accord_raft::names::IdempotencyKey;
-use accord_raft::names::MessageBody;
 use accord_raft::names::Username;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -21,8 +19,9 @@ use crate::access::rates::Bucket;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::Subscription;
-use crate::delivery::encode::MessageView;
 use crate::ops::app::App;
+use crate::ops::post;
+use crate::ops::post::NewMessage;
 use crate::protocol::frames;
 use crate::protocol::problem::Problem;
 
@@ -78,19 +77,17 @@ impl Sender {
         reply_to: Option<Uuid>,
     ) -> Result<Draft, Problem> {
         self.app.counters.messages_in.one();
-        let taken = self
-            .check_writing(target)
-            .and_then(|()| self.count(Act::Message));
-        taken.map_err(|refusal| self.refuse("send", scope_of(target.channel), refusal))?;
-        Ok(Draft {
-            id: Uuid::now_v7(),
-            username: self.username.clone(),
-            body: MessageBody::parse(message, self.app.limits.message_bytes_max)?,
-            key: nonce.map(IdempotencyKey::parse).transpose()?,
-            expected_head: None,
+        let scope = scope_of(target.channel);
+        let allowed = self.check_writing(target);
+        allowed.map_err(|refusal| self.refuse("send", scope, refusal))?;
+        let message = NewMessage {
+            username: &self.username,
+            text: message,
+            key: nonce,
             reply_to,
-            call: self.app.agents.call(message),
-        })
+        };
+        post::draft(&self.app, self.permit.caller(), message)
+            .map_err(|problem| problem.audited(&self.app.access, &self.permit, "send", scope))
     }
 
     pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> (Sent, Pending) {
@@ -109,15 +106,12 @@ impl Sender {
             Err(problem) => return self.error(Some(channel), nonce, problem),
         };
         self.app.counters.acks.one();
-        let view = MessageView {
-            id: position.id,
-            timestamp_ms: position.timestamp_ms,
-            username: self.username.as_str(),
-            message: sent.message.as_str(),
-            seq: position.seq,
-            reply_to: sent.reply_to,
-            agent: None,
-        };
+        let view = post::acknowledged(
+            position,
+            &self.username,
+            sent.message.as_str(),
+            sent.reply_to,
+        );
         let hint = takes_hints
             .then(|| self.app.agents.hint(view.message))
             .flatten();
@@ -156,7 +150,7 @@ impl Sender {
     }
 
     pub fn refuse(&self, what: &str, scope: Scope, refusal: Refusal) -> Problem {
-        Problem::of_permit(&self.app.access, &self.permit, what, scope, refusal)
+        Problem::from(refusal).audited(&self.app.access, &self.permit, what, scope)
     }
 
     fn check_writing(&self, target: Target<'_>) -> Result<(), Refusal> {

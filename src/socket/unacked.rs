@@ -11,6 +11,7 @@ use std::task::Poll;
 use std::task::Waker;
 
 use accord_raft::Position;
+use accord_raft::PostResult;
 use accord_raft::WriteError;
 use accord_raft::names::MessageBody;
 use uuid::Uuid;
@@ -54,7 +55,7 @@ pub struct Receipt {
 
 impl<P> Unacked<P>
 where
-    P: Future<Output = Result<Position, WriteError>> + Unpin,
+    P: Future<Output = PostResult> + Unpin,
 {
     pub fn new() -> Unacked<P> {
         Unacked {
@@ -126,8 +127,11 @@ where
             (Progress::Waiting { sent, .. }, Some(Ok(position))) => Ok((position, sent)),
             (Progress::Waiting { .. }, failed) => {
                 let error = failed.and_then(Result::err);
-                let error = error.unwrap_or(WriteError::OutcomeUnknown);
-                Err(Problem::of_write(error, Repeat::of_nonce(nonce.as_deref())))
+                let error = error.unwrap_or(WriteError::OutcomeUnknown.into());
+                Err(Problem::of_execute(
+                    error,
+                    Repeat::of_nonce(nonce.as_deref()),
+                ))
             }
         };
         Poll::Ready(Receipt { nonce, outcome })
@@ -141,9 +145,9 @@ mod tests {
     use futures_util::future::BoxFuture;
     use tokio::sync::oneshot;
 
-    type Pending = BoxFuture<'static, Result<Position, WriteError>>;
+    type Pending = BoxFuture<'static, PostResult>;
 
-    fn pending() -> (oneshot::Sender<Result<Position, WriteError>>, Pending) {
+    fn pending() -> (oneshot::Sender<PostResult>, Pending) {
         let (answer, answered) = oneshot::channel();
         (answer, answered.map(|result| result.unwrap()).boxed())
     }
@@ -170,7 +174,7 @@ mod tests {
         unacked.waiting(None, sent("a"), first);
         unacked.refused(Some("n".to_owned()), Problem::bad_request("No."));
         unacked.waiting(None, sent("b"), second);
-        two.send(Err(WriteError::NoLeader)).unwrap();
+        two.send(Err(WriteError::NoLeader.into())).unwrap();
         assert_eq!(unacked.try_next(), None);
         one.send(Ok(POSITION)).unwrap();
         let answer = unacked.next().await;

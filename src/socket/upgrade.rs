@@ -107,10 +107,10 @@ impl From<UpgradeError> for Problem {
         let detail = error.to_string();
         match error {
             UpgradeError::NotAsked | UpgradeError::Version => {
-                Problem::new(Kind::UpgradeRequired, detail)
+                Problem::new(Kind::UPGRADE_REQUIRED, detail)
             }
             UpgradeError::Malformed(_) => Problem::bad_request(detail),
-            UpgradeError::TooManySockets => Problem::new(Kind::Overloaded, detail),
+            UpgradeError::TooManySockets => Problem::new(Kind::OVERLOADED, detail),
         }
     }
 }

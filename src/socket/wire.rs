@@ -226,6 +226,9 @@ impl From<Fault> for Option<Close> {
 mod tests {
     use super::*;
     use tokio::io::DuplexStream;
+    use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
     const FRAME_BYTES_MAX: usize = 1_000;
 

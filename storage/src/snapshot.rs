@@ -85,6 +85,42 @@ impl Snapshot {
         self.inner.applied
     }
 
+    /// Calls `visit` for each row of [`Table::State`] in key order. The inner result is the first error that
+    /// `visit` returns, which ends the iteration.
+    pub fn for_each_state_row<E>(
+        &self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<Result<(), E>, Error> {
+        let Inner {
+            id,
+            held,
+            layout,
+            front,
+            ..
+        } = &*self.inner;
+        if let Err(error) = front
+            .rows()
+            .iter()
+            .try_for_each(|row| visit(&row.0, &row.1))
+        {
+            return Ok(Err(error));
+        }
+        let from = keys::row(*id, Table::State, layout.state_generation, front::END);
+        let end = keys::rows_end(*id, Table::State, layout.state_generation);
+        let core = held.borrow_owner();
+        let mut rows = core
+            .engine
+            .iterate_at(held.borrow_dependent(), Family::Rows, from, end);
+        rows.seek_to_first();
+        while let Some((key, value)) = rows.item().inspect_err(|error| core.alarm.check(error))? {
+            if let Err(error) = visit(keys::row_key(key).unwrap_or_default(), value) {
+                return Ok(Err(error));
+            }
+            rows.step(true);
+        }
+        Ok(Ok(()))
+    }
+
     /// Returns an iterator over chunks with the data that `have` does not cover. A chunk exceeds
     /// `chunk_bytes_max` only if it holds a single larger item. Each iteration reads from the disk, and the
     /// iterator ends after an error.

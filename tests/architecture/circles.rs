@@ -41,7 +41,8 @@ pub fn between_folders(tree: &[TextFile], source: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
-fn imports(tree: &[TextFile], source: &str) -> BTreeMap<Module, BTreeSet<Module>> {
+/// Returns the modules that each module of a crate uses.
+pub fn imports(tree: &[TextFile], source: &str) -> BTreeMap<Module, BTreeSet<Module>> {
     let files: BTreeMap<Module, &TextFile> = tree
         .iter()
         .filter(|file| !is_test_file(&file.path))

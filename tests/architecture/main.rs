@@ -9,6 +9,7 @@
 //! to review; the dependency tables of the manifests are read too, which leaves little room.
 
 mod circles;
+mod layers;
 mod manifest;
 mod planted;
 mod rust_text;
@@ -143,8 +144,24 @@ const RULES: &[Rule] = &[
         tests_too: true,
     },
     Rule {
+        statement: "`types`, `runtime`, `transport` and `machine` build without RocksDB.",
+        words: &[],
+        packages: &["accord-storage", "accord-consensus", "accord-raft"],
+        forbidden_in: |path| {
+            [
+                "types/",
+                "raft/runtime/",
+                "raft/transport/",
+                "raft/machine/",
+            ]
+            .iter()
+            .any(|folder| path.starts_with(folder))
+        },
+        tests_too: true,
+    },
+    Rule {
         statement: "`raft` knows nothing of the node.",
-        words: &[], // nothing to name: the node has no library
+        words: &[],
         packages: &["accord"],
         forbidden_in: |path| path.starts_with("raft/"),
         tests_too: true,
@@ -267,13 +284,26 @@ fn features_are_layers() {
 }
 
 #[test]
+fn dependencies_in_src_point_down() {
+    let tree = read_tree(Path::new(env!("CARGO_MANIFEST_DIR")));
+    let found = layers::violations(&tree);
+    assert!(
+        found.is_empty(),
+        "{}\n{}",
+        layers::STATEMENT,
+        found.join("\n")
+    );
+}
+
+#[test]
 fn the_page_states_every_rule() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/architecture.md");
     let text = fs::read_to_string(&page).expect("docs/architecture.md is part of the repository");
-    for statement in RULES
-        .iter()
-        .map(|rule| rule.statement)
-        .chain([CIRCLES, LINTS, PLANTED])
+    for statement in
+        RULES
+            .iter()
+            .map(|rule| rule.statement)
+            .chain([CIRCLES, layers::STATEMENT, LINTS, PLANTED])
     {
         assert!(
             text.contains(statement),

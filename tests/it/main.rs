@@ -40,6 +40,7 @@ mod idempotency;
 mod leader_loss;
 mod lists;
 mod local_cluster;
+mod logical_hash;
 mod memory;
 mod multiplex;
 mod names;

@@ -70,7 +70,7 @@ pub async fn wait_equal(cluster: &Cluster, channel: &ChannelRef) {
         let mut seen = Vec::new();
         for api in cluster.apis(&cluster.ids()) {
             match api.channel_hash(&channel.channel).await {
-                Ok(view) => seen.push((view.applied, view.state_hash)),
+                Ok(view) => seen.push((view.applied, view.state_hash.zip(view.logical_hash))),
                 Err(error) => return Err(error.to_string()),
             }
         }

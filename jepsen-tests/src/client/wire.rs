@@ -130,6 +130,9 @@ pub struct ChannelView {
     /// Hash of all that is applied up to `applied`, when it was asked for with `?hash=true`.
     #[serde(default)]
     pub state_hash: Option<String>,
+    /// The hash of the content alone. Older programs do not report it.
+    #[serde(default)]
+    pub logical_hash: Option<String>,
 }
 
 /// A piece of an agent's answer that is not committed yet.

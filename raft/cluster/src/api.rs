@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use accord_machine::Committed;
 use accord_machine::Message;
+use accord_machine::NoRejection;
+use accord_machine::Operation;
+use accord_machine::channel::Posted;
+use accord_machine::directory::RuleRejection;
 use accord_machine::names::IdempotencyKey;
 use accord_machine::names::MessageBody;
 use accord_machine::names::Username;
@@ -164,6 +168,17 @@ pub struct Position {
     pub repeated: bool,
 }
 
+impl From<Posted> for Position {
+    fn from(posted: Posted) -> Position {
+        Position {
+            seq: posted.seq,
+            timestamp_ms: posted.timestamp_ms,
+            id: Uuid::from_bytes(posted.id),
+            repeated: posted.repeated,
+        }
+    }
+}
+
 /// Which stretch of a channel to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Range {
@@ -194,22 +209,6 @@ pub struct Page<T> {
 /// Why a write did not give an answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    #[error("the channel's head is {head}")]
-    HeadMismatch { head: u64 },
-    #[error("this idempotency key was used for another message")]
-    KeyReused,
-    #[error("no such server")]
-    NoSuchServer,
-    /// Certainly not written: as many jobs of the channel have not ended as it may have.
-    #[error("the channel has too many jobs that have not ended; nothing was written")]
-    TooManyJobs,
-    /// Certainly not written: as many messages are scheduled in the channel as may be.
-    #[error("the channel has too many scheduled messages; nothing was written")]
-    TooManyScheduled,
-    #[error("the user is banned from the channel; nothing was written")]
-    Banned,
-    #[error("the user has too many grants or bans; nothing was written")]
-    TooManyRules,
     /// Certainly not written: no leader took it in time.
     #[error("no leader could be reached in time; nothing was written")]
     NoLeader,
@@ -226,6 +225,55 @@ pub enum WriteError {
     /// Certainly not written: this node is stopping.
     #[error("this node is stopping; nothing was written")]
     Stopping,
+    /// Not written: the operation needs a feature level that the cluster has not reached.
+    #[error("this needs feature level {needed}; nothing was written")]
+    LevelTooLow { needed: u32 },
+}
+
+/// The error of an operation whose rejection type is `R`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExecuteError<R> {
+    /// The state machine ran the operation and rejected it.
+    #[error("{0}")]
+    Rejected(R),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+/// The result of executing the operation `O`.
+pub type ExecuteResult<O> =
+    Result<<O as Operation>::Output, ExecuteError<<O as Operation>::Rejection>>;
+
+impl ExecuteError<NoRejection> {
+    pub(crate) fn into_write(self) -> WriteError {
+        match self {
+            ExecuteError::Write(error) => error,
+        }
+    }
+}
+
+/// The reason why a server or channel was not created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CreateRejection {
+    /// The idempotency key was used with another name.
+    KeyReused,
+    NoSuchServer,
+}
+
+/// The reason why a grant or ban was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RuleError {
+    #[error(transparent)]
+    Rejected(RuleRejection),
+    /// The write failed, or the cluster could not reach the feature level of grants and bans.
+    #[error(transparent)]
+    Failed(#[from] UpgradeError),
+}
+
+impl From<WriteError> for RuleError {
+    fn from(error: WriteError) -> RuleError {
+        RuleError::Failed(error.into())
+    }
 }
 
 /// Why a node could not start.
@@ -413,6 +461,8 @@ pub struct StateHash {
     pub applied: u64,
     /// SHA-256; equal on all replicas with equal `applied`.
     pub hash: [u8; 32],
+    /// SHA-256 of the content alone. It ignores terms, log indexes, sessions and membership.
+    pub logical: [u8; 32],
 }
 
 /// A gauge with a value for each of some nodes: its name without prefix, its help, and the values.

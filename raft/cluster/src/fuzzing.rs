@@ -13,7 +13,7 @@ use accord_machine::Batch;
 use accord_machine::COMMANDS_PER_BATCH_MAX;
 use accord_machine::Kind;
 use accord_machine::Message;
-use accord_machine::Outcome;
+use accord_machine::Response;
 use accord_machine::Text;
 use accord_machine::encode_part;
 use accord_machine::testing::Replicas;
@@ -160,19 +160,19 @@ mod tests {
         let part = encode_part(session(3), 1, &posts).unwrap();
         let batch = Batch::concat(1_700_000_000_000, &[part.clone(), part]).unwrap();
         let directory = [
-            directory::Command::SetNodes {
+            directory::Command::SetNodes(directory::SetNodes {
                 replication: 3,
                 nodes: vec![(1, None), (2, Some("a")), (3, Some("b"))],
-            },
-            directory::Command::CreateServer {
+            }),
+            directory::Command::CreateServer(directory::CreateServer {
                 id: [2; 16],
                 name: "server",
-            },
-            directory::Command::CreateChannel {
+            }),
+            directory::Command::CreateChannel(directory::CreateChannel {
                 id: [3; 16],
                 server: [2; 16],
                 name: "channel",
-            },
+            }),
         ];
         let part = encode_part(session(4), 1, &directory).unwrap();
         let nodes = Batch::concat(1_700_000_000_000, &[part]).unwrap();
@@ -197,18 +197,20 @@ mod tests {
             reply_to: Some([1; 16]),
             agent: None,
         };
-        let posted = Outcome::Posted {
+        let posted = channel::Posted {
             seq: 7,
             timestamp_ms: 300,
             id: [7; 16],
             repeated: false,
         };
+        let responses = [Ok(posted), Err(channel::PostRejection::KeyReused)]
+            .map(|result| Response::of::<channel::Post<'_>>(&result));
         let [idle, caught_up, groups, positions] = hibernation::fuzzing::seeds();
         let bodies: [(u8, &str, Bytes); 11] = [
             (
                 9,
                 "submitted",
-                Submitted::Outcomes(vec![posted, Outcome::KeyReused]).encode(),
+                Submitted::Outcomes(responses.to_vec()).encode(),
             ),
             (
                 10,

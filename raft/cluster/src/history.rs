@@ -70,7 +70,8 @@ fn newest_first(
     Ok(found)
 }
 
-fn oldest_first(
+/// Reads one page of the messages above `after`, up to `head`.
+pub(crate) fn oldest_first(
     rows: &GroupRows,
     group: &storage::Group,
     after: u64,

@@ -73,6 +73,7 @@ pub use node::Node;
 pub use node::NotReady;
 pub use node::RepairError;
 pub use node::pending::Pending;
+pub use node::pending::PostResult;
 pub use recovery::command::OldData;
 pub use recovery::command::RejoinOptions;
 pub use recovery::command::Rejoined;

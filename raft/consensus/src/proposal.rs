@@ -1,11 +1,11 @@
 //! What becomes of a batch that a leader proposes.
 
-use accord_machine::Outcome;
 use accord_machine::PartOutcomes;
+use accord_machine::Response;
 use accord_transport::NodeId;
 
 /// What a proposed batch came to: one list of outcomes for each part.
-pub type Proposal = Result<Vec<Vec<Outcome>>, ProposeError>;
+pub type Proposal = Result<Vec<Vec<Response>>, ProposeError>;
 
 /// Why a batch was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub enum ProposeError {
 /// What a batch's commands came to, in order, and which of them belong to which part.
 #[derive(Debug, Clone, Default)]
 pub struct Outcomes {
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<Response>,
     pub parts: Vec<PartOutcomes>,
 }
 
 impl Outcomes {
     /// One list of outcomes for each part.
-    pub fn by_part(&self) -> Vec<Vec<Outcome>> {
+    pub fn by_part(&self) -> Vec<Vec<Response>> {
         let slots = self.parts.iter().map(|part| part.slots.clone());
         slots.map(|slots| self.outcomes[slots].to_vec()).collect()
     }

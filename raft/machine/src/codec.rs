@@ -9,6 +9,7 @@
 //! (a row, a list of outcomes) begins with a version byte.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::enc::write::Writer;
 use thiserror::Error;
 
 /// Most bytes in a part with its header: a frame on the peer link, and what
@@ -37,6 +38,21 @@ pub(super) fn encode(value: &impl bincode::Encode) -> Vec<u8> {
     bincode::encode_to_vec(value, CONFIG).expect("our types always encode into memory")
 }
 
+/// Appends the encoding of a value to `writer`.
+pub(super) fn encode_into(value: &impl bincode::Encode, writer: &mut impl Writer) {
+    bincode::encode_into_writer(value, writer, CONFIG)
+        .expect("our types always encode into memory");
+}
+
+/// Decodes a value that must fill `bytes` exactly.
+pub(super) fn decode<T: bincode::Decode<()>>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let (decoded, used) = bincode::decode_from_slice(bytes, CONFIG).map_err(|_| DecodeError)?;
+    if used != bytes.len() {
+        return Err(DecodeError);
+    }
+    Ok(decoded)
+}
+
 /// Decodes the value at the beginning of `bytes`, borrowing from them, and says
 /// how many bytes it took.
 pub(super) fn decode_first<'a, T: bincode::BorrowDecode<'a, ()>>(
@@ -63,9 +79,5 @@ pub(super) fn decode_record<T: bincode::Decode<()>>(
     if *found != version {
         return Err(DecodeError);
     }
-    let (decoded, used) = bincode::decode_from_slice(value, CONFIG).map_err(|_| DecodeError)?;
-    if used != value.len() {
-        return Err(DecodeError);
-    }
-    Ok(decoded)
+    decode(value)
 }

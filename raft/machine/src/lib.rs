@@ -12,7 +12,7 @@
 //!   once, or began from a copy of the rows. Everything that decides an outcome
 //!   is in the rows; what a machine keeps in memory is a copy of some of them,
 //!   and [`Machine::load`] may be called again after any batch.
-//! - Bytes that cannot be understood are answered [`Outcome::Malformed`], the
+//! - Bytes that cannot be understood are answered [`Response::Malformed`], the
 //!   same everywhere. A [`MachineError`] means that this replica's own rows
 //!   cannot be read: the node must stop, for going on would make it diverge.
 
@@ -21,11 +21,14 @@ pub mod channel;
 mod cluster;
 mod codec;
 pub mod directory;
+#[cfg(test)]
+mod expect;
 pub mod keyed_id;
 pub mod names;
-mod outcome;
+mod operation;
 mod overlay;
 mod part;
+mod response;
 mod session;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(
@@ -51,12 +54,13 @@ pub use channel::{ChannelMachine, Committed, IndexRow, Message, Outlook, Post};
 pub use cluster::{DIRECTORY, NODES_MAX};
 pub use codec::{DecodeError, PART_BYTES_MAX};
 pub use directory::{Channel, DirectoryMachine, Node, Server};
-pub use outcome::{Outcome, decode_outcomes, encode_outcomes};
+pub use operation::{ApplyResult, NoRejection, OpResult, Operation, ToCommand};
 pub use overlay::Overlay;
 pub use part::{
     BatchError, COMMANDS_PER_PART_MAX, EncodedCommand, PART_HEADER_BYTES, Part, PartBuilder,
     PartHeader, PartRef, SessionId, encode_part,
 };
+pub use response::{EncodedResult, Response, decode_outcomes, encode_outcomes};
 pub use text::Text;
 
 /// Rows read by [`digest`] at a time.
@@ -121,7 +125,7 @@ pub enum MachineError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// One outcome for each command slot, in order over all parts.
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<Response>,
     /// One for each part of the batch, in order, splitting the outcomes. A batch
     /// whose frame cannot be read counts as a single part without a header.
     pub parts: Vec<PartOutcomes>,
@@ -142,7 +146,7 @@ pub struct PartOutcomes {
 
 impl Applied {
     /// The parts in order, each with its outcomes.
-    pub fn by_part(&self) -> impl Iterator<Item = (Option<PartHeader>, &[Outcome])> {
+    pub fn by_part(&self) -> impl Iterator<Item = (Option<PartHeader>, &[Response])> {
         self.parts
             .iter()
             .map(|part| (part.header, &self.outcomes[part.slots.clone()]))
@@ -151,7 +155,7 @@ impl Applied {
     /// What every replica answers to a payload that is no batch.
     fn malformed() -> Self {
         Self {
-            outcomes: vec![Outcome::Malformed],
+            outcomes: vec![Response::Malformed],
             parts: vec![PartOutcomes {
                 header: None,
                 slots: 0..1,

@@ -28,10 +28,10 @@ use bincode::{BorrowDecode, Decode, Encode};
 use super::batch::Batch;
 use super::cluster::NODES_MAX;
 use super::part::{PartHeader, PartRef};
-use super::{Applied, MachineError, Outcome, Overlay, PartOutcomes, View, codec};
+use super::{Applied, MachineError, Overlay, PartOutcomes, Response, View, codec};
 
 /// First byte of a session's key in `Table::State`, of both machines.
-const SESSION_TAG: u8 = 0x02;
+pub(super) const SESSION_TAG: u8 = 0x02;
 /// 2 has one row for each node.
 const SESSION_VERSION: u8 = 2;
 
@@ -104,12 +104,12 @@ impl Sessions {
     }
 
     /// Takes all parts of a batch, each as far as its session allows, and lets
-    /// `act` decide about the commands whose turn it is.
+    /// `act` apply each command that is due, given its slot in the batch.
     pub(super) fn take<'a, C: BorrowDecode<'a, ()>>(
         &mut self,
         overlay: &mut Overlay<'_>,
         batch: &Batch<'a>,
-        mut act: impl FnMut(&mut Overlay<'_>, C) -> Result<Outcome, MachineError>,
+        mut act: impl FnMut(&mut Overlay<'_>, usize, C) -> Result<Response, MachineError>,
     ) -> Result<Applied, MachineError> {
         let mut outcomes = Vec::with_capacity(batch.slots());
         let mut parts = Vec::with_capacity(batch.parts().len());
@@ -118,21 +118,21 @@ impl Sessions {
             let from = outcomes.len();
             let to = from + part.slots();
             match part.header().map(|header| self.turn(&mut moved, header)) {
-                None => outcomes.push(Outcome::Malformed),
-                Some(Sequencing::Refused) => outcomes.resize(to, Outcome::Malformed),
+                None => outcomes.push(Response::Malformed),
+                Some(Sequencing::Refused) => outcomes.resize(to, Response::Malformed),
                 Some(Sequencing::Unknown { newest }) => {
-                    outcomes.resize(to, Outcome::SessionUnknown { newest });
+                    outcomes.resize(to, Response::SessionUnknown { newest });
                 }
                 Some(Sequencing::Early { next }) => {
-                    outcomes.resize(to, Outcome::OutOfTurn { next })
+                    outcomes.resize(to, Response::OutOfTurn { next })
                 }
                 Some(Sequencing::Due { repeated }) => {
-                    outcomes.resize(from + repeated, Outcome::Repeated);
+                    outcomes.resize(from + repeated, Response::Repeated);
                     for command in due_commands(part, repeated) {
-                        outcomes.push(act(overlay, command)?);
+                        outcomes.push(act(overlay, outcomes.len(), command)?);
                     }
                     // Only if the part could not be decoded.
-                    outcomes.resize(to, Outcome::Malformed);
+                    outcomes.resize(to, Response::Malformed);
                 }
             }
             parts.push(PartOutcomes {
@@ -217,18 +217,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::expect;
     use crate::testing::Rows;
     use crate::{SessionId, encode_part};
 
     /// A machine whose commands are numbers and whose outcome repeats them.
-    fn take(sessions: &mut Sessions, rows: &mut Rows, parts: &[bytes::Bytes]) -> Vec<Outcome> {
+    fn take(sessions: &mut Sessions, rows: &mut Rows, parts: &[bytes::Bytes]) -> Vec<Response> {
         let payload = Batch::concat(0, parts).unwrap();
         let batch = Batch::read(&payload).unwrap();
         let below = rows.clone();
         let mut overlay = Overlay::new(&below);
         let applied = sessions
-            .take(&mut overlay, &batch, |_, head: u64| {
-                Ok(Outcome::HeadMismatch { head })
+            .take(&mut overlay, &batch, |_, _, head: u64| {
+                Ok(expect::head_mismatch(head))
             })
             .unwrap();
         rows.apply(overlay.into_writes());
@@ -241,22 +242,22 @@ mod tests {
         encode_part(session, first, &counters.collect::<Vec<u64>>()).unwrap()
     }
 
-    const fn acted(head: u64) -> Outcome {
-        Outcome::HeadMismatch { head }
+    fn acted(head: u64) -> Response {
+        expect::head_mismatch(head)
     }
 
-    const fn unknown(newest: u128) -> Outcome {
-        Outcome::SessionUnknown { newest }
+    const fn unknown(newest: u128) -> Response {
+        Response::SessionUnknown { newest }
     }
 
     #[test]
     fn in_order_and_once() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
-        let mut check = |parts: &[bytes::Bytes], expected: &[Outcome]| {
+        let mut check = |parts: &[bytes::Bytes], expected: &[Response]| {
             assert_eq!(take(&mut sessions, &mut rows, parts), expected);
             sessions = Sessions::load(&rows).unwrap();
         };
-        use Outcome::{OutOfTurn, Repeated};
+        use Response::{OutOfTurn, Repeated};
         check(&[part(7, 1, 2..=2)], &[unknown(0)]);
         check(&[part(7, 1, 1..=2)], &[acted(1), acted(2)]);
         check(&[part(7, 1, 2..=3)], &[Repeated, acted(3)]);
@@ -272,7 +273,7 @@ mod tests {
     #[test]
     fn a_newer_session_of_the_node_takes_the_place_of_the_older() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
-        let mut check = |parts: &[bytes::Bytes], expected: &[Outcome]| {
+        let mut check = |parts: &[bytes::Bytes], expected: &[Response]| {
             assert_eq!(take(&mut sessions, &mut rows, parts), expected);
             sessions = Sessions::load(&rows).unwrap();
         };
@@ -294,7 +295,7 @@ mod tests {
                 &[unknown(9), unknown(9), unknown(9)],
             );
         }
-        check(&[part(8, 1, 1..=2)], &[Outcome::Repeated, acted(2)]);
+        check(&[part(8, 1, 1..=2)], &[Response::Repeated, acted(2)]);
         assert_eq!(rows.state.len(), 2, "one row for each node");
     }
 
@@ -309,7 +310,7 @@ mod tests {
             }
         }
         let again = take(&mut sessions, &mut rows, &first);
-        assert_eq!(again, [Outcome::Repeated, Outcome::Repeated]);
+        assert_eq!(again, [Response::Repeated, Response::Repeated]);
         assert_eq!(rows.state.len(), 3, "wakings leave nothing behind");
     }
 
@@ -335,7 +336,7 @@ mod tests {
             part(most, 1, 3..=3),
             part(most, 7, 1..=1),
         ];
-        let (malformed, unknown) = (Outcome::Malformed, unknown(0));
+        let (malformed, unknown) = (Response::Malformed, unknown(0));
         assert_eq!(
             take(&mut sessions, &mut rows, &more),
             [malformed.clone(), malformed.clone(), unknown, malformed]
@@ -359,7 +360,7 @@ mod tests {
         bad.push(0);
         assert_eq!(
             take(&mut sessions, &mut rows, &[bad.into()]),
-            [Outcome::Malformed, Outcome::Malformed]
+            [Response::Malformed, Response::Malformed]
         );
         assert_eq!(
             take(&mut sessions, &mut rows, &[part(7, 1, 3..=3)]),
@@ -381,7 +382,7 @@ mod tests {
         rows.state.insert(key(u64::MAX), row);
         sessions.0 = Sessions::load(&rows).unwrap().0;
         let again = [part(u64::MAX, u128::MAX, last..=last)];
-        assert_eq!(take(&mut sessions, &mut rows, &again), [Outcome::Repeated]);
+        assert_eq!(take(&mut sessions, &mut rows, &again), [Response::Repeated]);
     }
 
     #[test]
@@ -463,10 +464,10 @@ mod tests {
                             prop_assert!(sequence < before.0 || first > 1);
                             unknown(before.0)
                         } else if first > before.1 + 1 {
-                            Outcome::OutOfTurn { next: before.1 + 1 }
+                            Response::OutOfTurn { next: before.1 + 1 }
                         } else {
                             prop_assert!(counter <= before.1);
-                            Outcome::Repeated
+                            Response::Repeated
                         };
                         prop_assert_eq!(outcome, expected);
                     }

@@ -31,7 +31,7 @@ pub async fn kill(State(app): State<Arc<App>>, node: NodeInPath, request: Header
     if others.count() < running_min(members.len(), app.access.config.is_open()) {
         let detail =
             format!("Node {node} stays up: without it the page could not start any node again.");
-        return Err(Problem::new(Kind::Forbidden, detail));
+        return Err(Problem::new(Kind::FORBIDDEN, detail));
     }
     send(supervisor, Order::Kill(node))
 }
@@ -55,13 +55,13 @@ pub fn is_own_page(app: &App, request: &HeaderMap) -> bool {
 fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor, u64), Problem> {
     let Some(supervisor) = app.supervisor else {
         return Err(Problem::new(
-            Kind::UnknownPath,
+            Kind::UNKNOWN_PATH,
             "This path exists under `accord dev` only.",
         ));
     };
     if !is_own_page(app, request) {
         return Err(Problem::new(
-            Kind::Forbidden,
+            Kind::FORBIDDEN,
             "Only the cluster's own page may kill and start nodes.",
         ));
     }

@@ -93,13 +93,13 @@ async fn file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer
     }
     match File::find(path, app.web.dir.as_deref()).await {
         Some(file) => Ok(file.answer(request)),
-        None => Err(Problem::new(Kind::UnknownPath, "There is no such file.")),
+        None => Err(Problem::new(Kind::UNKNOWN_PATH, "There is no such file.")),
     }
 }
 
 fn switched_off() -> Problem {
     Problem::new(
-        Kind::UnknownPath,
+        Kind::UNKNOWN_PATH,
         "This path is switched off in the section [web] of the configuration.",
     )
 }

@@ -123,7 +123,7 @@ impl Joining {
         let place = Arc::clone(&app.joins).try_acquire_owned().map_err(|_| {
             let detail =
                 "This node's sockets have as many channels as its memory holds. Try another node.";
-            Problem::new(Kind::Overloaded, detail)
+            Problem::new(Kind::OVERLOADED, detail)
         })?;
         let username = sender.username.clone();
         self.deferred.insert(join.channel, Vec::new());
@@ -163,7 +163,7 @@ impl Joining {
         let memory = fits.then(|| commands.try_hold(bytes)).flatten();
         let detail =
             "Too many writes are waiting; nothing was done. Try again when the channel is joined.";
-        let memory = memory.ok_or_else(|| Problem::new(Kind::Overloaded, detail))?;
+        let memory = memory.ok_or_else(|| Problem::new(Kind::OVERLOADED, detail))?;
         let frame = Parsed {
             nonce: nonce.map(str::to_owned),
             channel: Some(channel),

@@ -91,14 +91,14 @@ impl Multiplex {
         let channels = self.joining.count() + self.joined.count();
         match (request, self.joined.target(channel)) {
             (Request::Join { .. }, Some(_)) => Err(Problem::new(
-                Kind::AlreadyJoined,
+                Kind::ALREADY_JOINED,
                 "This socket has joined the channel already.",
             )),
             (Request::Join { .. }, None) if channels >= CHANNELS_MAX => {
                 let detail = format!(
                     "A socket has at most {CHANNELS_MAX} channels. Leave one, or open another socket."
                 );
-                Err(Problem::new(Kind::TooManyChannels, detail))
+                Err(Problem::new(Kind::TOO_MANY_CHANNELS, detail))
             }
             (Request::Join { server, after, era }, None) => self.joining.begin(
                 sender,
@@ -112,7 +112,7 @@ impl Multiplex {
                 channels,
             ),
             (_, None) => Err(Problem::new(
-                Kind::NotJoined,
+                Kind::NOT_JOINED,
                 "This socket has not joined the channel; nothing was done.",
             )),
             (Request::Leave, Some(_)) => {
@@ -316,5 +316,5 @@ fn too_many_sends(app: &App) -> Problem {
     let most = app.limits.socket_unacked_max;
     let detail =
         format!("{most} frames for this channel wait for their answers; nothing was done.");
-    Problem::new(Kind::TooManySends, detail)
+    Problem::new(Kind::TOO_MANY_SENDS, detail)
 }

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use accord_consensus::Leadership;
 use accord_machine::EncodedCommand;
-use accord_machine::Outcome;
+use accord_machine::ToCommand;
 use accord_machine::channel;
-use accord_machine::channel::Command;
 use accord_machine::channel::Deliver;
+use accord_machine::channel::DeliverRejection;
 use accord_machine::channel::JobRow;
 use accord_machine::channel::ScheduledRow;
 use accord_machine::channel::Stage;
+use accord_machine::channel::Unschedule;
 use accord_machine::directory::rules;
 use accord_machine::directory::rules::Scope;
 use accord_storage::GroupId;
@@ -28,6 +29,7 @@ use super::timers::Timers;
 use super::timetable::Attended;
 use super::waits;
 use crate::api::Consistency;
+use crate::api::ExecuteError;
 use crate::api::ReadError;
 use crate::group::Group;
 use crate::group::GroupHandle;
@@ -205,27 +207,37 @@ async fn deliver(
             return Ok(delivered);
         }
         group.touch();
-        let answers: Vec<_> = due
+        let submitted: Vec<_> = due
             .iter()
-            .map(|(id, row)| group.lane().submit(command(group, *id, row)))
+            .map(|(id, row)| {
+                let is_dropped = is_author_banned(group, row);
+                (
+                    is_dropped,
+                    group.lane().submit(command(*id, row, is_dropped)),
+                )
+            })
             .collect();
-        for ((_, row), answer) in due.iter().zip(answers) {
-            let verdict = match answer {
-                Some(answer) => answer.await.unwrap_or(Verdict::Unknown),
-                None => return Ok(delivered),
+        for ((_, row), (is_dropped, response)) in due.iter().zip(submitted) {
+            let Some(response) = response else {
+                return Ok(delivered);
             };
-            match verdict {
-                Verdict::Outcome(Outcome::Posted { .. }) => {
-                    let late_ms = clocks.now_ms().saturating_sub(row.due_ms);
-                    timers.delivered(late_ms);
+            let verdict = response.await.unwrap_or(Verdict::Unknown);
+            if is_dropped && matches!(verdict, Verdict::Applied(_)) {
+                continue;
+            }
+            match verdict.result::<Deliver<'_>>() {
+                Some(Ok(_)) => timers.delivered(clocks.now_ms().saturating_sub(row.due_ms)),
+                Some(Err(ExecuteError::Rejected(DeliverRejection::NotFound))) => {}
+                Some(Err(ExecuteError::Rejected(DeliverRejection::TooManyJobs))) => {
+                    full.refused(row)
                 }
-                // Another request has already delivered or cancelled the message, or its author is banned.
-                Verdict::Outcome(Outcome::NotFound | Outcome::Done) => {}
                 // The message was either delivered or rejected. The next pass shows which.
-                Verdict::Repeated => is_known = false,
-                Verdict::Outcome(Outcome::TooManyJobs) => full.refused(row),
-                verdict => {
-                    tracing::debug!(group = group.id.0, ?verdict, "a message was not delivered");
+                None => is_known = false,
+                Some(Err(
+                    error @ (ExecuteError::Rejected(DeliverRejection::NotDue)
+                    | ExecuteError::Write(_)),
+                )) => {
+                    tracing::debug!(group = group.id.0, ?error, "a message was not delivered");
                     return Ok(delivered);
                 }
             }
@@ -259,22 +271,27 @@ impl Full {
     }
 }
 
-/// Builds the command that delivers a scheduled message, or cancels it if its author is banned from the
-/// server or the cluster. Those bans are in the directory; the state machine knows only the channel's own
-/// bans.
-fn command(group: &Group, id: [u8; 16], row: &ScheduledRow) -> EncodedCommand {
+/// Whether a message's author is banned from the server or the whole cluster. The channel's state machine knows
+/// only the channel's own bans.
+fn is_author_banned(group: &Group, row: &ScheduledRow) -> bool {
     let server = group.record().map(|channel| Scope::Server(channel.server));
     let rules = rules::of_user(&group.ctx.directory_rows(), &row.username);
     let mut bans = rules.into_iter().flatten().filter(|rule| rule.is_banned);
-    if bans.any(|ban| ban.scope == Scope::All || Some(ban.scope) == server) {
-        return EncodedCommand::new(&Command::Unschedule { id });
+    bans.any(|ban| ban.scope == Scope::All || Some(ban.scope) == server)
+}
+
+/// Returns the command that delivers a due message, or that drops it.
+fn command(id: [u8; 16], row: &ScheduledRow, is_dropped: bool) -> EncodedCommand {
+    match is_dropped {
+        true => Unschedule { id }.to_command(),
+        false => Deliver {
+            id,
+            username: &row.username,
+            body: &row.body,
+            reply_to: row.reply_to,
+        }
+        .to_command(),
     }
-    EncodedCommand::new(&Command::Deliver(Deliver {
-        id,
-        username: &row.username,
-        body: &row.body,
-        reply_to: row.reply_to,
-    }))
 }
 
 /// The result of dispatching a group's due and running jobs to the executor.

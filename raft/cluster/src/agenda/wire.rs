@@ -1,6 +1,6 @@
 //! The wire format in which a node without a replica reads jobs and scheduled messages from a peer.
 
-use accord_machine::Outcome;
+use accord_machine::Response;
 use accord_machine::channel::Keyed;
 use accord_machine::decode_outcomes;
 use accord_machine::encode_outcomes;
@@ -73,7 +73,7 @@ pub(crate) enum Kind {
 pub(crate) enum Found {
     Jobs(Page<Job>),
     Scheduled(Vec<Scheduled>, Option<ScheduledCursor>),
-    Recalled(Option<Outcome>),
+    Recalled(Option<Response>),
 }
 
 #[derive(Encode, Decode)]
@@ -279,6 +279,8 @@ impl From<JobKind> for Kind {
 
 #[cfg(test)]
 mod tests {
+    use accord_machine::channel::Post;
+    use accord_machine::channel::PostRejection;
     use proptest::prelude::*;
 
     use super::*;
@@ -334,7 +336,9 @@ mod tests {
             Found::Jobs(page),
             Found::Scheduled(vec![message], Some(cursor)),
             Found::Recalled(None),
-            Found::Recalled(Some(Outcome::KeyReused)),
+            Found::Recalled(Some(Response::of::<Post<'_>>(&Err(
+                PostRejection::KeyReused,
+            )))),
         ] {
             assert_eq!(decode_answer(&encode_answer(Ok(found.clone()))), Ok(found));
         }

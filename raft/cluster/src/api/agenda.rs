@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::channel::JobRejection;
 use accord_machine::names::AgentName;
 use accord_machine::names::MessageBody;
 use uuid::Uuid;
 
 use crate::api::Channel;
-use crate::api::WriteError;
+use crate::api::ExecuteError;
 
 /// A message is a command: it makes a job in the commit that adds it to the channel. The node decides
 /// what is one, since the state machine knows no configuration.
@@ -113,34 +114,9 @@ pub enum Settlement {
     Fail { body: MessageBody, reason: String },
 }
 
-/// Why a job is not what was asked for.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JobError {
-    /// The job has ended, or another attempt has begun. Nothing was changed, and the caller is to leave the job
-    /// alone.
-    #[error("another attempt has begun, or the job has ended")]
-    Superseded,
-    /// It never was, or ended so long ago that it is forgotten. Nothing was changed.
-    #[error("no such job")]
-    NotFound,
-    /// See [`WriteError`]. After `OutcomeUnknown` ask again: a repeated claim or settlement of the same
-    /// attempt by the same node is answered as the first one was.
-    #[error(transparent)]
-    Write(#[from] WriteError),
-}
-
-/// Why something that was still to come was not cancelled.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CancelError {
-    /// It never was, or is forgotten; a scheduled message also once it was delivered.
-    #[error("there is no such thing to cancel")]
-    NotFound,
-    /// The job has ended by itself.
-    #[error("the job has ended already")]
-    Over,
-    #[error(transparent)]
-    Write(#[from] WriteError),
-}
+/// The error of a claim or settlement. After `OutcomeUnknown`, retry: the same node gets the same result for
+/// the same attempt.
+pub type JobError = ExecuteError<JobRejection>;
 
 /// A message that becomes part of the channel at its time.
 #[derive(Clone, Debug, PartialEq, Eq)]

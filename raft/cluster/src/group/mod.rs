@@ -16,6 +16,7 @@ mod reads;
 mod replica;
 pub(crate) mod submit;
 pub(crate) mod tap;
+mod verdict;
 
 use std::sync::Arc;
 use std::sync::OnceLock;

@@ -23,10 +23,11 @@ use std::time::Duration;
 use accord_machine::BatchError;
 use accord_machine::COMMANDS_PER_PART_MAX;
 use accord_machine::EncodedCommand;
-use accord_machine::Outcome;
+use accord_machine::EncodedResult;
 use accord_machine::PART_BYTES_MAX;
 use accord_machine::PART_HEADER_BYTES;
 use accord_machine::PartBuilder;
+use accord_machine::Response;
 use accord_machine::SessionId;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -51,7 +52,9 @@ pub(crate) struct Draft<R> {
 /// The final result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    Outcome(Outcome),
+    Applied(EncodedResult),
+    /// Not applied: the group could not decode the command, or it exceeds a limit.
+    Malformed,
     /// An earlier attempt applied the command, and its response was lost.
     Repeated,
     /// Not applied: no leader accepted the command in time.
@@ -66,7 +69,7 @@ pub(crate) enum Verdict {
 /// The result of one attempt to send a part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Settlement {
-    Outcomes(Vec<Outcome>),
+    Outcomes(Vec<Response>),
     /// This attempt certainly did not append the part to a log.
     Rejected,
     /// Like `Rejected`, because a disk is full.
@@ -390,13 +393,13 @@ impl<R> Outbox<R> {
         &mut self,
         position: usize,
         ticket: Ticket,
-        outcomes: Vec<Outcome>,
+        outcomes: Vec<Response>,
         above: impl FnOnce(u128) -> u128,
     ) -> Answers<R> {
         let flight = &self.flights[position];
         if outcomes
             .iter()
-            .any(|outcome| matches!(outcome, Outcome::OutOfTurn { .. }))
+            .any(|outcome| matches!(outcome, Response::OutOfTurn { .. }))
         {
             // The group is missing an earlier part. If the outbox no longer has that part to resend, the
             // session cannot continue.
@@ -407,7 +410,7 @@ impl<R> Outbox<R> {
             return Vec::new();
         }
         let newest = outcomes.iter().find_map(|outcome| match outcome {
-            Outcome::SessionUnknown { newest } => Some(*newest),
+            Response::SessionUnknown { newest } => Some(*newest),
             _ => None,
         });
         if let Some(newest) = newest {
@@ -429,8 +432,10 @@ impl<R> Outbox<R> {
         let drafts = flight.drafts.into_iter().zip(outcomes);
         answers.extend(drafts.filter_map(|(draft, outcome)| {
             let verdict = match outcome {
-                Outcome::Repeated => Verdict::Repeated,
-                other => Verdict::Outcome(other),
+                Response::Repeated => Verdict::Repeated,
+                Response::Applied(result) => Verdict::Applied(result),
+                Response::Malformed => Verdict::Malformed,
+                Response::OutOfTurn { .. } | Response::SessionUnknown { .. } => Verdict::Unknown,
             };
             draft.map(|draft| (draft.reply, verdict))
         }));
@@ -587,11 +592,20 @@ mod tests {
     }
 
     fn unknown(newest: u128) -> Settlement {
-        Settlement::Outcomes(vec![Outcome::SessionUnknown { newest }])
+        Settlement::Outcomes(vec![Response::SessionUnknown { newest }])
+    }
+
+    fn is_posted(verdict: &Verdict) -> bool {
+        matches!(verdict.result::<Post<'_>>(), Some(Ok(_)))
     }
 
     fn done(count: usize) -> Settlement {
-        Settlement::Outcomes(vec![Outcome::Done; count])
+        Settlement::Outcomes(vec![
+            Response::of::<accord_machine::channel::Ban<'_>>(
+                &Ok(())
+            );
+            count
+        ])
     }
 
     #[test]
@@ -695,7 +709,7 @@ mod tests {
         let second = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(3, now + WAIT));
         // Nothing can have been taken, whatever becomes of the second part.
-        let refused = Settlement::Outcomes(vec![Outcome::SessionUnknown { newest: 40 }; 2]);
+        let refused = Settlement::Outcomes(vec![Response::SessionUnknown { newest: 40 }; 2]);
         assert_eq!(outbox.settle(first.ticket, refused, above), []);
         assert_eq!(outbox.settle(second.ticket, unknown(40), above), []);
         outbox.resume();
@@ -759,8 +773,7 @@ mod tests {
                 answers
                     .extend(outbox.settle(sending.ticket, outcomes, |newest| after.above(newest)));
             }
-            let taken =
-                |verdict: &Verdict| matches!(verdict, Verdict::Outcome(Outcome::Posted { .. }));
+            let taken = |verdict: &Verdict| is_posted(verdict);
             assert!(
                 answers.iter().all(|(_, verdict)| taken(verdict)),
                 "{answers:?}"
@@ -810,7 +823,7 @@ mod tests {
             }
         }
 
-        fn take(&mut self, part: &Bytes) -> Vec<Outcome> {
+        fn take(&mut self, part: &Bytes) -> Vec<Response> {
             self.applied += 1;
             let batch = Batch::concat(1, std::slice::from_ref(part)).unwrap();
             let mut overlay = Overlay::new(&self.rows);
@@ -921,7 +934,8 @@ mod tests {
             for (number, verdict) in &answered {
                 let taken = group.posted.binary_search(number).is_ok();
                 match verdict {
-                    Verdict::Outcome(Outcome::Posted { .. }) | Verdict::Repeated => prop_assert!(taken),
+                    Verdict::Repeated => prop_assert!(taken),
+                    Verdict::Applied(_) => prop_assert!(taken && is_posted(&verdict)),
                     // With one session, all are taken in the end.
                     Verdict::Unknown => prop_assert!(taken || others),
                     verdict => prop_assert!(false, "{:?}", verdict),

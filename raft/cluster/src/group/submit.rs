@@ -1,6 +1,6 @@
 //! The leader's response to a forwarded part.
 
-use accord_machine::Outcome;
+use accord_machine::Response;
 use accord_machine::decode_outcomes;
 use accord_machine::encode_outcomes;
 use accord_transport::NodeId;
@@ -16,7 +16,7 @@ const NO_DISK_SPACE: u8 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Submitted {
-    Outcomes(Vec<Outcome>),
+    Outcomes(Vec<Response>),
     /// Not appended, because this node is not the leader. Names the leader if it is known.
     NotLeader(Option<NodeId>),
     /// The part may or may not be in a log.
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn an_answer_survives_the_wire() {
         let answers = [
-            Submitted::Outcomes(vec![Outcome::KeyReused, Outcome::HeadMismatch { head: 9 }]),
+            Submitted::Outcomes(vec![Response::Repeated, Response::OutOfTurn { next: 9 }]),
             Submitted::NotLeader(None),
             Submitted::NotLeader(Some(3)),
             Submitted::Unknown,

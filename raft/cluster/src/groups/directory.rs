@@ -7,6 +7,7 @@ use std::sync::Arc;
 use accord_machine::DIRECTORY;
 use accord_machine::EncodedCommand;
 use accord_machine::MachineError;
+use accord_machine::ToCommand;
 use accord_machine::View;
 use accord_machine::directory;
 use accord_storage::GroupId;
@@ -167,12 +168,13 @@ impl Groups {
     /// Builds the command that records the configured nodes in the directory.
     pub(crate) fn set_nodes(&self) -> EncodedCommand {
         let members = self.ctx.options.members.iter();
-        EncodedCommand::new(&directory::Command::SetNodes {
+        directory::SetNodes {
             replication: u32::try_from(self.ctx.options.replication).unwrap_or(u32::MAX),
             nodes: members
                 .map(|member| (member.node, member.zone.as_deref()))
                 .collect(),
-        })
+        }
+        .to_command()
     }
 }
 

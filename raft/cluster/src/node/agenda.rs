@@ -3,13 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::EncodedCommand;
-use accord_machine::Outcome;
+use accord_machine::OpResult;
+use accord_machine::Operation;
+use accord_machine::Response;
+use accord_machine::channel;
+use accord_machine::channel::Cancel;
+use accord_machine::channel::CancelRejection;
 use accord_machine::channel::Claim;
 use accord_machine::channel::Command;
+use accord_machine::channel::Fail;
+use accord_machine::channel::JobRejection;
 use accord_machine::channel::Keyed;
 use accord_machine::channel::Reply;
+use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
+use accord_machine::channel::ScheduleRejection;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use tokio::time::Instant;
@@ -25,10 +33,11 @@ use crate::agenda::wire::Found;
 use crate::agenda::wire::Request;
 use crate::agenda::wire::What;
 use crate::api::Appointment;
-use crate::api::CancelError;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::Draft;
+use crate::api::ExecuteError;
+use crate::api::ExecuteResult;
 use crate::api::Job;
 use crate::api::JobError;
 use crate::api::JobKind;
@@ -43,16 +52,18 @@ use crate::api::ScheduledCursor;
 use crate::api::Settlement;
 use crate::api::WriteError;
 use crate::group::Group;
-use crate::group::GroupHandle;
-use crate::group::outbox::Verdict;
 use crate::kind;
+
+/// A claim or settlement treats a lost result like this rejection: in both cases the job's state decides.
+const SUPERSEDED: JobError = ExecuteError::Rejected(JobRejection::Superseded);
+const NOT_FOUND: JobError = ExecuteError::Rejected(JobRejection::NotFound);
 
 impl Node {
     /// Begins an attempt at a job, for the term that this node leads the channel in. Attempts count from 1, and each
     /// is begun by one node only; the same node may say so again, if it did not learn what came of the first time.
     ///
     /// # Errors
-    /// [`JobError::Superseded`] unless `attempt` is the next one of a job that has not ended, whose last
+    /// [`JobRejection::Superseded`] unless `attempt` is the next one of a job that has not ended, whose last
     /// one has come to nothing or was left behind by an older term; see [`JobError`].
     pub async fn claim(
         &self,
@@ -67,23 +78,22 @@ impl Node {
         let (node, term) = led
             .filter(|(leader, _)| *leader == self.id())
             .ok_or(WriteError::NoLeader)?;
-        let command = Command::Claim(Claim {
+        let claim = Claim {
             job: job.into_bytes(),
             attempt,
             term,
             node,
-        });
-        self.admit(&group)?;
-        match self.order(&group, &command).await? {
-            Verdict::Outcome(Outcome::Done) => Ok(()),
-            verdict => {
-                let found = self.stands(channel, job, &verdict).await?;
-                let ours = JobState::Running { term, node };
-                match found.attempt == attempt && found.state == ours {
-                    true => Ok(()),
-                    false => Err(JobError::Superseded),
-                }
+        };
+        let lost = async { Err(SUPERSEDED) };
+        match self.execute_or_recover(&group, &claim, lost).await {
+            // An earlier claim of this node may have started the attempt.
+            Err(ExecuteError::Rejected(JobRejection::Superseded)) => {
+                let found = self.current_job(channel, job).await?;
+                let is_ours =
+                    found.attempt == attempt && found.state == JobState::Running { term, node };
+                is_ours.then_some(()).ok_or(SUPERSEDED)
             }
+            result => result,
         }
     }
 
@@ -91,7 +101,7 @@ impl Node {
     /// it is to be tried again.
     ///
     /// # Errors
-    /// [`JobError::Superseded`] if that attempt is not under way any more; see [`JobError`].
+    /// [`JobRejection::Superseded`] if that attempt is not under way any more; see [`JobError`].
     pub async fn settle(
         &self,
         channel: &Arc<Channel>,
@@ -104,7 +114,7 @@ impl Node {
         // In whose name the message is; this node has claimed the job, so it knows it.
         let known = self.job(channel, job, Consistency::Stale).await;
         let known = known.map_err(|_| WriteError::NoLeader)?;
-        let agent = known.ok_or(JobError::NotFound)?.agent;
+        let agent = known.ok_or(NOT_FOUND)?.agent;
         let id = accord_runtime::fresh_id();
         let reply = |body| Reply {
             job: job.into_bytes(),
@@ -113,50 +123,52 @@ impl Node {
             agent: agent.as_str(),
             body,
         };
-        let now_ms = self.ctx().clocks.now_ms();
-        let command = match &settlement {
-            Settlement::Reply { body } => Command::Reply(reply(body.as_str())),
-            Settlement::Fail { body, reason } => Command::Fail {
-                reply: reply(body.as_str()),
-                reason,
-            },
-            Settlement::Retry { after, reason } => Command::Retry {
-                job: job.into_bytes(),
-                attempt,
-                until_ms: now_ms.saturating_add(millis(*after).min(RETRY_MS_MAX)),
-                reason,
-            },
-        };
-        let verdict = self.order(&group, &command).await?;
-        match (verdict, &settlement) {
-            (Verdict::Outcome(Outcome::Done), Settlement::Retry { .. }) => Ok(None),
-            (
-                Verdict::Outcome(Outcome::Posted {
-                    seq,
-                    timestamp_ms,
-                    id,
-                    ..
-                }),
-                Settlement::Reply { .. } | Settlement::Fail { .. },
-            ) => Ok(Some(Position {
-                seq,
-                timestamp_ms,
-                id: Uuid::from_bytes(id),
-                repeated: false,
-            })),
-            (verdict, settlement) => {
-                // Only the claimant ends an attempt, and that is this node.
-                let found = self.stands(channel, job, &verdict).await?;
-                match (found.state, settlement) {
-                    _ if found.attempt != attempt => Err(JobError::Superseded),
-                    (JobState::Waiting { .. }, Settlement::Retry { .. }) => Ok(None),
-                    (JobState::Done { reply }, Settlement::Reply { .. })
-                    | (JobState::Failed { reply }, Settlement::Fail { .. }) => {
-                        self.position(channel, reply).await.map(Some)
-                    }
-                    _ => Err(JobError::Superseded),
-                }
+        let result = match &settlement {
+            Settlement::Reply { body } => {
+                let (operation, lost) = (reply(body.as_str()), async { Err(SUPERSEDED) });
+                self.execute_or_recover(&group, &operation, lost)
+                    .await
+                    .map(Some)
             }
+            Settlement::Fail { body, reason } => {
+                let operation = Fail {
+                    reply: reply(body.as_str()),
+                    reason,
+                };
+                let lost = async { Err(SUPERSEDED) };
+                self.execute_or_recover(&group, &operation, lost)
+                    .await
+                    .map(Some)
+            }
+            Settlement::Retry { after, reason } => {
+                let until_ms = self
+                    .now_ms()
+                    .saturating_add(millis(*after).min(RETRY_MS_MAX));
+                let operation = Retry {
+                    job: job.into_bytes(),
+                    attempt,
+                    until_ms,
+                    reason,
+                };
+                let lost = async { Err(SUPERSEDED) };
+                self.execute_or_recover(&group, &operation, lost)
+                    .await
+                    .map(|()| None)
+            }
+        };
+        if result != Err(SUPERSEDED) {
+            return result.map(|posted| posted.map(Position::from));
+        }
+        // Only this node can end its attempt, so a matching state comes from its own earlier settlement.
+        let found = self.current_job(channel, job).await?;
+        match (found.state, &settlement) {
+            _ if found.attempt != attempt => Err(SUPERSEDED),
+            (JobState::Waiting { .. }, Settlement::Retry { .. }) => Ok(None),
+            (JobState::Done { reply }, Settlement::Reply { .. })
+            | (JobState::Failed { reply }, Settlement::Fail { .. }) => {
+                self.position(channel, reply).await.map(Some)
+            }
+            _ => Err(SUPERSEDED),
         }
     }
 
@@ -212,23 +224,21 @@ impl Node {
     /// Ends a job without an answer; its executor is notified. Cancelling it again is no error.
     ///
     /// # Errors
-    /// See [`CancelError`].
-    pub async fn cancel_job(&self, channel: &Arc<Channel>, id: Uuid) -> Result<(), CancelError> {
-        let group = self.group(channel);
-        self.admit(&group)?;
-        let job = id.into_bytes();
-        match self.order(&group, &Command::Cancel { job }).await? {
-            Verdict::Outcome(Outcome::Done) => Ok(()),
-            Verdict::Outcome(Outcome::NotFound) => Err(CancelError::NotFound),
-            Verdict::Outcome(Outcome::Superseded) => Err(CancelError::Over),
-            Verdict::Repeated => match self.job(channel, id, Consistency::Linearizable).await {
+    /// A [`CancelRejection`] or a [`WriteError`].
+    pub async fn cancel_job(&self, channel: &Arc<Channel>, id: Uuid) -> ExecuteResult<Cancel> {
+        let recover = async {
+            match self.job(channel, id, Consistency::Linearizable).await {
                 Ok(Some(job)) if job.state == JobState::Cancelled => Ok(()),
-                Ok(Some(_)) => Err(CancelError::Over),
-                Ok(None) => Err(CancelError::NotFound),
+                Ok(Some(_)) => Err(ExecuteError::Rejected(CancelRejection::Ended)),
+                Ok(None) => Err(ExecuteError::Rejected(CancelRejection::NotFound)),
                 Err(_) => Err(WriteError::OutcomeUnknown.into()),
-            },
-            verdict => Err(pending::error_of(&verdict).into()),
-        }
+            }
+        };
+        let cancel = Cancel {
+            job: id.into_bytes(),
+        };
+        self.execute_or_recover(&self.group(channel), &cancel, recover)
+            .await
     }
 
     /// Puts a message down for later. `draft.expected_head` is not looked at: what it would be compared
@@ -241,37 +251,22 @@ impl Node {
         channel: &Arc<Channel>,
         draft: Draft,
         deliver_at_ms: u64,
-    ) -> Result<Appointment, WriteError> {
-        let group = self.group(channel);
-        self.admit(&group)?;
-        let command = Command::Schedule(Schedule {
+    ) -> Result<Appointment, ExecuteError<ScheduleRejection>> {
+        let schedule = Schedule {
             post: pending::post(&draft),
             due_ms: deliver_at_ms,
             call: draft.call.as_ref().map(pending::call),
-        });
-        let mut verdict = self.order(&group, &command).await?;
-        if verdict == Verdict::Repeated
-            && let Ok(Some(outcome)) = self.recall(channel, &command).await
-        {
-            verdict = Verdict::Outcome(outcome);
-        }
-        match verdict {
-            Verdict::Outcome(Outcome::Scheduled {
-                id,
-                due_ms,
-                repeated,
-            }) => Ok(Appointment {
-                id: Uuid::from_bytes(id),
-                deliver_at_ms: due_ms,
-                repeated: repeated && id != *draft.id.as_bytes(),
-            }),
-            Verdict::Outcome(Outcome::TooManyScheduled) => Err(WriteError::TooManyScheduled),
-            Verdict::Outcome(Outcome::KeyReused | Outcome::Posted { .. }) => {
-                Err(WriteError::KeyReused)
-            }
-            Verdict::Repeated => self.find_appointment(channel, draft.id).await,
-            verdict => Err(pending::error_of(&verdict)),
-        }
+        };
+        let recover = self.recover_schedule(channel, &schedule);
+        let scheduled = self
+            .execute_or_recover(&self.group(channel), &schedule, recover)
+            .await?;
+        let id = Uuid::from_bytes(scheduled.id);
+        Ok(Appointment {
+            id,
+            deliver_at_ms: scheduled.due_ms,
+            repeated: scheduled.repeated && id != draft.id,
+        })
     }
 
     /// Scheduled messages in the order in which they will be delivered, those after `after`; with them
@@ -315,57 +310,12 @@ impl Node {
         }
     }
 
-    /// Cancels a scheduled message.
-    ///
-    /// # Errors
-    /// See [`CancelError`].
-    pub async fn unschedule(&self, channel: &Arc<Channel>, id: Uuid) -> Result<(), CancelError> {
-        let group = self.group(channel);
-        self.admit(&group)?;
-        let command = Command::Unschedule {
-            id: id.into_bytes(),
-        };
-        match self.order(&group, &command).await? {
-            Verdict::Outcome(Outcome::Done) => Ok(()),
-            Verdict::Outcome(Outcome::NotFound) => Err(CancelError::NotFound),
-            // The first try has cancelled it, or there was nothing; its answer is lost.
-            Verdict::Repeated => Err(WriteError::OutcomeUnknown.into()),
-            verdict => Err(pending::error_of(&verdict).into()),
-        }
-    }
-
-    /// Has the channel's leader decide about a command.
-    pub(super) async fn order(
-        &self,
-        group: &GroupHandle,
-        command: &Command<'_>,
-    ) -> Result<Verdict, WriteError> {
-        group.wake();
-        let command = EncodedCommand::new(command);
-        let Some(answer) = group.lane().submit(command) else {
-            return Err(WriteError::Busy);
-        };
-        Ok(answer.await.unwrap_or(Verdict::Unknown))
-    }
-
-    /// How a job stands after a command about it that was refused, or whose fate is not known: it may
-    /// have been taken at an earlier try.
-    async fn stands(
-        &self,
-        channel: &Arc<Channel>,
-        job: Uuid,
-        verdict: &Verdict,
-    ) -> Result<Job, JobError> {
-        match verdict {
-            Verdict::Outcome(Outcome::NotFound) => return Err(JobError::NotFound),
-            Verdict::Outcome(Outcome::Superseded) | Verdict::Repeated => {}
-            verdict => return Err(pending::error_of(verdict).into()),
-        }
-        match self.job(channel, job, Consistency::Linearizable).await {
-            Ok(Some(job)) => Ok(job),
-            Ok(None) => Err(JobError::NotFound),
-            Err(_) => Err(WriteError::OutcomeUnknown.into()),
-        }
+    /// Reads a job's committed state, to learn whether an earlier request of this node changed it.
+    async fn current_job(&self, channel: &Arc<Channel>, job: Uuid) -> Result<Job, JobError> {
+        let found = self.job(channel, job, Consistency::Linearizable).await;
+        found
+            .map_err(|_| WriteError::OutcomeUnknown)?
+            .ok_or(NOT_FOUND)
     }
 
     /// Where the message with this seq is, which is there.
@@ -387,43 +337,51 @@ impl Node {
         })
     }
 
-    /// What a command was answered that was taken at an earlier try, if it has a key and that is remembered. It
-    /// is not asked again: it would be taken anew if the key has been forgotten.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub(crate) async fn recall(
+    /// Returns the stored result for a command's idempotency key, if there is one. Proposing the command again
+    /// would be wrong, because it would run a second time if the key has expired.
+    pub(super) async fn recall<O: Operation>(
         &self,
         channel: &Arc<Channel>,
         command: &Command<'_>,
-    ) -> Result<Option<Outcome>, ReadError> {
+    ) -> Result<Option<OpResult<O>>, ReadError> {
         let Some(keyed) = Keyed::of(command) else {
             return Ok(None);
         };
-        let what = What::Recall { keyed };
         match self
-            .agenda(channel, Consistency::Linearizable, what)
+            .agenda(channel, Consistency::Linearizable, What::Recall { keyed })
             .await?
         {
-            Found::Recalled(outcome) => Ok(outcome),
+            Found::Recalled(None) => Ok(None),
+            Found::Recalled(Some(Response::Applied(result))) => result
+                .decode::<O>()
+                .map(Some)
+                .map_err(|_| ReadError::NoLeader),
             _ => Err(ReadError::NoLeader),
         }
     }
 
-    /// A message that was taken at an earlier try: it is there, unless its time has come or it was refused.
-    async fn find_appointment(
+    /// Finds the lost result of a `Schedule`: by its idempotency key, or else among the scheduled messages. The
+    /// outcome stays unknown if the message was rejected or is already delivered.
+    async fn recover_schedule<'a>(
         &self,
         channel: &Arc<Channel>,
-        id: Uuid,
-    ) -> Result<Appointment, WriteError> {
-        let found = self.scheduled_message(channel, id, Consistency::Linearizable);
-        match found.await {
-            Ok(Some(message)) => Ok(Appointment {
+        schedule: &Schedule<'a>,
+    ) -> ExecuteResult<Schedule<'a>> {
+        let command = Command::Schedule(schedule.clone());
+        if let Ok(Some(result)) = self.recall::<Schedule<'_>>(channel, &command).await {
+            return result.map_err(ExecuteError::Rejected);
+        }
+        let id = schedule.post.id;
+        match self
+            .scheduled_message(channel, Uuid::from_bytes(id), Consistency::Linearizable)
+            .await
+        {
+            Ok(Some(message)) => Ok(channel::Scheduled {
                 id,
-                deliver_at_ms: message.deliver_at_ms,
+                due_ms: message.deliver_at_ms,
                 repeated: false,
             }),
-            Ok(None) | Err(_) => Err(WriteError::OutcomeUnknown),
+            Ok(None) | Err(_) => Err(WriteError::OutcomeUnknown.into()),
         }
     }
 

@@ -1,6 +1,8 @@
 //! This process's part in the cluster: one handle for everything that the edge asks of it.
 
 mod agenda;
+mod create;
+mod execute;
 mod health;
 mod metrics;
 pub(crate) mod pending;
@@ -15,14 +17,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::EncodedCommand;
-use accord_machine::Outcome;
-use accord_machine::directory::Avoided;
-use accord_machine::directory::Command;
-use accord_machine::keyed_id;
-use accord_machine::names::ChannelName;
-use accord_machine::names::IdempotencyKey;
-use accord_machine::names::ServerName;
+use accord_machine::directory::RaiseLevel;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -30,28 +25,22 @@ use accord_transport::PING_EVERY;
 use accord_transport::Traffic;
 use bytes::Bytes;
 use tokio::time::Instant;
-use uuid::Uuid;
 
 use crate::api::Channel;
 use crate::api::Draft;
-use crate::api::ReadError;
-use crate::api::Server;
+use crate::api::ExecuteError;
 use crate::api::UpgradeError;
 use crate::api::WriteError;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::format;
-use crate::group::Group;
 use crate::group::GroupHandle;
-use crate::group::outbox::Verdict;
 use crate::groups::Groups;
 use crate::kind;
-use crate::leadership::standings;
 use crate::leadership::transfer::hand_over;
 use crate::services::Services;
 use crate::witness;
 use crate::witness::ChannelEra;
-use crate::witness::PLACEMENT_LEVEL;
 use pending::Pending;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
@@ -92,95 +81,6 @@ impl Node {
         &self.0.services.groups
     }
 
-    /// With a key, the server that was made with it if there is one.
-    ///
-    /// # Errors
-    /// `KeyReused` if that has another name; see [`WriteError`].
-    pub async fn create_server(
-        &self,
-        name: ServerName,
-        key: Option<&IdempotencyKey>,
-    ) -> Result<Server, WriteError> {
-        let id = key.map_or_else(accord_runtime::fresh_id, keyed_id::of_server);
-        let command = EncodedCommand::new(&Command::CreateServer {
-            id: id.into_bytes(),
-            name: name.as_str(),
-        });
-        let server = match self.command(command).await? {
-            Verdict::Outcome(Outcome::ServerCreated(server)) => server,
-            Verdict::Repeated => {
-                let found = self.groups().find_server(id).await;
-                found.ok().flatten().ok_or(WriteError::OutcomeUnknown)?
-            }
-            other => return Err(pending::error_of(&other)),
-        };
-        match server.name == name.as_str() {
-            true => Ok(server),
-            false => Err(WriteError::KeyReused),
-        }
-    }
-
-    /// With a key, the channel that was made with it under this server if there is one.
-    ///
-    /// # Errors
-    /// `KeyReused` if that has another name; see [`WriteError`].
-    pub async fn create_channel(
-        &self,
-        server: Uuid,
-        name: ChannelName,
-        key: Option<&IdempotencyKey>,
-    ) -> Result<Channel, WriteError> {
-        let id = key.map_or_else(accord_runtime::fresh_id, |key| {
-            keyed_id::of_channel(server, key)
-        });
-        let command = self.creation(id.into_bytes(), server.into_bytes(), name.as_str());
-        let deadline = self.deadline();
-        let channel = loop {
-            break match self.command(command.clone()).await? {
-                Verdict::Outcome(Outcome::ChannelCreated(channel)) => channel,
-                // The first leader has not recorded the nodes in the directory yet.
-                Verdict::Outcome(Outcome::NoNodes) if Instant::now() < deadline => {
-                    pause(LOOK_AGAIN).await;
-                    continue;
-                }
-                Verdict::Repeated => match self.groups().find_channel(id).await {
-                    Ok(channel) => Channel::clone(&channel),
-                    Err(ReadError::NotFound) => return Err(WriteError::NoSuchServer),
-                    Err(_) => return Err(WriteError::OutcomeUnknown),
-                },
-                other => return Err(pending::error_of(&other)),
-            };
-        };
-        match channel.name == name.as_str() {
-            true => Ok(channel),
-            false => Err(WriteError::KeyReused),
-        }
-    }
-
-    /// The command that makes a channel. Until an upgrade is final it cannot say which nodes to avoid.
-    fn creation(&self, id: [u8; 16], server: [u8; 16], name: &str) -> EncodedCommand {
-        let avoided = standings::avoided(self.ctx());
-        let avoids = avoided != Avoided::default() && self.feature_level() >= PLACEMENT_LEVEL;
-        EncodedCommand::new(&match avoids {
-            true => Command::CreateChannelAvoiding {
-                id,
-                server,
-                name,
-                avoided,
-            },
-            false => Command::CreateChannel { id, server, name },
-        })
-    }
-
-    async fn command(&self, command: EncodedCommand) -> Result<Verdict, WriteError> {
-        let directory = self.groups().directory();
-        self.admit(&directory)?;
-        let Some(answer) = directory.lane().submit(command) else {
-            return Err(WriteError::Busy);
-        };
-        Ok(answer.await.unwrap_or(Verdict::Unknown))
-    }
-
     /// Unix time in milliseconds, by the clocks of all nodes.
     pub fn now_ms(&self) -> u64 {
         self.ctx().clocks.now_ms()
@@ -214,11 +114,11 @@ impl Node {
         if !behind.is_empty() {
             return Err(UpgradeError::Behind(format::nodes(&behind)));
         }
-        let command = EncodedCommand::new(&Command::RaiseLevel { level });
-        match self.command(command).await? {
-            Verdict::Outcome(Outcome::Done) | Verdict::Repeated => Ok(level),
-            other => Err(pending::error_of(&other).into()),
-        }
+        let raised = self
+            .execute_in(&self.groups().directory(), &RaiseLevel { level })
+            .await;
+        raised.map_err(ExecuteError::into_write)?;
+        Ok(level)
     }
 
     /// Memory for what clients have under way on this node. Each command that is submitted takes some of it until it
@@ -323,16 +223,6 @@ impl Node {
         if let Err(error) = self.ctx().store.clone().close().await {
             tracing::error!(%error, "the store did not close cleanly");
         }
-    }
-
-    pub(crate) fn admit(&self, group: &Group) -> Result<(), WriteError> {
-        if self.ctx().is_draining() {
-            return Err(WriteError::Stopping);
-        }
-        if self.services().witness.is_left_behind() {
-            return Err(WriteError::NoLeader);
-        }
-        group.admit()
     }
 
     pub(crate) fn deadline(&self) -> Instant {

@@ -7,10 +7,11 @@ use std::task::Context;
 use std::task::Poll;
 
 use accord_machine::EncodedCommand;
-use accord_machine::Outcome;
 use accord_machine::channel::Call;
 use accord_machine::channel::Command;
 use accord_machine::channel::Post;
+use accord_machine::channel::PostCall;
+use accord_machine::channel::PostRejection;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
@@ -19,6 +20,7 @@ use crate::api;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::Draft;
+use crate::api::ExecuteError;
 use crate::api::Position;
 use crate::api::Range;
 use crate::api::ReadError;
@@ -29,6 +31,11 @@ use crate::group::outbox::Verdict;
 /// ends sooner where the channel stood when the message was sent.
 const SEARCH_MESSAGES_MAX: usize = 50_000;
 const SEARCH_PAGE: usize = 1_000;
+
+/// The position of a post, or the reason why it has none.
+pub type PostResult = Result<Position, ExecuteError<PostRejection>>;
+
+const UNKNOWN: ExecuteError<PostRejection> = ExecuteError::Write(WriteError::OutcomeUnknown);
 
 /// See [`Node::submit`].
 pub struct Pending {
@@ -42,7 +49,7 @@ enum PendingState {
         /// What it takes to find the message again.
         origin: Option<Box<Origin>>,
     },
-    Searching(Pin<Box<dyn Future<Output = Result<Position, WriteError>> + Send>>),
+    Searching(Pin<Box<dyn Future<Output = PostResult> + Send>>),
 }
 
 struct Origin {
@@ -97,7 +104,10 @@ fn command(draft: &Draft) -> Command<'_> {
     let post = post(draft);
     match &draft.call {
         None => Command::Post(post),
-        Some(call) => Command::Call(post, self::call(call)),
+        Some(call) => Command::Call(PostCall {
+            post,
+            call: self::call(call),
+        }),
     }
 }
 
@@ -122,13 +132,13 @@ pub(crate) fn call(call: &api::Call) -> Call<'_> {
 }
 
 impl Future for Pending {
-    type Output = Result<Position, WriteError>;
+    type Output = PostResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
             match &mut self.state {
                 PendingState::Refused(error) => {
-                    return Poll::Ready(Err(error.take().unwrap_or(WriteError::OutcomeUnknown)));
+                    return Poll::Ready(Err(error.take().map_or(UNKNOWN, Into::into)));
                 }
                 PendingState::Searching(search) => return search.as_mut().poll(context),
                 PendingState::Waiting { answer, origin } => {
@@ -136,13 +146,13 @@ impl Future for Pending {
                         return Poll::Pending;
                     };
                     // A lane that ends answers what it holds; a lost answer says nothing.
-                    match judge(verdict.unwrap_or(Verdict::Unknown)) {
-                        Some(result) => return Poll::Ready(result),
+                    match verdict.unwrap_or(Verdict::Unknown).result::<Post<'_>>() {
+                        Some(result) => return Poll::Ready(result.map(Position::from)),
                         None => match origin.take() {
                             Some(origin) => {
                                 self.state = PendingState::Searching(Box::pin(origin.find()))
                             }
-                            None => return Poll::Ready(Err(WriteError::OutcomeUnknown)),
+                            None => return Poll::Ready(Err(UNKNOWN)),
                         },
                     }
                 }
@@ -151,58 +161,17 @@ impl Future for Pending {
     }
 }
 
-/// `None` if the message was taken at an earlier try and has to be looked for.
-fn judge(verdict: Verdict) -> Option<Result<Position, WriteError>> {
-    Some(match verdict {
-        Verdict::Outcome(Outcome::Posted {
-            seq,
-            timestamp_ms,
-            id,
-            repeated,
-        }) => Ok(Position {
-            seq,
-            timestamp_ms,
-            id: Uuid::from_bytes(id),
-            repeated,
-        }),
-        Verdict::Outcome(Outcome::HeadMismatch { head }) => Err(WriteError::HeadMismatch { head }),
-        Verdict::Outcome(Outcome::KeyReused | Outcome::Scheduled { .. }) => {
-            Err(WriteError::KeyReused)
-        }
-        Verdict::Outcome(Outcome::TooManyJobs) => Err(WriteError::TooManyJobs),
-        Verdict::Repeated => return None,
-        other => Err(error_of(&other)),
-    })
-}
-
-/// The error of a verdict that holds no answer of its own kind.
-pub(crate) fn error_of(verdict: &Verdict) -> WriteError {
-    match verdict {
-        Verdict::NoLeader => WriteError::NoLeader,
-        Verdict::Overloaded => WriteError::Busy,
-        // Its leader knows whose disks they are.
-        Verdict::NoDiskSpace => WriteError::NoRoom(Vec::new()),
-        Verdict::Outcome(Outcome::NoNodes) => WriteError::NoLeader,
-        Verdict::Outcome(Outcome::NoSuchServer) => WriteError::NoSuchServer,
-        Verdict::Outcome(Outcome::Banned) => WriteError::Banned,
-        Verdict::Outcome(Outcome::TooManyRules) => WriteError::TooManyRules,
-        Verdict::Unknown | Verdict::Repeated => WriteError::OutcomeUnknown,
-        Verdict::Outcome(outcome) => {
-            tracing::error!(?outcome, "a command had an outcome that is not of its kind");
-            WriteError::OutcomeUnknown
-        }
-    }
-}
-
 impl Origin {
     /// The first try was taken and its answer lost. What it came to can be seen: in what is remembered for its key,
     /// or in the channel.
-    async fn find(self: Box<Self>) -> Result<Position, WriteError> {
+    async fn find(self: Box<Self>) -> PostResult {
         if let Some(draft) = &self.keyed {
-            let answer = self.node.recall(&self.channel, &command(draft)).await;
-            if let Some(outcome) = answer.map_err(|_| WriteError::OutcomeUnknown)? {
-                let result = judge(Verdict::Outcome(outcome));
-                let position = result.unwrap_or(Err(WriteError::OutcomeUnknown))?;
+            let stored = self
+                .node
+                .recall::<Post<'_>>(&self.channel, &command(draft))
+                .await;
+            if let Some(result) = stored.map_err(|_| UNKNOWN)? {
+                let position = Position::from(result.map_err(ExecuteError::Rejected)?);
                 return Ok(Position {
                     repeated: position.id != self.id,
                     ..position
@@ -214,8 +183,8 @@ impl Origin {
     }
 
     /// Looks for the message among the latest.
-    async fn search(&self) -> Result<Position, WriteError> {
-        let lost = |_: ReadError| WriteError::OutcomeUnknown;
+    async fn search(&self) -> PostResult {
+        let lost = |_: ReadError| UNKNOWN;
         let mut range = Range::Latest { limit: SEARCH_PAGE };
         let mut searched = 0;
         let mut consistency = Consistency::Linearizable;
@@ -254,17 +223,17 @@ impl Origin {
                 limit: SEARCH_PAGE,
             };
         }
-        Err(WriteError::OutcomeUnknown)
+        Err(UNKNOWN)
     }
 
     /// Why a message that had its turn is not in the channel.
-    fn refusal(&self, head: u64) -> WriteError {
+    fn refusal(&self, head: u64) -> ExecuteError<PostRejection> {
         match (self.is_conditional, self.is_command) {
             // It may have been there already, with the id of an earlier request whose key is forgotten by now.
-            _ if self.keyed.is_some() => WriteError::OutcomeUnknown,
-            (true, _) => WriteError::HeadMismatch { head },
-            (false, true) => WriteError::TooManyJobs,
-            (false, false) => WriteError::OutcomeUnknown,
+            _ if self.keyed.is_some() => UNKNOWN,
+            (true, _) => ExecuteError::Rejected(PostRejection::HeadMismatch { head }),
+            (false, true) => ExecuteError::Rejected(PostRejection::TooManyJobs),
+            (false, false) => UNKNOWN,
         }
     }
 }

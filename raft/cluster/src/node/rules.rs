@@ -1,10 +1,9 @@
 //! Grants and bans, as the edge reads and changes them.
 
-use accord_machine::EncodedCommand;
 use accord_machine::MachineError;
-use accord_machine::Outcome;
-use accord_machine::channel;
-use accord_machine::directory::Command;
+use accord_machine::channel::Ban;
+use accord_machine::directory::ChangeRule;
+use accord_machine::directory::RULES_LEVEL;
 use accord_machine::directory::rules;
 use accord_machine::directory::rules::Change;
 use accord_machine::directory::rules::List;
@@ -14,14 +13,12 @@ use accord_machine::names::Username;
 use uuid::Uuid;
 
 use super::Node;
-use super::pending;
 use crate::api::Consistency;
+use crate::api::ExecuteError;
 use crate::api::ReadError;
-use crate::api::UpgradeError;
+use crate::api::RuleError;
 use crate::api::WriteError;
-use crate::group::outbox::Verdict;
 use crate::group::storage_error;
-use crate::witness::RULES_LEVEL;
 
 /// How often a ban is copied into its channel while others keep changing it.
 const COPIES_MAX: usize = 4;
@@ -91,24 +88,28 @@ impl Node {
     /// and no further.
     ///
     /// # Errors
-    /// See [`UpgradeError`].
+    /// See [`RuleError`].
     pub async fn change_rule(
         &self,
         user: &Username,
         scope: Scope,
         change: Change,
-    ) -> Result<(), UpgradeError> {
+    ) -> Result<(), RuleError> {
         if self.feature_level() < RULES_LEVEL {
             self.raise_feature_level_to(RULES_LEVEL).await?;
         }
-        let command = Command::ChangeRule {
+        let operation = ChangeRule {
             user: user.as_str(),
             scope,
             change,
         };
-        match self.command(EncodedCommand::new(&command)).await? {
-            Verdict::Outcome(Outcome::Done) => {}
-            other => return Err(pending::error_of(&other).into()),
+        match self
+            .execute_in(&self.groups().directory(), &operation)
+            .await
+        {
+            Ok(()) => {}
+            Err(ExecuteError::Rejected(rejection)) => return Err(RuleError::Rejected(rejection)),
+            Err(ExecuteError::Write(error)) => return Err(error.into()),
         }
         if let (Scope::Channel(_, channel), Change::Ban(is_banned)) = (scope, change) {
             // Half of it is done, whatever keeps the channel from taking the rest.
@@ -137,17 +138,13 @@ impl Node {
         channel: Uuid,
         mut is_banned: bool,
     ) -> Option<()> {
-        let group = self.group(&self.find_channel(channel).await.ok()?);
+        let channel = self.find_channel(channel).await.ok()?;
         for _ in 0..COPIES_MAX {
-            self.admit(&group).ok()?;
-            let command = channel::Command::Ban {
+            let ban = Ban {
                 user: user.as_str(),
                 is_banned,
             };
-            let verdict = self.order(&group, &command).await.ok()?;
-            if !matches!(verdict, Verdict::Outcome(Outcome::Done) | Verdict::Repeated) {
-                return None;
-            }
+            self.execute(&channel, &ban).await.ok()?;
             let rules = self.fresh_rules(user).await.ok()?;
             if is_banned
                 == rules

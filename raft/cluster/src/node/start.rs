@@ -9,6 +9,7 @@ use accord_consensus::GroupRows;
 use accord_machine as machine;
 use accord_machine::DIRECTORY;
 use accord_machine::EncodedCommand;
+use accord_machine::ToCommand;
 use accord_runtime::beat::Beat;
 use accord_runtime::pause;
 use accord_runtime::vital;
@@ -213,8 +214,8 @@ fn next_introduction(services: &Services, rows: &GroupRows) -> Option<EncodedCom
     if machine::directory::nodes(rows).ok()?.is_empty() {
         let level = services.witness.level_offered_by_all()?;
         if level > machine::directory::level(rows).ok()? {
-            let raise = machine::directory::Command::RaiseLevel { level };
-            return Some(EncodedCommand::new(&raise));
+            let raise = machine::directory::RaiseLevel { level };
+            return Some(raise.to_command());
         }
     }
     Some(services.groups.set_nodes())
@@ -306,8 +307,10 @@ mod tests {
         assert_eq!(node.feature_level(), witness::OURS.highest);
         // As a later program finalizes its upgrade.
         let level = witness::OURS.highest + 1;
-        let raise = machine::directory::Command::RaiseLevel { level };
-        node.command(EncodedCommand::new(&raise)).await.unwrap();
+        let raise = machine::directory::RaiseLevel { level };
+        node.execute_in(&node.groups().directory(), &raise)
+            .await
+            .unwrap();
         node.stop().await;
         // A node keeps the lock on its store for as long as its process lives.
         copy(&first, &second);

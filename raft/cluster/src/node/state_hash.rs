@@ -1,13 +1,13 @@
-//! One number for all that a replica has applied, so that replicas can be compared (the model is
-//! etcd's `HashKV`).
+//! Hashes a channel's applied state, so that replicas can be compared (like etcd's `HashKV`).
 //!
-//! It covers what a snapshot for an empty follower would carry, from one consistent view: every log
-//! entry up to the applied one, with its messages, and every row that the state machine made of them.
-//! All of it is the same on all replicas with the same applied index: what only this node knows (its
-//! vote, its purge mark, the generations of its rows) is no part of a snapshot.
+//! Both hashes come from one consistent snapshot. The state hash covers what an empty follower would receive:
+//! every log entry up to the applied one, and every row. It is equal on replicas with the same applied index,
+//! because a snapshot holds nothing local, such as the vote or the purge mark. The logical hash covers only the
+//! content (see [`LogicalHash`]), so it is also equal where the logs differ.
 
 use std::sync::Arc;
 
+use accord_machine::channel::LogicalHash;
 use accord_storage as storage;
 use sha2::Digest as _;
 use sha2::Sha256;
@@ -17,6 +17,7 @@ use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::group::Replica;
 use crate::group::storage_error;
+use crate::history;
 
 /// Bytes read at a time. Part of what is hashed, since chunks have headers: all replicas must cut
 /// alike.
@@ -48,16 +49,17 @@ pub(super) async fn of(
         .group()
         .snapshot()
         .map_err(storage_error)?;
+    let replica = Arc::clone(replica);
     let hashed = accord_runtime::blocking(move || {
         // Held until the work is done, whether or not anybody still waits for it.
         let _permit = permit;
-        hash(view)
+        hash(&view, &replica)
     });
     let hashed = hashed.await;
     hashed.unwrap_or(Err(ReadError::Stopping))
 }
 
-fn hash(view: storage::Snapshot) -> Result<Option<StateHash>, ReadError> {
+fn hash(view: &storage::Snapshot, replica: &Replica) -> Result<Option<StateHash>, ReadError> {
     let Some(applied) = view.applied() else {
         return Ok(None);
     };
@@ -68,5 +70,27 @@ fn hash(view: storage::Snapshot) -> Result<Option<StateHash>, ReadError> {
     Ok(Some(StateHash {
         applied: applied.index,
         hash: hash.finalize().into(),
+        logical: logical_hash(view, replica)?,
     }))
+}
+
+fn logical_hash(view: &storage::Snapshot, replica: &Replica) -> Result<[u8; 32], ReadError> {
+    let mut hash = LogicalHash::default();
+    let added = view.for_each_state_row(|key, value| hash.add_row(key, value));
+    added.map_err(storage_error)?.map_err(storage_error)?;
+    // Messages never change, so those up to the snapshot's head can be read from the live replica.
+    let (head, mut after) = (hash.head(), 0);
+    while after < head {
+        let page = history::oldest_first(
+            &replica.rows,
+            replica.consensus.group(),
+            after,
+            head,
+            usize::MAX,
+        )?;
+        let missing = || ReadError::Storage(format!("the messages after {after} are missing"));
+        after = page.last().ok_or_else(missing)?.seq;
+        page.iter().for_each(|message| hash.add_message(message));
+    }
+    Ok(hash.finish())
 }

@@ -35,11 +35,6 @@ pub(crate) const OURS: Levels = Levels {
     highest: 4,
 };
 
-/// The level that introduced grants and bans.
-pub(crate) const RULES_LEVEL: u32 = 3;
-/// The level that introduced `CreateChannelAvoiding`.
-pub(crate) const PLACEMENT_LEVEL: u32 = 4;
-
 impl Levels {
     fn offers(self, level: u32) -> bool {
         (self.lowest..=self.highest).contains(&level)

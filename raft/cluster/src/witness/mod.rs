@@ -58,8 +58,6 @@ use history::History;
 pub(crate) use in_force::check_stored_level;
 pub use levels::Levels;
 pub(crate) use levels::OURS;
-pub(crate) use levels::PLACEMENT_LEVEL;
-pub(crate) use levels::RULES_LEVEL;
 use memory::Memory;
 use memory::News;
 use repairs::Repairs;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use accord_machine::EncodedCommand;
+use accord_machine::ToCommand;
 use accord_machine::directory;
 use accord_transport::PING_EVERY;
 use bytes::Bytes;
@@ -100,6 +100,6 @@ fn look_at_level(
 
 /// Proposes the new level without waiting for the result. The next check shows whether it was applied.
 fn raise_level(groups: &Groups, level: u32) {
-    let command = EncodedCommand::new(&directory::Command::RaiseLevel { level });
+    let command = directory::RaiseLevel { level }.to_command();
     drop(groups.directory().lane().submit(command));
 }

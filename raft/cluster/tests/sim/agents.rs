@@ -142,7 +142,7 @@ async fn settle(
     for _ in 0..TRIES_MAX {
         let settled = node.settle(channel, job, attempt, settlement.clone());
         match settled.await {
-            Ok(_) | Err(JobError::Superseded | JobError::NotFound) => return,
+            Ok(_) | Err(JobError::Rejected(_)) => return,
             Err(JobError::Write(_)) => pause(AGAIN_MS).await,
         }
     }

@@ -737,6 +737,6 @@ fn messages_of(group: u64, payload: &[u8]) -> Vec<[u8; 16]> {
     let commands = batch.parts().iter().filter_map(|part| part.commands());
     commands
         .flat_map(|commands: Vec<Command<'_>>| commands)
-        .filter_map(|command| command.message_id())
+        .filter_map(|command| command.content().map(|message| message.id))
         .collect()
 }

@@ -8,9 +8,12 @@ use accord_raft::Call;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Draft;
+use accord_raft::ExecuteError;
 use accord_raft::Node;
 use accord_raft::Range;
 use accord_raft::WriteError;
+use accord_raft::machine::channel::PostRejection;
+use accord_raft::machine::channel::Unschedule;
 use accord_raft::names::AgentName;
 use accord_raft::names::ChannelName;
 use accord_raft::names::IdempotencyKey;
@@ -137,7 +140,7 @@ pub async fn send(
     node: &Node,
     channel: &Arc<Channel>,
     draft: Draft,
-) -> Result<(), WriteError> {
+) -> Result<(), ExecuteError<PostRejection>> {
     let result = node.submit(channel, draft).await;
     let mut checker = common.checker.borrow_mut();
     match result {
@@ -150,12 +153,12 @@ pub async fn send(
             });
             Ok(())
         }
-        Err(WriteError::OutcomeUnknown) => {
+        Err(error @ ExecuteError::Write(WriteError::OutcomeUnknown)) => {
             checker.coverage.unknown += 1;
             checker
                 .trace
                 .note(format_args!("unknown {}", channel.group));
-            Err(WriteError::OutcomeUnknown)
+            Err(error)
         }
         Err(error) => {
             checker.coverage.refused += 1;
@@ -245,7 +248,15 @@ async fn cancel(common: &Common, node: &Node, channel: &Arc<Channel>) {
     let id = Uuid::from_bytes(id);
     match random() % 2 {
         0 => drop(node.cancel_job(channel, id).await),
-        _ => drop(node.unschedule(channel, id).await),
+        _ => drop(
+            node.execute(
+                channel,
+                &Unschedule {
+                    id: id.into_bytes(),
+                },
+            )
+            .await,
+        ),
     }
 }
 

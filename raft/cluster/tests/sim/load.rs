@@ -5,9 +5,10 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use accord_raft::Draft;
+use accord_raft::ExecuteError;
 use accord_raft::Node;
 use accord_raft::NodeId;
-use accord_raft::WriteError;
+use accord_raft::machine::channel::PostRejection;
 use accord_raft::names::MessageBody;
 use accord_raft::sim::EPOCH_MS;
 use accord_raft::sim::true_ms;
@@ -37,7 +38,7 @@ pub struct Post {
     pub load: usize,
     pub sent_ms: u64,
     pub ended_ms: u64,
-    pub error: Option<WriteError>,
+    pub error: Option<ExecuteError<PostRejection>>,
 }
 
 #[derive(Default)]

@@ -119,7 +119,11 @@ fn ten_times_the_capacity_is_refused_early_and_leaves_quiet_channels_alone() -> 
             |it: &&Post| it.error.is_none() && (2_000..10_000).contains(&(it.ended_ms - start));
         let rate = posts.iter().filter(is_counted).count() as u64 / 8;
         assert!(rate * 100 >= capacity * 80, "{rate} of {capacity} a second");
-        let unclear = |it: &&Post| it.error.as_ref().is_some_and(|it| *it != WriteError::Busy);
+        let unclear = |it: &&Post| {
+            it.error
+                .as_ref()
+                .is_some_and(|it| *it != WriteError::Busy.into())
+        };
         let unclear: Vec<_> = posts.iter().filter(unclear).collect();
         let slowest = slowest_ms(&world, quiet, start)?;
         assert!(unclear.is_empty(), "from {start} on: {unclear:?}");

@@ -10,10 +10,10 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::command::{Command, Content};
-use super::{Committed, Head, Message, is_accepted, keys, message};
+use super::ops::{Command, Content};
+use super::{Committed, Head, Message, keys, message};
 use crate::batch::Batch;
-use crate::{DecodeError, MachineError, Outcome, Row, View, codec};
+use crate::{DecodeError, MachineError, Row, View, codec};
 
 const INDEX_VERSION: u8 = 1;
 
@@ -50,19 +50,39 @@ impl Accepted {
     }
 }
 
+/// Collects the slots of a batch that became messages. It allocates only if a slot is skipped.
+#[derive(Debug, Default)]
+pub(super) struct AcceptedSlots {
+    /// The slots `0..leading` were all accepted.
+    leading: usize,
+    later: Vec<usize>,
+}
+
+impl AcceptedSlots {
+    /// Adds a slot. Slots arrive in ascending order.
+    pub(super) fn push(&mut self, slot: usize) {
+        match slot == self.leading {
+            true => self.leading += 1,
+            false => self.later.push(slot),
+        }
+    }
+}
+
 impl IndexRow {
-    /// The row of a batch with these outcomes.
-    pub(super) fn new(log_index: u64, timestamp_ms: u64, outcomes: &[Outcome]) -> Self {
-        let count = outcomes
-            .iter()
-            .filter(|outcome| is_accepted(outcome))
-            .count();
-        let accepted = if count == outcomes.len() {
+    /// Builds the row for a batch of `slots` commands.
+    pub(super) fn new(
+        log_index: u64,
+        timestamp_ms: u64,
+        accepted: AcceptedSlots,
+        slots: usize,
+    ) -> Self {
+        let count = accepted.leading + accepted.later.len();
+        let accepted = if count == slots {
             Accepted::All
         } else {
-            let mut bits = vec![0_u8; outcomes.len().div_ceil(8)];
-            for (slot, outcome) in outcomes.iter().enumerate() {
-                bits[slot / 8] |= u8::from(is_accepted(outcome)) << (slot % 8);
+            let mut bits = vec![0_u8; slots.div_ceil(8)];
+            for slot in (0..accepted.leading).chain(accepted.later) {
+                bits[slot / 8] |= 1 << (slot % 8);
             }
             Accepted::Some(bits)
         };
@@ -196,32 +216,32 @@ mod tests {
 
     use super::*;
 
-    const ACCEPTED: Outcome = Outcome::Posted {
-        seq: 1,
-        timestamp_ms: 1,
-        id: [0; 16],
-        repeated: false,
-    };
+    fn index_row(log_index: u64, timestamp_ms: u64, slots: &[bool]) -> IndexRow {
+        let mut accepted = AcceptedSlots::default();
+        for slot in (0..slots.len()).filter(|slot| slots[*slot]) {
+            accepted.push(slot);
+        }
+        IndexRow::new(log_index, timestamp_ms, accepted, slots.len())
+    }
 
     #[test]
     fn golden() {
-        let row = IndexRow::new(300, 5, &[ACCEPTED, ACCEPTED]);
-        assert_eq!(row.encode(), [1, 251, 44, 1, 5, 2, 0]);
-        let mut outcomes = vec![Outcome::KeyReused; 9];
-        outcomes[1] = ACCEPTED;
-        outcomes[8] = ACCEPTED;
-        let row = IndexRow::new(300, 5, &outcomes);
-        assert_eq!(row.encode(), [1, 251, 44, 1, 5, 2, 1, 2, 2, 1]);
+        assert_eq!(
+            index_row(300, 5, &[true, true]).encode(),
+            [1, 251, 44, 1, 5, 2, 0]
+        );
+        let mut slots = [false; 9];
+        (slots[1], slots[8]) = (true, true);
+        assert_eq!(
+            index_row(300, 5, &slots).encode(),
+            [1, 251, 44, 1, 5, 2, 1, 2, 2, 1]
+        );
     }
 
     proptest! {
         #[test]
         fn round_trip(log_index: u64, timestamp_ms: u64, accepted in proptest::collection::vec(any::<bool>(), 1..70)) {
-            let outcomes: Vec<_> = accepted
-                .iter()
-                .map(|accepted| if *accepted { ACCEPTED } else { Outcome::Repeated })
-                .collect();
-            let row = IndexRow::new(log_index, timestamp_ms, &outcomes);
+            let row = index_row(log_index, timestamp_ms, &accepted);
             prop_assert_eq!(&IndexRow::decode(&row.encode()).unwrap(), &row);
             for (slot, accepted) in accepted.iter().enumerate() {
                 prop_assert_eq!(row.accepted.has(slot), *accepted);

@@ -20,6 +20,8 @@
 
 use std::ops::Bound;
 
+use crate::session::SESSION_TAG;
+
 const HEAD_TAG: u8 = 0x01;
 const REMEMBERED_TAG: u8 = 0x03;
 const EXPIRY_TAG: u8 = 0x04;
@@ -30,6 +32,12 @@ const BAN_TAG: u8 = 0x08;
 
 /// A user's idempotency key, hashed.
 pub(super) type Scope = [u8; 16];
+
+/// Whether a key belongs to the Raft layer, the head, a session or the expiry index. These rows depend on how
+/// commands reached the log, so the logical hash skips them.
+pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(0..=SESSION_TAG | EXPIRY_TAG)))
+}
 
 pub(super) fn head() -> Vec<u8> {
     vec![HEAD_TAG]

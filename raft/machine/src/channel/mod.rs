@@ -14,11 +14,10 @@
 //!   that applying that entry gave.
 
 mod agenda;
-mod bans;
-mod command;
-mod decide;
 mod history;
 mod keys;
+mod logical_hash;
+mod ops;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -30,19 +29,20 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::session::Sessions;
 use super::text::Text;
-use super::{Applied, DecodeError, MachineError, Outcome, Overlay, View, codec};
+use super::{Applied, DecodeError, MachineError, Overlay, View, codec};
 use agenda::Agenda;
-use command::Content;
+use history::AcceptedSlots;
 
 pub use agenda::{
     CallRow, JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_LIVE_MAX, JOBS_OUTWARD_MAX, JobRow,
     Outlook, REASON_BYTES_MAX, SCHEDULED_MAX, ScheduledRow, Stage, first_scheduled, job, jobs,
     scheduled, scheduled_after, scheduled_until,
 };
-pub use command::{Call, Claim, Command, Deliver, Post, Reply, Schedule};
 pub use history::{Accepted, IndexRow, committed, index_at, index_from, index_up_to};
 #[cfg(feature = "planted-bugs")]
 pub use keys::is_remembered_key;
+pub use logical_hash::LogicalHash;
+pub use ops::*;
 pub use window::{KEY_AGE_MS_MAX, KEY_MESSAGES_MAX, Keyed, recall};
 
 const HEAD_VERSION: u8 = 1;
@@ -194,20 +194,25 @@ impl ChannelMachine {
         let mut messages = Vec::with_capacity(batch.slots());
         let mut keys_added = 0;
         let mut cancelled = Vec::new();
-        let mut applied = self.sessions.take(overlay, &batch, |overlay, command| {
+        let mut accepted = AcceptedSlots::default();
+        let mut applied = self.sessions.take(overlay, &batch, |rows, slot, command| {
             keys_added += usize::from(has_key(&command));
-            if let Command::Cancel { job } = &command
-                && agenda.jobs.is_live(job)
-            {
-                cancelled.push(*job);
-            }
-            let outcome = decide::decide(overlay, head, agenda, &command)?;
-            if is_accepted(&outcome)
-                && let Some(content) = command.content()
-            {
+            let seq_before = head.seq;
+            let cancelled = &mut cancelled;
+            let response = command.apply(&mut State {
+                rows,
+                head,
+                agenda,
+                cancelled,
+            })?;
+            if head.seq > seq_before {
+                let content = command
+                    .content()
+                    .expect("an operation that adds a message has one");
                 messages.push(message(payload, head, &content));
+                accepted.push(slot);
             }
-            Ok(outcome)
+            Ok(response)
         })?;
         applied.cancelled = cancelled;
         window::forget(overlay, head, keys_added)?;
@@ -215,7 +220,7 @@ impl ChannelMachine {
         (head.jobs, head.scheduled) = (agenda.jobs.len(), agenda.scheduled.len());
         overlay.put(Table::State, keys::head(), head.encode());
         if !messages.is_empty() {
-            let row = IndexRow::new(log_index, head.clock_ms, &applied.outcomes);
+            let row = IndexRow::new(log_index, head.clock_ms, accepted, applied.outcomes.len());
             overlay.put(Table::Index, keys::index(first_seq), row.encode());
             applied.committed = Some(Committed {
                 first_seq,
@@ -254,18 +259,9 @@ pub fn head_of(row: Option<&[u8]>) -> Result<Head, MachineError> {
 
 /// Whether a command comes with an idempotency key.
 fn has_key(command: &Command<'_>) -> bool {
-    command.asked().is_some_and(|(post, _)| post.key.is_some())
-}
-
-/// Whether a command became a message.
-fn is_accepted(outcome: &Outcome) -> bool {
-    matches!(
-        outcome,
-        Outcome::Posted {
-            repeated: false,
-            ..
-        }
-    )
+    command
+        .keyed_post()
+        .is_some_and(|(post, _)| post.key.is_some())
 }
 
 /// The message that `head` has just moved to.

@@ -12,6 +12,7 @@ use super::window::{Expiry, Remembered};
 use super::*;
 use crate::testing::{Replicas, Rows};
 use crate::{Kind, Machine, SessionId, encode_part};
+use crate::{Response, expect};
 
 fn post<'a>(username: &'a str, body: &'a str) -> Post<'a> {
     Post {
@@ -46,36 +47,38 @@ impl Poster {
         }
     }
 
-    fn post(&mut self, timestamp_ms: u64, posts: &[Post<'_>]) -> Vec<Outcome> {
+    fn post(&mut self, timestamp_ms: u64, posts: &[Post<'_>]) -> Vec<Response> {
         let payload = payload(timestamp_ms, 1, self.sent + 1, posts);
         self.sent += posts.len() as u64;
         self.replicas.apply(&payload).outcomes
     }
 }
 
-fn posted(seq: u64, timestamp_ms: u64) -> Outcome {
-    Outcome::Posted {
+fn posted(seq: u64, timestamp_ms: u64) -> Response {
+    expect::posted(Posted {
         seq,
         timestamp_ms,
         id: [9; 16],
         repeated: false,
-    }
+    })
 }
 
-fn repeated(seq: u64, timestamp_ms: u64) -> Outcome {
-    Outcome::Posted {
+fn repeated(seq: u64, timestamp_ms: u64) -> Response {
+    expect::posted(Posted {
         seq,
         timestamp_ms,
         id: [9; 16],
         repeated: true,
-    }
+    })
 }
 
 #[test]
 fn a_ban_holds_from_its_place_in_the_log() {
-    let ban = |is_banned| Command::Ban {
-        user: "ann",
-        is_banned,
+    let ban = |is_banned| {
+        Command::Ban(Ban {
+            user: "ann",
+            is_banned,
+        })
     };
     let keyed = Command::Post(Post {
         key: Some("k"),
@@ -97,21 +100,21 @@ fn a_ban_holds_from_its_place_in_the_log() {
         (keyed.clone(), posted(1, 5)),
         (
             later.clone(),
-            Outcome::Scheduled {
+            expect::scheduled(Scheduled {
                 id,
                 due_ms: 1,
                 repeated: false,
-            },
+            }),
         ),
-        (ban(true), Outcome::Done),
-        (ban(true), Outcome::Done),
-        (Command::Post(post("ann", "no")), Outcome::Banned),
-        (later, Outcome::Banned),
-        (deliver.clone(), Outcome::NotFound),
+        (ban(true), expect::done()),
+        (ban(true), expect::done()),
+        (Command::Post(post("ann", "no")), expect::banned()),
+        (later, expect::banned()),
+        (deliver.clone(), expect::not_found()),
         (keyed, repeated(1, 5)),
         (Command::Post(post("bea", "yes")), posted(2, 5)),
-        (ban(false), Outcome::Done),
-        (deliver, Outcome::NotFound),
+        (ban(false), expect::done()),
+        (deliver, expect::not_found()),
         (Command::Post(post("ann", "back")), posted(3, 5)),
     ];
     let mut replicas = Replicas::new(Kind::Channel);
@@ -229,7 +232,7 @@ fn one_racer_wins() {
     racer.expected_head = Some(1);
     let outcomes = poster.post(2, &vec![racer; 100]);
     assert_eq!(outcomes[0], posted(2, 2));
-    assert_eq!(outcomes[1..], vec![Outcome::HeadMismatch { head: 2 }; 99]);
+    assert_eq!(outcomes[1..], vec![expect::head_mismatch(2); 99]);
 }
 
 #[test]
@@ -250,9 +253,9 @@ fn the_key_comes_before_the_expected_head() {
     let outcomes = poster.post(2, &[first, other_body, other_reply, other_user, other_id]);
     let expected = [
         repeated(1, 1),
-        Outcome::KeyReused,
-        Outcome::KeyReused,
-        Outcome::HeadMismatch { head: 1 },
+        expect::key_reused(),
+        expect::key_reused(),
+        expect::head_mismatch(1),
         repeated(1, 1),
     ];
     assert_eq!(outcomes, expected);
@@ -266,7 +269,7 @@ fn a_refused_post_does_not_take_its_key() {
     refused.expected_head = Some(7);
     assert_eq!(
         poster.post(1, std::slice::from_ref(&refused)),
-        [Outcome::HeadMismatch { head: 0 }]
+        [expect::head_mismatch(0)]
     );
     refused.expected_head = None;
     refused.body = "other";
@@ -540,36 +543,36 @@ impl Model {
         session: SessionId,
         first: u64,
         heads: u64,
-    ) -> Vec<Outcome> {
+    ) -> Vec<Response> {
         if part.damage == Damage::NoHeader {
-            return vec![Outcome::Malformed];
+            return vec![Response::Malformed];
         }
         let (newest, done) = self.newest(part);
         let done = match session.sequence.cmp(&newest) {
             Ordering::Equal => done,
             Ordering::Greater if first == 1 => 0,
             Ordering::Greater | Ordering::Less => {
-                return vec![Outcome::SessionUnknown { newest }; part.posts.len()];
+                return vec![Response::SessionUnknown { newest }; part.posts.len()];
             }
         };
         let counters = first..;
         let take = |(counter, post): (u64, &SentPost)| {
             if first > done + 1 {
-                return Outcome::OutOfTurn { next: done + 1 };
+                return Response::OutOfTurn { next: done + 1 };
             }
             if counter <= done {
-                return Outcome::Repeated;
+                return Response::Repeated;
             }
             self.sessions.insert(part.node, (session.sequence, counter));
             if part.damage != Damage::None {
-                return Outcome::Malformed;
+                return Response::Malformed;
             }
             self.decide(post, heads)
         };
         counters.zip(&part.posts).map(take).collect()
     }
 
-    fn decide(&mut self, post: &SentPost, heads: u64) -> Outcome {
+    fn decide(&mut self, post: &SentPost, heads: u64) -> Response {
         let head = self.head();
         let slot = post.key.map(|key| (post.user, key));
         let live = slot.and_then(|slot| self.keys.get(&slot)).filter(|first| {
@@ -577,17 +580,17 @@ impl Model {
         });
         if let Some((seq, timestamp_ms, id, body, reply_to)) = live {
             if (*body, *reply_to) != (post.body, post.reply_to) {
-                return Outcome::KeyReused;
+                return expect::key_reused();
             }
-            return Outcome::Posted {
+            return expect::posted(Posted {
                 seq: *seq,
                 timestamp_ms: *timestamp_ms,
                 id: *id,
                 repeated: true,
-            };
+            });
         }
         if expected_head(post, heads).is_some_and(|expected| expected != head) {
-            return Outcome::HeadMismatch { head };
+            return expect::head_mismatch(head);
         }
         let message = Message {
             seq: head + 1,
@@ -609,12 +612,12 @@ impl Model {
             self.keys.insert(slot, key);
         }
         self.messages.push(message);
-        Outcome::Posted {
+        expect::posted(Posted {
             seq: head + 1,
             timestamp_ms: self.clock_ms,
             id: [post.id; 16],
             repeated: false,
-        }
+        })
     }
 }
 
@@ -684,7 +687,7 @@ proptest! {
                     replicas.join();
                     continue;
                 }
-                Sent::Garbage(bytes) => (bytes.into(), vec![Outcome::Malformed]),
+                Sent::Garbage(bytes) => (bytes.into(), vec![Response::Malformed]),
                 Sent::Batch { timestamp_ms, parts } => {
                     model.clock_ms = model.clock_ms.max(timestamp_ms);
                     let heads = model.head();

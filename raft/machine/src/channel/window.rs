@@ -20,9 +20,10 @@ use bincode::{Decode, Encode};
 use sha2::{Digest as _, Sha256};
 
 use super::Head;
-use super::command::{Command, Post};
 use super::keys::{self, Scope};
-use crate::{MachineError, Outcome, Overlay, Row, View, codec};
+use super::ops::{Command, Post};
+use super::ops::{PostRejection, Posted, Schedule, Scheduled};
+use crate::{MachineError, Overlay, Response, Row, View, codec};
 
 /// A key is forgotten when its message is this old by the channel's clock.
 pub const KEY_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
@@ -113,7 +114,7 @@ impl Keyed {
     /// `None` if the command comes without a key.
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
-        let (post, due_ms) = command.asked()?;
+        let (post, due_ms) = command.keyed_post()?;
         Self::new(post, due_ms)
     }
 
@@ -130,9 +131,24 @@ impl Keyed {
 ///
 /// # Errors
 /// When the rows cannot be read.
-pub fn recall(view: &dyn View, keyed: Keyed) -> Result<Option<Outcome>, MachineError> {
+pub fn recall(view: &dyn View, keyed: Keyed) -> Result<Option<Response>, MachineError> {
     let head = super::head(view)?;
-    Ok(Slot::find(view, &head, keyed)?.answer())
+    Ok(Slot::find(view, &head, keyed)?
+        .replay()
+        .map(|replay| match replay {
+            Replay::Posted(first) => Response::of::<Post<'_>>(&Ok(first)),
+            Replay::Scheduled(first) => Response::of::<Schedule<'_>>(&Ok(first)),
+            // `Schedule` encodes this rejection in the same way.
+            Replay::Conflict => Response::of::<Post<'_>>(&Err(PostRejection::KeyReused)),
+        }))
+}
+
+/// The stored result for an idempotency key.
+pub(super) enum Replay {
+    Posted(Posted),
+    Scheduled(Scheduled),
+    /// The key belongs to a different request.
+    Conflict,
 }
 
 /// The place of one user's key, and what the rows hold there.
@@ -168,24 +184,25 @@ impl Slot {
         })
     }
 
-    /// The answer to a command whose key is remembered.
-    pub(super) fn answer(&self) -> Option<Outcome> {
+    /// Returns the stored result for the key, unless the key is new or has expired.
+    pub(super) fn replay(&self) -> Option<Replay> {
         let first = self.found.filter(|_| self.is_live)?;
         if first.fingerprint != self.keyed.fingerprint {
-            return Some(Outcome::KeyReused);
+            return Some(Replay::Conflict);
         }
+        let (id, repeated) = (first.id, true);
         Some(match first.due_ms {
-            None => Outcome::Posted {
+            None => Replay::Posted(Posted {
                 seq: first.seq,
                 timestamp_ms: first.timestamp_ms,
-                id: first.id,
-                repeated: true,
-            },
-            Some(due_ms) => Outcome::Scheduled {
-                id: first.id,
+                id,
+                repeated,
+            }),
+            Some(due_ms) => Replay::Scheduled(Scheduled {
+                id,
                 due_ms,
-                repeated: true,
-            },
+                repeated,
+            }),
         })
     }
 

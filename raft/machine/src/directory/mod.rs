@@ -9,6 +9,7 @@
 //!   the channel records say, also for nodes that are gone.
 
 mod keys;
+mod ops;
 mod placement;
 pub mod rules;
 #[cfg(test)]
@@ -17,16 +18,18 @@ mod tests;
 use std::collections::BTreeMap;
 
 use accord_types::{Order, Table};
-use bincode::{BorrowDecode, Decode, Encode};
+use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::batch::Batch;
 use super::cluster::NODES_MAX;
 use super::session::Sessions;
-use super::{Applied, MachineError, Outcome, Overlay, View, codec};
+use super::{Applied, MachineError, Overlay, View, codec};
 use keys::ChannelKey;
 
+pub use ops::*;
 pub use placement::Avoided;
+pub use rules::RuleRejection;
 
 /// Most replicas of a channel.
 pub const REPLICATION_MAX: u32 = 31;
@@ -45,69 +48,12 @@ const LEVEL_VERSION: u8 = 1;
 
 /// The feature level of a directory in which it was never raised.
 pub const FIRST_LEVEL: u32 = 1;
+/// The feature level that introduced grants and bans.
+pub const RULES_LEVEL: u32 = 3;
+/// The feature level that introduced [`CreateChannelAvoiding`].
+pub const PLACEMENT_LEVEL: u32 = 4;
 /// The last feature level whose programs open data without looking at its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
-
-/// What can be asked of the directory. New kinds are added at the end, because
-/// the position is what is encoded.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum Command<'a> {
-    /// Make a server. Answered [`Outcome::ServerCreated`].
-    CreateServer {
-        /// Its id, minted by the proposer.
-        id: [u8; 16],
-        /// Its name.
-        name: &'a str,
-    },
-    /// Make a channel and choose its replicas. Answered
-    /// [`Outcome::ChannelCreated`], [`Outcome::NoSuchServer`] or
-    /// [`Outcome::NoNodes`].
-    CreateChannel {
-        /// Its id, minted by the proposer.
-        id: [u8; 16],
-        /// The server that it belongs to.
-        server: [u8; 16],
-        /// Its name.
-        name: &'a str,
-    },
-    /// Say which nodes there are, by number, with their zones, and how many
-    /// replicas a new channel gets. Answered [`Outcome::Done`], also if nothing
-    /// changes.
-    SetNodes {
-        /// Replicas of a new channel, 1 to [`REPLICATION_MAX`].
-        replication: u32,
-        /// All nodes. If one is named twice, the last counts.
-        nodes: Vec<(u64, Option<&'a str>)>,
-    },
-    /// Raise the feature level in force; one that is not above it changes nothing. Answered
-    /// [`Outcome::Done`]. Programs of the first level do not know it, so it is proposed only once every
-    /// node offers more.
-    RaiseLevel {
-        /// What all nodes can do from now on.
-        level: u32,
-    },
-    /// Grant, revoke, ban or lift a ban; from feature level 3 on. Answered [`Outcome::Done`] or
-    /// [`Outcome::TooManyRules`].
-    ChangeRule {
-        /// Whom it concerns.
-        user: &'a str,
-        /// Where it holds.
-        scope: rules::Scope,
-        /// What holds from now on.
-        change: rules::Change,
-    },
-    /// As [`Command::CreateChannel`], while some nodes are unfit; from feature level 4 on.
-    CreateChannelAvoiding {
-        /// Its id, minted by the proposer.
-        id: [u8; 16],
-        /// The server that it belongs to.
-        server: [u8; 16],
-        /// Its name.
-        name: &'a str,
-        /// The proposer's view of the nodes.
-        avoided: Avoided,
-    },
-}
 
 /// A server.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -214,9 +160,11 @@ impl DirectoryMachine {
         };
         let head = &mut self.head;
         head.clock_ms = head.clock_ms.max(batch.timestamp_ms());
-        let applied = self.sessions.take(overlay, &batch, |overlay, command| {
-            decide(overlay, head, command)
-        })?;
+        let applied = self
+            .sessions
+            .take(overlay, &batch, |rows, _, command: Command<'_>| {
+                command.apply(&mut State { rows, head })
+            })?;
         put(overlay, keys::head(), HEAD_VERSION, head);
         Ok(applied)
     }
@@ -357,151 +305,6 @@ pub fn next_group(view: &dyn View) -> Result<u64, MachineError> {
     Ok(head.unwrap_or_default().next_group)
 }
 
-fn decide(
-    overlay: &mut Overlay<'_>,
-    head: &mut Head,
-    command: Command<'_>,
-) -> Result<Outcome, MachineError> {
-    match command {
-        Command::CreateServer { name, .. }
-        | Command::CreateChannel { name, .. }
-        | Command::CreateChannelAvoiding { name, .. }
-        | Command::ChangeRule { user: name, .. }
-            if name.len() > NAME_BYTES_MAX =>
-        {
-            Ok(Outcome::Malformed)
-        }
-        Command::CreateServer { id, name } => create_server(overlay, head, id, name),
-        Command::CreateChannel { id, server, name } => {
-            create_channel(overlay, head, id, server, name, &Avoided::default())
-        }
-        Command::CreateChannelAvoiding {
-            id,
-            server,
-            name,
-            avoided,
-        } => create_channel(overlay, head, id, server, name, &avoided),
-        Command::SetNodes { replication, nodes } => set_nodes(overlay, head, replication, &nodes),
-        Command::RaiseLevel { level } => raise_level(overlay, level),
-        Command::ChangeRule {
-            user,
-            scope,
-            change,
-        } => rules::change(overlay, user, scope, change),
-    }
-}
-
-fn raise_level(overlay: &mut Overlay<'_>, wanted: u32) -> Result<Outcome, MachineError> {
-    if wanted > level(overlay)? {
-        put(overlay, keys::level(), LEVEL_VERSION, &wanted);
-    }
-    Ok(Outcome::Done)
-}
-
-fn create_server(
-    overlay: &mut Overlay<'_>,
-    head: &mut Head,
-    id: [u8; 16],
-    name: &str,
-) -> Result<Outcome, MachineError> {
-    if let Some(existing) = server(overlay, &id)? {
-        return Ok(Outcome::ServerCreated(existing));
-    }
-    let ordinal = take_number(&mut head.next_ordinal);
-    let server = Server {
-        id,
-        name: name.to_owned(),
-    };
-    put(overlay, keys::server_id(&id), POINTER_VERSION, &ordinal);
-    put(overlay, keys::server(ordinal), SERVER_VERSION, &server);
-    Ok(Outcome::ServerCreated(server))
-}
-
-fn create_channel(
-    overlay: &mut Overlay<'_>,
-    head: &mut Head,
-    id: [u8; 16],
-    of_server: [u8; 16],
-    name: &str,
-    avoided: &Avoided,
-) -> Result<Outcome, MachineError> {
-    if let Some(existing) = channel(overlay, &id)? {
-        return Ok(Outcome::ChannelCreated(existing));
-    }
-    if server(overlay, &of_server)?.is_none() {
-        return Ok(Outcome::NoSuchServer);
-    }
-    let replicas = placement::choose(&nodes(overlay)?, head.replication, avoided);
-    if replicas.is_empty() {
-        return Ok(Outcome::NoNodes);
-    }
-    let place = ChannelKey {
-        server: of_server,
-        ordinal: take_number(&mut head.next_ordinal),
-    };
-    let channel = Channel {
-        id,
-        server: of_server,
-        name: name.to_owned(),
-        group: take_number(&mut head.next_group),
-        replicas,
-        created_ms: head.clock_ms,
-    };
-    count_replicas(overlay, &channel.replicas)?;
-    put(overlay, keys::channel(&place), CHANNEL_VERSION, &channel);
-    put(overlay, keys::channel_id(&id), POINTER_VERSION, &place);
-    put(overlay, keys::group(channel.group), POINTER_VERSION, &place);
-    Ok(Outcome::ChannelCreated(channel))
-}
-
-/// Adds a channel with these replicas to what the nodes hold.
-fn count_replicas(overlay: &mut Overlay<'_>, replicas: &[u64]) -> Result<(), MachineError> {
-    for (place, id) in replicas.iter().enumerate() {
-        let row: Option<NodeRow> = get(overlay, &keys::node(*id), NODE_VERSION, "node")?;
-        let mut row = row.ok_or(MachineError::Row("node"))?;
-        row.channels += 1;
-        row.preferred += u64::from(place == 0);
-        put(overlay, keys::node(*id), NODE_VERSION, &row);
-    }
-    Ok(())
-}
-
-fn set_nodes(
-    overlay: &mut Overlay<'_>,
-    head: &mut Head,
-    replication: u32,
-    nodes: &[(u64, Option<&str>)],
-) -> Result<Outcome, MachineError> {
-    let is_zone_long = |zone: &&str| zone.len() > ZONE_BYTES_MAX;
-    let fits = (1..=REPLICATION_MAX).contains(&replication)
-        && !nodes
-            .iter()
-            .any(|(_, zone)| zone.as_ref().is_some_and(is_zone_long));
-    if !fits {
-        return Ok(Outcome::Malformed);
-    }
-    let wanted: BTreeMap<u64, Option<&str>> = nodes.iter().copied().collect();
-    let mut rows = node_rows(overlay)?;
-    for id in wanted.keys() {
-        rows.entry(*id).or_default();
-    }
-    if rows.len() > NODES_MAX {
-        return Ok(Outcome::Malformed);
-    }
-    head.replication = replication;
-    for (id, old) in rows {
-        let mut new = old.clone();
-        new.member = wanted.contains_key(&id);
-        if let Some(zone) = wanted.get(&id) {
-            new.zone = zone.map(str::to_owned);
-        }
-        if new != old {
-            put(overlay, keys::node(id), NODE_VERSION, &new);
-        }
-    }
-    Ok(Outcome::Done)
-}
-
 /// The rows of all nodes that there ever were.
 fn node_rows(view: &dyn View) -> Result<BTreeMap<u64, NodeRow>, MachineError> {
     let rows = scan(
@@ -520,12 +323,6 @@ fn channel_at(view: &dyn View, place: Option<ChannelKey>) -> Result<Option<Chann
         Some(place) => get(view, &keys::channel(&place), CHANNEL_VERSION, "channel"),
         None => Ok(None),
     }
-}
-
-fn take_number(next: &mut u64) -> u64 {
-    let number = *next;
-    *next += 1;
-    number
 }
 
 fn get<T: Decode<()>>(

@@ -10,7 +10,7 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::{get, keys, put};
-use crate::{MachineError, Outcome, Overlay, View, codec};
+use crate::{MachineError, Overlay, View, codec};
 
 /// Most channels, and most servers, in which one user has a grant: all are read for each request of that user.
 pub const GRANTS_MAX: usize = 1_000;
@@ -118,12 +118,19 @@ pub fn changed(view: &dyn View, revision: u64) -> Result<Option<String>, Machine
     )
 }
 
+/// The reason why a grant or ban was not changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+pub enum RuleRejection {
+    #[error("the user has too many grants or bans")]
+    TooManyRules,
+}
+
 pub(super) fn change(
     overlay: &mut Overlay<'_>,
     user: &str,
     scope: Scope,
     change: Change,
-) -> Result<Outcome, MachineError> {
+) -> Result<Result<(), RuleRejection>, MachineError> {
     let mut rules = of_user(overlay, user)?;
     let nothing = Rule {
         scope,
@@ -137,7 +144,7 @@ pub(super) fn change(
         Change::Ban(is_banned) => (Rule { is_banned, ..old }, List::Bans, u8::from(is_banned)),
     };
     if new == old {
-        return Ok(Outcome::Done);
+        return Ok(Ok(()));
     }
     rules.extend((new != nothing).then_some(new));
     // Rules in channels leave capacity for those in servers, and both for the one of the whole cluster.
@@ -147,7 +154,7 @@ pub(super) fn change(
     let grants = alike.clone().filter(|rule| rule.rights != 0);
     let bans = alike.filter(|rule| rule.is_banned);
     if grants.count() > GRANTS_MAX || bans.count() > BANS_MAX {
-        return Ok(Outcome::TooManyRules);
+        return Ok(Err(RuleRejection::TooManyRules));
     }
     match rules.is_empty() {
         true => overlay.delete(Table::State, keys::rules(user)),
@@ -168,7 +175,7 @@ pub(super) fn change(
     if revision > CHANGES_KEPT {
         overlay.delete(Table::State, keys::change(revision - CHANGES_KEPT));
     }
-    Ok(Outcome::Done)
+    Ok(Ok(()))
 }
 
 #[cfg(test)]
@@ -191,7 +198,9 @@ mod tests {
     fn golden_rows() {
         let rows = Rows::default();
         let mut overlay = Overlay::new(&rows);
-        change(&mut overlay, "a", Scope::Server([7; 16]), Change::Grant(3)).unwrap();
+        change(&mut overlay, "a", Scope::Server([7; 16]), Change::Grant(3))
+            .unwrap()
+            .unwrap();
         let all = overlay.scan(
             Table::State,
             Bound::Unbounded,
@@ -216,11 +225,14 @@ mod tests {
         let server = |number: usize| Scope::Server((number as u128).to_be_bytes());
         let mut set = |number, to| change(&mut overlay, "a", server(number), to).unwrap();
         for number in 0..GRANTS_MAX {
-            assert_eq!(set(number, Change::Grant(1)), Outcome::Done);
+            assert_eq!(set(number, Change::Grant(1)), Ok(()));
         }
-        assert_eq!(set(GRANTS_MAX, Change::Grant(1)), Outcome::TooManyRules);
+        assert_eq!(
+            set(GRANTS_MAX, Change::Grant(1)),
+            Err(RuleRejection::TooManyRules)
+        );
         for number in GRANTS_MAX..=CHANGES_KEPT as usize {
-            assert_eq!(set(number, Change::Ban(true)), Outcome::Done);
+            assert_eq!(set(number, Change::Ban(true)), Ok(()));
         }
         assert_eq!(changed(&overlay, 1).unwrap(), None);
         assert_eq!(changed(&overlay, 2).unwrap().as_deref(), Some("a"));
@@ -237,7 +249,7 @@ mod tests {
             for (user, scope, is_ban, value) in steps {
                 let value = if is_ban { value % 2 } else { value };
                 let to = if is_ban { Change::Ban(value == 1) } else { Change::Grant(value) };
-                change(&mut overlay, USERS[user], SCOPES[scope], to).unwrap();
+                change(&mut overlay, USERS[user], SCOPES[scope], to).unwrap().unwrap();
                 model.insert((USERS[user], scope, is_ban), value);
             }
             for (place, scope) in SCOPES.into_iter().enumerate() {

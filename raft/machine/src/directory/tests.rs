@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::testing::{Replicas, Rows};
 use crate::{Kind, SessionId, encode_part};
+use crate::{Response, expect};
 
 const SESSION: SessionId = SessionId {
     node: 1,
@@ -35,11 +36,11 @@ impl Directory {
     fn with_nodes(replication: u32, nodes: &[u64]) -> Self {
         let mut directory = Self::new();
         let nodes = nodes.iter().map(|id| (*id, None)).collect();
-        directory.ask(&[Command::SetNodes { replication, nodes }]);
+        directory.ask(&[Command::SetNodes(SetNodes { replication, nodes })]);
         directory
     }
 
-    fn ask(&mut self, commands: &[Command<'_>]) -> Vec<Outcome> {
+    fn ask(&mut self, commands: &[Command<'_>]) -> Vec<Response> {
         let payload = payload(5, self.sent + 1, commands);
         self.sent += commands.len() as u64;
         self.replicas.apply(&payload).outcomes
@@ -55,22 +56,22 @@ fn the_feature_level_rises_and_never_falls() {
     let mut directory = Directory::new();
     assert_eq!(level(directory.rows()).unwrap(), FIRST_LEVEL);
     for (asked, expected) in [(3, 3), (2, 3), (4, 4)] {
-        let outcomes = directory.ask(&[Command::RaiseLevel { level: asked }]);
-        assert_eq!(outcomes, [Outcome::Done]);
+        let outcomes = directory.ask(&[Command::RaiseLevel(RaiseLevel { level: asked })]);
+        assert_eq!(outcomes, [expect::done()]);
         assert_eq!(level(directory.rows()).unwrap(), expected);
     }
 }
 
 fn create_server(id: u8, name: &str) -> Command<'_> {
-    Command::CreateServer { id: [id; 16], name }
+    Command::CreateServer(CreateServer { id: [id; 16], name })
 }
 
 fn create_channel(id: u8, server: u8, name: &str) -> Command<'_> {
-    Command::CreateChannel {
+    Command::CreateChannel(CreateChannel {
         id: [id; 16],
         server: [server; 16],
         name,
-    }
+    })
 }
 
 #[test]
@@ -84,20 +85,22 @@ fn golden_commands() {
         &[&[1], &[7; 16], &[8; 16], b"\x03abc"],
     );
     let nodes = vec![(1, Some("a")), (300, None)];
-    let command = Command::SetNodes {
+    let command = Command::SetNodes(SetNodes {
         replication: 3,
         nodes,
-    };
+    });
     check(command, &[&[2, 3, 2], &[1, 1, 1], b"a", &[251, 44, 1, 0]]);
-    let command = Command::CreateChannelAvoiding {
-        id: [7; 16],
-        server: [8; 16],
-        name: "abc",
+    let command = Command::CreateChannelAvoiding(CreateChannelAvoiding {
+        channel: CreateChannel {
+            id: [7; 16],
+            server: [8; 16],
+            name: "abc",
+        },
         avoided: Avoided {
             down: vec![1, 2],
             poor_leaders: vec![3],
         },
-    };
+    });
     check(
         command,
         &[&[5], &[7; 16], &[8; 16], b"\x03abc", &[2, 1, 2, 1, 3]],
@@ -109,10 +112,10 @@ fn golden_rows() {
     let mut directory = Directory::new();
     let nodes = vec![(1, Some("a")), (2, None)];
     directory.ask(&[
-        Command::SetNodes {
+        Command::SetNodes(SetNodes {
             replication: 1,
             nodes,
-        },
+        }),
         create_server(7, "abc"),
         create_channel(8, 7, "def"),
     ]);
@@ -170,11 +173,11 @@ fn refusals() {
         create_server(1, "one"),
         create_channel(2, 1, "general"),
     ]);
-    assert_eq!(outcomes[0], Outcome::NoSuchServer);
-    assert_eq!(outcomes[2], Outcome::NoNodes);
+    assert_eq!(outcomes[0], expect::no_such_server());
+    assert_eq!(outcomes[2], expect::no_nodes());
     let long = "x".repeat(NAME_BYTES_MAX + 1);
     let zone = "x".repeat(ZONE_BYTES_MAX + 1);
-    let set = |replication, nodes| Command::SetNodes { replication, nodes };
+    let set = |replication, nodes| Command::SetNodes(SetNodes { replication, nodes });
     let too_many: Vec<_> = (0..=NODES_MAX as u64).map(|id| (id, None)).collect();
     let outcomes = directory.ask(&[
         create_server(5, &long),
@@ -184,11 +187,11 @@ fn refusals() {
         set(3, vec![(1, Some(&zone))]),
         set(3, too_many.clone()),
     ]);
-    assert_eq!(outcomes, vec![Outcome::Malformed; 6]);
+    assert_eq!(outcomes, vec![Response::Malformed; 6]);
     assert_eq!(nodes(directory.rows()).unwrap(), []);
     assert_eq!(replication(directory.rows()).unwrap(), 0);
     let outcomes = directory.ask(&[set(3, too_many[1..].to_vec()), set(3, vec![(0, None)])]);
-    assert_eq!(outcomes, [Outcome::Done, Outcome::Malformed]);
+    assert_eq!(outcomes, [expect::done(), Response::Malformed]);
 }
 
 #[test]
@@ -197,11 +200,11 @@ fn setting_the_same_nodes_changes_nothing() {
     let before = nodes(directory.rows()).unwrap();
     let mut rows = directory.rows().clone();
     let nodes_again = vec![(3, None), (1, None), (2, Some("x")), (2, None)];
-    let outcomes = directory.ask(&[Command::SetNodes {
+    let outcomes = directory.ask(&[Command::SetNodes(SetNodes {
         replication: 3,
         nodes: nodes_again,
-    }]);
-    assert_eq!(outcomes, [Outcome::Done]);
+    })]);
+    assert_eq!(outcomes, [expect::done()]);
     assert_eq!(nodes(directory.rows()).unwrap(), before);
     // Only the session moved.
     let session: Vec<u8> = [&[2][..], &1_u64.to_be_bytes()].concat();
@@ -214,9 +217,11 @@ fn setting_the_same_nodes_changes_nothing() {
 fn a_node_that_returns_keeps_its_counts() {
     let mut directory = Directory::with_nodes(1, &[1]);
     directory.ask(&[create_server(1, "one"), create_channel(2, 1, "general")]);
-    let set = |nodes: &[u64]| Command::SetNodes {
-        replication: 1,
-        nodes: nodes.iter().map(|id| (*id, None)).collect(),
+    let set = |nodes: &[u64]| {
+        Command::SetNodes(SetNodes {
+            replication: 1,
+            nodes: nodes.iter().map(|id| (*id, None)).collect(),
+        })
     };
     directory.ask(&[set(&[2])]);
     let ids = |rows: &Rows| {
@@ -301,7 +306,7 @@ struct Model {
 
 impl Model {
     /// Whether this is the right answer; takes over what it says.
-    fn check(&mut self, asked: &Asked, now: u64, outcome: &Outcome) {
+    fn check(&mut self, asked: &Asked, now: u64, outcome: &Response) {
         match asked {
             Asked::Server(id) => {
                 let known = self
@@ -318,28 +323,28 @@ impl Model {
                     self.servers.push(server.clone());
                     server
                 });
-                assert_eq!(*outcome, Outcome::ServerCreated(server));
+                assert_eq!(*outcome, expect::server_created(server));
             }
             Asked::Channel { id, server } => self.check_channel(*id, *server, now, outcome),
             Asked::Nodes { replication, nodes } => {
-                assert_eq!(*outcome, Outcome::Done);
+                assert_eq!(*outcome, expect::done());
                 self.replication = *replication;
                 self.nodes = nodes.iter().copied().collect();
             }
         }
     }
 
-    fn check_channel(&mut self, id: u8, server: u8, now: u64, outcome: &Outcome) {
+    fn check_channel(&mut self, id: u8, server: u8, now: u64, outcome: &Response) {
         if let Some(known) = self.channels.iter().find(|channel| channel.id == [id; 16]) {
-            return assert_eq!(*outcome, Outcome::ChannelCreated(known.clone()));
+            return assert_eq!(*outcome, expect::channel_created(known.clone()));
         }
         if !self.servers.iter().any(|known| known.id == [server; 16]) {
-            return assert_eq!(*outcome, Outcome::NoSuchServer);
+            return assert_eq!(*outcome, expect::no_such_server());
         }
         if self.nodes.is_empty() {
-            return assert_eq!(*outcome, Outcome::NoNodes);
+            return assert_eq!(*outcome, expect::no_nodes());
         }
-        let Outcome::ChannelCreated(channel) = outcome else {
+        let Some(channel) = &expect::output::<CreateChannel<'_>>(outcome) else {
             panic!("{outcome:?}");
         };
         let mut replicas = channel.replicas.clone();
@@ -458,7 +463,7 @@ proptest! {
             let payload = Batch::concat(timestamp_ms, &vec![part; count]).unwrap();
             let outcomes = replicas.apply(&payload).outcomes;
             let (first, again) = outcomes.split_at(batch.len());
-            prop_assert!(again.iter().all(|outcome| *outcome == Outcome::Repeated));
+            prop_assert!(again.iter().all(|outcome| *outcome == Response::Repeated));
             for (asked, outcome) in batch.iter().zip(first) {
                 model.check(asked, now, outcome);
             }
@@ -489,9 +494,9 @@ proptest! {
     fn commands_round_trip(id: [u8; 16], server: [u8; 16], name: String, replication: u32, nodes: Vec<(u64, Option<String>)>) {
         let nodes = nodes.iter().map(|(id, zone)| (*id, zone.as_deref())).collect();
         for command in [
-            Command::CreateServer { id, name: &name },
-            Command::CreateChannel { id, server, name: &name },
-            Command::SetNodes { replication, nodes },
+            Command::CreateServer(CreateServer { id, name: &name }),
+            Command::CreateChannel(CreateChannel { id, server, name: &name }),
+            Command::SetNodes(SetNodes { replication, nodes }),
         ] {
             let encoded = codec::encode(&command);
             let decoded = codec::decode_first::<Command<'_>>(&encoded).unwrap();
@@ -518,12 +523,12 @@ fn command<'a>(asked: &Asked, name: &'a str) -> Command<'a> {
     match asked {
         Asked::Server(id) => create_server(*id, name),
         Asked::Channel { id, server } => create_channel(*id, *server, name),
-        Asked::Nodes { replication, nodes } => Command::SetNodes {
+        Asked::Nodes { replication, nodes } => Command::SetNodes(SetNodes {
             replication: *replication,
             nodes: nodes
                 .iter()
                 .map(|(id, zone)| (*id, zone.map(|zone| ZONES[zone])))
                 .collect(),
-        },
+        }),
     }
 }

@@ -19,9 +19,9 @@ use std::ops::Bound;
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
-use super::super::command::{Call, Claim};
 use super::super::keys;
-use crate::{MachineError, Outcome, Overlay, Row, View, codec};
+use super::super::ops::{Call, CancelRejection, Claim, JobRejection, Posted, Retry};
+use crate::{MachineError, Overlay, Row, View, codec};
 
 /// Jobs that have not ended. A command beyond them is refused: agents do not keep up.
 pub const JOBS_LIVE_MAX: usize = 256;
@@ -170,31 +170,34 @@ impl Jobs {
     pub(in super::super) fn create(
         &mut self,
         overlay: &mut Overlay<'_>,
-        (seq, clock_ms): (u64, u64),
-        id: [u8; 16],
+        command: &Posted,
         username: &str,
         call: Call<'_>,
     ) {
-        if self.seqs.contains_key(&id) {
+        if self.seqs.contains_key(&command.id) {
             return;
         }
         let row = JobRow {
-            id,
+            id: command.id,
             agent: call.agent.to_owned(),
             username: username.to_owned(),
             attempt: 0,
             attempts_max: call.attempts_max,
-            created_ms: clock_ms,
+            created_ms: command.timestamp_ms,
             due_ms: AT_ONCE,
             stage: Stage::Pending,
             last_error: None,
         };
-        self.set(overlay, seq, row);
+        self.set(overlay, command.seq, row);
     }
 
-    pub(in super::super) fn claim(&mut self, overlay: &mut Overlay<'_>, claim: &Claim) -> Outcome {
+    pub(in super::super) fn claim(
+        &mut self,
+        overlay: &mut Overlay<'_>,
+        claim: &Claim,
+    ) -> Result<(), JobRejection> {
         let Some((seq, row)) = self.find(&claim.job) else {
-            return Outcome::NotFound;
+            return Err(JobRejection::NotFound);
         };
         let is_free = match row.stage {
             Stage::Pending | Stage::Waiting => true,
@@ -203,7 +206,7 @@ impl Jobs {
             Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
         };
         if !is_free || row.attempt.checked_add(1) != Some(claim.attempt) {
-            return Outcome::Superseded;
+            return Err(JobRejection::Superseded);
         }
         let row = JobRow {
             attempt: claim.attempt,
@@ -215,7 +218,7 @@ impl Jobs {
             ..row.clone()
         };
         self.set(overlay, seq, row);
-        Outcome::Done
+        Ok(())
     }
 
     /// Whether this very attempt is under way, for this agent: the fence of everything that ends one.
@@ -227,22 +230,19 @@ impl Jobs {
     pub(in super::super) fn retry(
         &mut self,
         overlay: &mut Overlay<'_>,
-        job: &[u8; 16],
-        attempt: u32,
-        until_ms: u64,
-        reason: &str,
-    ) -> Outcome {
-        let Some((seq, row)) = self.running(job, attempt) else {
-            return self.refusal(job);
+        retry: &Retry<'_>,
+    ) -> Result<(), JobRejection> {
+        let Some((seq, row)) = self.running(&retry.job, retry.attempt) else {
+            return Err(self.refusal(&retry.job));
         };
         let row = JobRow {
-            due_ms: until_ms,
+            due_ms: retry.until_ms,
             stage: Stage::Waiting,
-            last_error: Some(shortened(reason)),
+            last_error: Some(shortened(retry.reason)),
             ..row.clone()
         };
         self.set(overlay, seq, row);
-        Outcome::Done
+        Ok(())
     }
 
     /// Ends the attempt of which [`Jobs::runs`] is true.
@@ -269,15 +269,15 @@ impl Jobs {
         overlay: &mut Overlay<'_>,
         clock_ms: u64,
         job: &[u8; 16],
-    ) -> Outcome {
+    ) -> Result<(), CancelRejection> {
         match self.find(job).map(|(_, row)| row.stage) {
-            None => Outcome::NotFound,
-            Some(Stage::Cancelled { .. }) => Outcome::Done,
-            Some(Stage::Done { .. } | Stage::Failed { .. }) => Outcome::Superseded,
+            None => Err(CancelRejection::NotFound),
+            Some(Stage::Cancelled { .. }) => Ok(()),
+            Some(Stage::Done { .. } | Stage::Failed { .. }) => Err(CancelRejection::Ended),
             Some(Stage::Pending | Stage::Running { .. } | Stage::Waiting) => {
                 let ended_ms = clock_ms;
                 self.end(overlay, job, Stage::Cancelled { ended_ms }, None);
-                Outcome::Done
+                Ok(())
             }
         }
     }
@@ -289,10 +289,10 @@ impl Jobs {
     }
 
     /// The outcome of a command that names an attempt which is not under way.
-    pub(in super::super) fn refusal(&self, job: &[u8; 16]) -> Outcome {
+    pub(in super::super) fn refusal(&self, job: &[u8; 16]) -> JobRejection {
         match self.find(job) {
-            Some(_) => Outcome::Superseded,
-            None => Outcome::NotFound,
+            Some(_) => JobRejection::Superseded,
+            None => JobRejection::NotFound,
         }
     }
 
@@ -365,6 +365,15 @@ pub fn jobs(view: &dyn View, after: u64, limit: usize) -> Result<Vec<(u64, JobRo
 pub fn job(view: &dyn View, id: &[u8; 16]) -> Result<Option<(u64, JobRow)>, MachineError> {
     let all = jobs(view, 0, JOBS_LIVE_MAX + JOBS_ENDED_MAX)?;
     Ok(all.into_iter().find(|(_, row)| row.id == *id))
+}
+
+/// Encodes a job row without the term and node of its running attempt. Returns `None` if `row` is damaged.
+pub(in super::super) fn without_claimant(row: &[u8]) -> Option<Vec<u8>> {
+    let mut row = decode_row(row)?;
+    if let Stage::Running { term, node } = &mut row.stage {
+        (*term, *node) = (0, 0);
+    }
+    Some(codec::encode_record(JOB_VERSION, &row))
 }
 
 fn decode((key, value): Row) -> Result<(u64, JobRow), MachineError> {

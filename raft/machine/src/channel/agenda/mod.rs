@@ -14,11 +14,11 @@ mod scheduled;
 #[cfg(test)]
 mod tests;
 
-pub(super) use jobs::Jobs;
 pub use jobs::{
     JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_LIVE_MAX, JOBS_OUTWARD_MAX, JobRow,
     REASON_BYTES_MAX, Stage, job, jobs,
 };
+pub(super) use jobs::{Jobs, without_claimant};
 pub(super) use scheduled::Schedules;
 pub use scheduled::{
     CallRow, SCHEDULED_MAX, ScheduledRow, first_scheduled, scheduled, scheduled_after,

@@ -12,9 +12,9 @@ use std::ops::Bound;
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
-use super::super::command::Schedule;
 use super::super::keys;
-use crate::{MachineError, Outcome, Overlay, View, codec};
+use super::super::ops::{Schedule, Scheduled};
+use crate::{MachineError, Overlay, View, codec};
 
 /// Scheduled messages of a channel; more are refused.
 pub const SCHEDULED_MAX: usize = 1_000;
@@ -93,9 +93,9 @@ impl Schedules {
         overlay: &mut Overlay<'_>,
         clock_ms: u64,
         schedule: &Schedule<'_>,
-    ) -> Result<Outcome, MachineError> {
+    ) -> Result<Scheduled, MachineError> {
         let post = &schedule.post;
-        let answer = |due_ms, repeated| Outcome::Scheduled {
+        let answer = |due_ms, repeated| Scheduled {
             id: post.id,
             due_ms,
             repeated,

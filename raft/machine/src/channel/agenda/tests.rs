@@ -7,10 +7,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::batch::Batch;
-use crate::channel::command::{Call, Claim, Command, Deliver, Post, Reply, Schedule};
+use crate::channel::ops::*;
 use crate::channel::{Committed, committed, index_from};
+use crate::expect;
 use crate::testing::Replicas;
-use crate::{Kind, Outcome, SessionId, encode_part};
+use crate::{Kind, Response, SessionId, encode_part};
 
 const SESSION: SessionId = SessionId {
     node: 1,
@@ -42,7 +43,7 @@ impl Sender {
         }
     }
 
-    fn send(&mut self, now_ms: u64, commands: &[Command<'_>]) -> Vec<Outcome> {
+    fn send(&mut self, now_ms: u64, commands: &[Command<'_>]) -> Vec<Response> {
         let part = encode_part(SESSION, self.sent + 1, commands).unwrap();
         self.sent += commands.len() as u64;
         let payload = Batch::concat(now_ms, &[part]).unwrap();
@@ -53,7 +54,7 @@ impl Sender {
         applied.outcomes
     }
 
-    fn one(&mut self, now_ms: u64, command: Command<'_>) -> Outcome {
+    fn one(&mut self, now_ms: u64, command: Command<'_>) -> Response {
         self.send(now_ms, &[command]).pop().unwrap()
     }
 
@@ -123,20 +124,26 @@ fn deliver(id: u8) -> Command<'static> {
     })
 }
 
-fn posted(seq: u64, timestamp_ms: u64, id: u8) -> Outcome {
-    Outcome::Posted {
+fn posted(seq: u64, timestamp_ms: u64, id: u8) -> Response {
+    expect::posted(Posted {
         seq,
         timestamp_ms,
         id: [id; 16],
         repeated: false,
-    }
+    })
 }
 
 #[test]
 fn a_command_is_answered_once() {
     let mut sender = Sender::new();
     assert_eq!(
-        sender.one(5, Command::Call(post(1, None), CALL)),
+        sender.one(
+            5,
+            Command::Call(PostCall {
+                post: post(1, None),
+                call: CALL
+            })
+        ),
         posted(1, 5, 1)
     );
     let [(1, job)] = &sender.jobs()[..] else {
@@ -146,31 +153,38 @@ fn a_command_is_answered_once() {
 
     assert_eq!(
         sender.one(6, Command::Reply(reply(1, 1))),
-        Outcome::Superseded
+        expect::superseded()
     );
     assert_eq!(
         sender.one(6, claim(1, 2, 7)),
-        Outcome::Superseded,
+        expect::superseded(),
         "not the next"
     );
-    assert_eq!(sender.one(6, claim(1, 1, 7)), Outcome::Done);
+    assert_eq!(sender.one(6, claim(1, 1, 7)), expect::done());
     assert_eq!(
         sender.one(6, claim(1, 2, 7)),
-        Outcome::Superseded,
+        expect::superseded(),
         "it runs"
     );
-    assert_eq!(sender.one(7, claim(1, 2, 8)), Outcome::Done, "a later term");
+    assert_eq!(
+        sender.one(7, claim(1, 2, 8)),
+        expect::done(),
+        "a later term"
+    );
     let late = sender.one(8, Command::Reply(reply(1, 1)));
-    assert_eq!(late, Outcome::Superseded, "the deposed one is late");
+    assert_eq!(late, expect::superseded(), "the deposed one is late");
     let stranger = Reply {
         agent: "other",
         ..reply(1, 2)
     };
-    assert_eq!(sender.one(8, Command::Reply(stranger)), Outcome::Superseded);
+    assert_eq!(
+        sender.one(8, Command::Reply(stranger)),
+        expect::superseded()
+    );
 
     let both = [Command::Reply(reply(1, 2)), Command::Reply(reply(1, 2))];
     let outcomes = sender.send(9, &both);
-    assert_eq!(outcomes, [posted(2, 9, 100), Outcome::Superseded]);
+    assert_eq!(outcomes, [posted(2, 9, 100), expect::superseded()]);
     let message = &sender.published[1].messages[0];
     assert_eq!(message.username, "ask");
     assert_eq!(message.agent.as_deref(), Some("ask"));
@@ -180,73 +194,82 @@ fn a_command_is_answered_once() {
         ended_ms: 9,
     };
     assert_eq!(sender.jobs()[0].1.stage, ended);
-    assert_eq!(sender.one(10, claim(1, 3, 9)), Outcome::Superseded);
-    let cancel = Command::Cancel { job: [1; 16] };
-    assert_eq!(sender.one(10, cancel), Outcome::Superseded);
-    assert_eq!(sender.one(10, claim(2, 1, 9)), Outcome::NotFound);
+    assert_eq!(sender.one(10, claim(1, 3, 9)), expect::superseded());
+    let cancel = Command::Cancel(Cancel { job: [1; 16] });
+    assert_eq!(sender.one(10, cancel), expect::superseded());
+    assert_eq!(sender.one(10, claim(2, 1, 9)), expect::not_found());
     sender.check_history();
 }
 
 #[test]
 fn a_job_waits_fails_or_is_cancelled() {
     let mut sender = Sender::new();
-    let calls = [1, 2].map(|id| Command::Call(post(id, None), CALL));
+    let calls = [1, 2].map(|id| {
+        Command::Call(PostCall {
+            post: post(id, None),
+            call: CALL,
+        })
+    });
     sender.send(5, &calls);
     sender.one(5, claim(1, 1, 1));
-    let retry = |attempt| Command::Retry {
-        job: [1; 16],
-        attempt,
-        until_ms: 50,
-        reason: "it was busy",
+    let retry = |attempt| {
+        Command::Retry(Retry {
+            job: [1; 16],
+            attempt,
+            until_ms: 50,
+            reason: "it was busy",
+        })
     };
-    assert_eq!(sender.one(6, retry(2)), Outcome::Superseded);
-    assert_eq!(sender.one(6, retry(1)), Outcome::Done);
-    assert_eq!(sender.one(6, retry(1)), Outcome::Superseded);
+    assert_eq!(sender.one(6, retry(2)), expect::superseded());
+    assert_eq!(sender.one(6, retry(1)), expect::done());
+    assert_eq!(sender.one(6, retry(1)), expect::superseded());
     let (_, waiting) = &sender.jobs()[0];
     assert_eq!((waiting.stage, waiting.due_ms), (Stage::Waiting, 50));
     assert_eq!(waiting.last_error.as_deref(), Some("it was busy"));
 
     sender.one(7, claim(1, 2, 1));
-    let fail = Command::Fail {
+    let fail = Command::Fail(Fail {
         reply: reply(1, 2),
         reason: "it was rude",
-    };
+    });
     assert_eq!(sender.one(8, fail), posted(3, 8, 100));
     assert_eq!(
         sender.jobs()[0].1.last_error.as_deref(),
         Some("it was rude")
     );
 
-    let cancel = Command::Cancel { job: [2; 16] };
+    let cancel = Command::Cancel(Cancel { job: [2; 16] });
     for _ in 0..2 {
         assert_eq!(
             sender.one(9, cancel.clone()),
-            Outcome::Done,
+            expect::done(),
             "twice is once"
         );
     }
     assert_eq!(sender.cancelled, [[2; 16]]);
-    assert_eq!(sender.one(9, claim(2, 1, 1)), Outcome::Superseded);
+    assert_eq!(sender.one(9, claim(2, 1, 1)), expect::superseded());
     sender.check_history();
 }
 
 #[test]
 fn a_scheduled_message_comes_once_and_not_before_its_time() {
     let mut sender = Sender::new();
-    let down = |repeated| Outcome::Scheduled {
-        id: [1; 16],
-        due_ms: 50,
-        repeated,
+    let down = |repeated| {
+        expect::scheduled(Scheduled {
+            id: [1; 16],
+            due_ms: 50,
+            repeated,
+        })
     };
     assert_eq!(sender.one(5, schedule(1, 50, Some("k"), true)), down(false));
     assert_eq!(sender.one(5, schedule(2, 50, Some("k"), true)), down(true));
     let other = sender.one(5, schedule(2, 51, Some("k"), true));
-    assert_eq!(other, Outcome::KeyReused);
+    assert_eq!(other, expect::key_reused());
     let as_post = sender.one(5, Command::Post(post(2, Some("k"))));
-    assert_eq!(as_post, Outcome::KeyReused);
-    assert_eq!(sender.one(49, deliver(1)), Outcome::NotDue);
+    assert_eq!(as_post, expect::key_reused());
+    assert_eq!(sender.one(49, deliver(1)), expect::not_due());
     let outcomes = sender.send(50, &[deliver(1), deliver(1)]);
-    assert_eq!(outcomes, [posted(1, 50, 1), Outcome::NotFound]);
+    assert_eq!(outcomes, [posted(1, 50, 1), expect::not_found()]);
     let (seq, job) = &sender.jobs()[0];
     assert_eq!(
         (*seq, job.id, job.due_ms),
@@ -257,10 +280,10 @@ fn a_scheduled_message_comes_once_and_not_before_its_time() {
     assert!(sender.scheduled().is_empty());
 
     sender.one(52, schedule(3, 60, None, false));
-    let unschedule = Command::Unschedule { id: [3; 16] };
-    assert_eq!(sender.one(53, unschedule.clone()), Outcome::Done);
-    assert_eq!(sender.one(53, unschedule), Outcome::NotFound);
-    assert_eq!(sender.one(99, deliver(3)), Outcome::NotFound);
+    let unschedule = Command::Unschedule(Unschedule { id: [3; 16] });
+    assert_eq!(sender.one(53, unschedule.clone()), expect::done());
+    assert_eq!(sender.one(53, unschedule), expect::not_found());
+    assert_eq!(sender.one(99, deliver(3)), expect::not_found());
     sender.check_history();
 }
 
@@ -277,18 +300,20 @@ fn bounds() {
             id: id(number),
             ..post(0, None)
         };
-        Command::Call(post, CALL)
+        Command::Call(PostCall { post, call: CALL })
     };
     let calls: Vec<_> = (1..=JOBS_LIVE_MAX).map(call).collect();
     sender.send(5, &calls);
-    assert_eq!(sender.one(5, call(0)), Outcome::TooManyJobs);
+    assert_eq!(sender.one(5, call(0)), expect::too_many_jobs());
     sender.one(5, schedule(200, 6, None, true));
-    assert_eq!(sender.one(6, deliver(200)), Outcome::TooManyJobs);
+    assert_eq!(sender.one(6, deliver(200)), expect::too_many_jobs());
     assert_eq!(sender.scheduled().len(), 1, "it waits for capacity");
     for round in 0..2 {
         let number = |it| round * JOBS_LIVE_MAX + it;
-        let cancel = |it| Command::Cancel {
-            job: id(number(it)),
+        let cancel = |it| {
+            Command::Cancel(Cancel {
+                job: id(number(it)),
+            })
         };
         let cancels: Vec<_> = (1..=JOBS_LIVE_MAX).map(cancel).collect();
         sender.send(7, &cancels);
@@ -318,7 +343,7 @@ fn bounds() {
     let schedules: Vec<_> = (1..SCHEDULED_MAX).map(later).collect();
     sender.send(long_after, &schedules);
     let one_more = sender.one(long_after, later(0));
-    assert_eq!(one_more, Outcome::TooManyScheduled);
+    assert_eq!(one_more, expect::too_many_scheduled());
     sender.check_history();
 }
 
@@ -335,11 +360,14 @@ fn outward_jobs_leave_capacity_for_others() {
             id: id(number),
             ..post(0, None)
         };
-        Command::Call(post, Call { is_outward, ..CALL })
+        Command::Call(PostCall {
+            post,
+            call: Call { is_outward, ..CALL },
+        })
     };
     let calls: Vec<_> = (1..=JOBS_OUTWARD_MAX).map(|it| call(it, true)).collect();
     sender.send(5, &calls);
-    assert_eq!(sender.one(5, call(999, true)), Outcome::TooManyJobs);
+    assert_eq!(sender.one(5, call(999, true)), expect::too_many_jobs());
     let later = |first: u8, is_outward| {
         let call = Some(Call { is_outward, ..CALL });
         let post = post(first, None);
@@ -350,7 +378,7 @@ fn outward_jobs_leave_capacity_for_others() {
         })
     };
     sender.send(5, &[later(200, true), later(201, false)]);
-    assert_eq!(sender.one(6, deliver(200)), Outcome::TooManyJobs);
+    assert_eq!(sender.one(6, deliver(200)), expect::too_many_jobs());
     let published = sender.published.len();
     sender.one(6, deliver(201));
     assert_eq!(
@@ -363,13 +391,13 @@ fn outward_jobs_leave_capacity_for_others() {
     let calls: Vec<_> = rest.map(|it| call(it, false)).collect();
     sender.send(7, &calls);
     assert_eq!(sender.jobs().len(), JOBS_LIVE_MAX);
-    assert_eq!(sender.one(7, call(998, false)), Outcome::TooManyJobs);
+    assert_eq!(sender.one(7, call(998, false)), expect::too_many_jobs());
     // Two that end free capacity for one of those who need little.
     for number in [1, 2] {
         let job = id(number);
-        sender.one(8, Command::Cancel { job });
+        sender.one(8, Command::Cancel(Cancel { job }));
     }
-    assert_eq!(sender.one(8, call(997, true)), Outcome::TooManyJobs);
+    assert_eq!(sender.one(8, call(997, true)), expect::too_many_jobs());
     let published = sender.published.len();
     sender.one(8, call(996, false));
     assert_eq!(sender.published.len(), published + 1);
@@ -381,7 +409,7 @@ fn a_channel_without_an_agenda_has_the_rows_that_it_always_had() {
     let mut sender = Sender::new();
     sender.one(5, schedule(1, 6, None, true));
     sender.one(6, deliver(1));
-    sender.one(6, Command::Cancel { job: [1; 16] });
+    sender.one(6, Command::Cancel(Cancel { job: [1; 16] }));
     sender.one(7 + JOBS_ENDED_AGE_MS_MAX, Command::Post(post(2, None)));
     assert_eq!(sender.replicas.rows().state.len(), 2, "head and session");
     assert_eq!(
@@ -480,7 +508,7 @@ struct Model {
     head: u64,
     clock_ms: u64,
     /// The first posts and the first schedules under each key, and what they were answered.
-    keys: BTreeMap<String, (bool, u64, Outcome)>,
+    keys: BTreeMap<String, (bool, u64, Response)>,
     jobs: BTreeMap<u8, ModelJob>,
     scheduled: BTreeMap<u8, (u64, bool)>,
 }
@@ -503,7 +531,7 @@ enum ModelState {
 }
 
 impl Model {
-    fn posted(&mut self, id: u8) -> Outcome {
+    fn posted(&mut self, id: u8) -> Response {
         self.head += 1;
         posted(self.head, self.clock_ms, id)
     }
@@ -520,45 +548,32 @@ impl Model {
     }
 
     /// A key is used for the same thing again, or for another; the id is no part of that.
-    fn keyed(&self, key: &str, scheduled: bool, due_ms: u64) -> Option<Outcome> {
+    fn keyed(&self, key: &str, scheduled: bool, due_ms: u64) -> Option<Response> {
         let (was_scheduled, was_due_ms, outcome) = self.keys.get(key)?;
         if (*was_scheduled, *was_due_ms) != (scheduled, due_ms) {
-            return Some(Outcome::KeyReused);
+            return Some(expect::key_reused());
         }
-        Some(match outcome.clone() {
-            Outcome::Posted {
-                seq,
-                timestamp_ms,
-                id,
-                ..
-            } => Outcome::Posted {
-                seq,
-                timestamp_ms,
-                id,
-                repeated: true,
-            },
-            Outcome::Scheduled { id, due_ms, .. } => Outcome::Scheduled {
-                id,
-                due_ms,
-                repeated: true,
-            },
-            other => other,
-        })
+        let repeated = true;
+        if let Some(first) = expect::output::<Post<'_>>(outcome) {
+            return Some(expect::posted(Posted { repeated, ..first }));
+        }
+        let first = expect::output::<Schedule<'_>>(outcome).unwrap();
+        Some(expect::scheduled(Scheduled { repeated, ..first }))
     }
 
-    fn ends(&mut self, id: u8, attempt: u32, state: ModelState) -> Option<Outcome> {
+    fn ends(&mut self, id: u8, attempt: u32, state: ModelState) -> Option<Response> {
         let Some(job) = self.jobs.get_mut(&id) else {
-            return Some(Outcome::NotFound);
+            return Some(expect::not_found());
         };
         if job.attempt != attempt || !matches!(job.state, ModelState::Running(_)) {
-            return Some(Outcome::Superseded);
+            return Some(expect::superseded());
         }
         job.state = state;
         job.replies += u32::from(state == ModelState::Over);
         None
     }
 
-    fn decide(&mut self, step: &AgendaAction) -> Outcome {
+    fn decide(&mut self, step: &AgendaAction) -> Response {
         match *step {
             AgendaAction::Post => self.posted(90),
             AgendaAction::Call { id, keyed } => {
@@ -584,25 +599,25 @@ impl Model {
                     return outcome;
                 }
                 let known = self.scheduled.get(&id).copied();
-                let outcome = Outcome::Scheduled {
+                let outcome = expect::scheduled(Scheduled {
                     id: [id; 16],
                     due_ms: known.map_or(due_ms, |(due_ms, _)| due_ms),
                     repeated: known.is_some(),
-                };
+                });
                 self.scheduled.entry(id).or_insert((due_ms, call));
                 if keyed {
-                    let answer = Outcome::Scheduled {
+                    let answer = expect::scheduled(Scheduled {
                         id: [id; 16],
                         due_ms,
                         repeated: false,
-                    };
+                    });
                     self.keys.insert("k".to_owned(), (true, due_ms, answer));
                 }
                 outcome
             }
             AgendaAction::Deliver { id } => match self.scheduled.get(&id).copied() {
-                None => Outcome::NotFound,
-                Some((due_ms, _)) if due_ms > self.clock_ms => Outcome::NotDue,
+                None => expect::not_found(),
+                Some((due_ms, _)) if due_ms > self.clock_ms => expect::not_due(),
                 Some((_, call)) => {
                     self.scheduled.remove(&id);
                     let outcome = self.posted(id);
@@ -613,12 +628,12 @@ impl Model {
                 }
             },
             AgendaAction::Unschedule { id } => match self.scheduled.remove(&id) {
-                Some(_) => Outcome::Done,
-                None => Outcome::NotFound,
+                Some(_) => expect::done(),
+                None => expect::not_found(),
             },
             AgendaAction::Claim { id, attempt, term } => {
                 let Some(job) = self.jobs.get_mut(&id) else {
-                    return Outcome::NotFound;
+                    return expect::not_found();
                 };
                 let free = match job.state {
                     ModelState::Free => true,
@@ -626,11 +641,11 @@ impl Model {
                     ModelState::Over | ModelState::Cancelled => false,
                 };
                 if !free || attempt != job.attempt + 1 {
-                    return Outcome::Superseded;
+                    return expect::superseded();
                 }
                 job.state = ModelState::Running(term);
                 (job.attempt, job.due_ms) = (attempt, 0);
-                Outcome::Done
+                expect::done()
             }
             AgendaAction::Reply { id, attempt } | AgendaAction::Fail { id, attempt } => {
                 match self.ends(id, attempt, ModelState::Over) {
@@ -649,17 +664,17 @@ impl Model {
                 if let Some(job) = self.jobs.get_mut(&id) {
                     job.due_ms = until_ms;
                 }
-                Outcome::Done
+                expect::done()
             }
             AgendaAction::Cancel { id } => match self.jobs.get_mut(&id) {
-                None => Outcome::NotFound,
-                Some(job) if job.state == ModelState::Over => Outcome::Superseded,
+                None => expect::not_found(),
+                Some(job) if job.state == ModelState::Over => expect::superseded(),
                 Some(job) => {
                     job.state = ModelState::Cancelled;
-                    Outcome::Done
+                    expect::done()
                 }
             },
-            AgendaAction::Join => Outcome::Done,
+            AgendaAction::Join => expect::done(),
         }
     }
 
@@ -681,7 +696,10 @@ fn command(step: &AgendaAction) -> Option<Command<'static>> {
     let key = |keyed: bool| keyed.then_some("k");
     Some(match *step {
         AgendaAction::Post => Command::Post(post(90, None)),
-        AgendaAction::Call { id, keyed } => Command::Call(post(id, key(keyed)), CALL),
+        AgendaAction::Call { id, keyed } => Command::Call(PostCall {
+            post: post(id, key(keyed)),
+            call: CALL,
+        }),
         AgendaAction::Schedule {
             id,
             in_ms,
@@ -689,24 +707,24 @@ fn command(step: &AgendaAction) -> Option<Command<'static>> {
             keyed,
         } => schedule(id, in_ms * 10, key(keyed), call),
         AgendaAction::Deliver { id } => deliver(id),
-        AgendaAction::Unschedule { id } => Command::Unschedule { id: [id; 16] },
+        AgendaAction::Unschedule { id } => Command::Unschedule(Unschedule { id: [id; 16] }),
         AgendaAction::Claim { id, attempt, term } => claim(id, attempt, term),
         AgendaAction::Reply { id, attempt } => Command::Reply(reply(id, attempt)),
         AgendaAction::Retry {
             id,
             attempt,
             until_ms,
-        } => Command::Retry {
+        } => Command::Retry(Retry {
             job: [id; 16],
             attempt,
             until_ms,
             reason: "r",
-        },
-        AgendaAction::Fail { id, attempt } => Command::Fail {
+        }),
+        AgendaAction::Fail { id, attempt } => Command::Fail(Fail {
             reply: reply(id, attempt),
             reason: "r",
-        },
-        AgendaAction::Cancel { id } => Command::Cancel { job: [id; 16] },
+        }),
+        AgendaAction::Cancel { id } => Command::Cancel(Cancel { job: [id; 16] }),
         AgendaAction::Join => return None,
     })
 }

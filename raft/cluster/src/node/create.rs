@@ -1,0 +1,124 @@
+//! Creates servers and channels.
+
+use accord_machine::NoRejection;
+use accord_machine::Operation;
+use accord_machine::directory::Avoided;
+use accord_machine::directory::CreateChannel;
+use accord_machine::directory::CreateChannelAvoiding;
+use accord_machine::directory::CreateChannelRejection;
+use accord_machine::directory::CreateServer;
+use accord_machine::keyed_id;
+use accord_machine::names::ChannelName;
+use accord_machine::names::IdempotencyKey;
+use accord_machine::names::ServerName;
+use accord_runtime::pause;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::LOOK_AGAIN;
+use super::Node;
+use crate::api::Channel;
+use crate::api::CreateRejection;
+use crate::api::ExecuteError;
+use crate::api::ExecuteResult;
+use crate::api::ReadError;
+use crate::api::Server;
+use crate::api::WriteError;
+use crate::leadership::standings;
+
+impl Node {
+    /// Creates a server, or returns the one that was created with the same idempotency key.
+    ///
+    /// # Errors
+    /// `KeyReused` if that server has another name, or a [`WriteError`].
+    pub async fn create_server(
+        &self,
+        name: ServerName,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Server, ExecuteError<CreateRejection>> {
+        let id = key.map_or_else(accord_runtime::fresh_id, keyed_id::of_server);
+        let operation = CreateServer {
+            id: id.into_bytes(),
+            name: name.as_str(),
+        };
+        let recover = async {
+            let found = self.groups().find_server(id).await;
+            found
+                .ok()
+                .flatten()
+                .ok_or(WriteError::OutcomeUnknown.into())
+        };
+        let directory = self.groups().directory();
+        let created = self
+            .execute_or_recover(&directory, &operation, recover)
+            .await;
+        let server = created.map_err(ExecuteError::<NoRejection>::into_write)?;
+        match server.name == name.as_str() {
+            true => Ok(server),
+            false => Err(ExecuteError::Rejected(CreateRejection::KeyReused)),
+        }
+    }
+
+    /// Creates a channel, or returns the one that was created in this server with the same idempotency key.
+    ///
+    /// # Errors
+    /// `NoSuchServer`, `KeyReused` if that channel has another name, or a [`WriteError`].
+    pub async fn create_channel(
+        &self,
+        server: Uuid,
+        name: ChannelName,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Channel, ExecuteError<CreateRejection>> {
+        let id = key.map_or_else(accord_runtime::fresh_id, |key| {
+            keyed_id::of_channel(server, key)
+        });
+        let operation = CreateChannel {
+            id: id.into_bytes(),
+            server: server.into_bytes(),
+            name: name.as_str(),
+        };
+        let deadline = self.deadline();
+        let rejection = loop {
+            match self.place_channel(operation.clone()).await {
+                Ok(channel) if channel.name == name.as_str() => return Ok(channel),
+                Ok(_) => break CreateRejection::KeyReused,
+                Err(ExecuteError::Rejected(CreateChannelRejection::NoSuchServer)) => {
+                    break CreateRejection::NoSuchServer;
+                }
+                // The first leader has not recorded the nodes in the directory yet.
+                Err(ExecuteError::Rejected(CreateChannelRejection::NoNodes)) => {
+                    if Instant::now() >= deadline {
+                        return Err(WriteError::NoLeader.into());
+                    }
+                    pause(LOOK_AGAIN).await;
+                }
+                Err(ExecuteError::Write(error)) => return Err(error.into()),
+            }
+        };
+        Err(ExecuteError::Rejected(rejection))
+    }
+
+    /// Executes the creation, and avoids unfit nodes if the feature level allows that.
+    async fn place_channel<'a>(
+        &self,
+        channel: CreateChannel<'a>,
+    ) -> ExecuteResult<CreateChannel<'a>> {
+        let id = Uuid::from_bytes(channel.id);
+        let recover = async {
+            match self.groups().find_channel(id).await {
+                Ok(channel) => Ok(Channel::clone(&channel)),
+                Err(ReadError::NotFound) => {
+                    Err(ExecuteError::Rejected(CreateChannelRejection::NoSuchServer))
+                }
+                Err(_) => Err(WriteError::OutcomeUnknown.into()),
+            }
+        };
+        let (directory, avoided) = (self.groups().directory(), standings::avoided(self.ctx()));
+        if avoided == Avoided::default() || self.feature_level() < CreateChannelAvoiding::LEVEL {
+            return self.execute_or_recover(&directory, &channel, recover).await;
+        }
+        let operation = CreateChannelAvoiding { channel, avoided };
+        self.execute_or_recover(&directory, &operation, recover)
+            .await
+    }
+}

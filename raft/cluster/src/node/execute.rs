@@ -1,0 +1,98 @@
+//! The path of every replicated operation except posts: admission, the feature level check, the proposal,
+//! and recovery of a lost result. Posts are pipelined, so `pending.rs` has their own entry point.
+
+use std::sync::Arc;
+
+use accord_machine::Operation;
+use accord_machine::channel::ChannelOp;
+use accord_machine::directory::FIRST_LEVEL;
+
+use super::Node;
+use crate::api::Channel;
+use crate::api::Consistency;
+use crate::api::ExecuteResult;
+use crate::api::WriteError;
+use crate::group::Group;
+use crate::group::GroupHandle;
+use crate::group::outbox::Verdict;
+
+impl Node {
+    /// Commits an operation in a channel's log and returns its result. The operation is applied at most once,
+    /// even if the leader changes.
+    ///
+    /// # Errors
+    /// The operation's rejection, or a [`WriteError`].
+    pub async fn execute<O: ChannelOp>(
+        &self,
+        channel: &Arc<Channel>,
+        operation: &O,
+    ) -> ExecuteResult<O> {
+        self.execute_in(&self.group(channel), operation).await
+    }
+
+    /// Like [`Node::execute`], for any group.
+    pub(super) async fn execute_in<O: Operation>(
+        &self,
+        group: &GroupHandle,
+        operation: &O,
+    ) -> ExecuteResult<O> {
+        let recover = async {
+            operation
+                .output_if_lost()
+                .ok_or(WriteError::OutcomeUnknown.into())
+        };
+        self.execute_or_recover(group, operation, recover).await
+    }
+
+    /// Like [`Node::execute_in`]. If the operation was applied but its result was lost, awaits `recover`, which
+    /// derives the result from the group's state.
+    pub(super) async fn execute_or_recover<O: Operation>(
+        &self,
+        group: &GroupHandle,
+        operation: &O,
+        recover: impl Future<Output = ExecuteResult<O>>,
+    ) -> ExecuteResult<O> {
+        match O::RUNS_WHILE_DRAINING {
+            true => group.admit()?,
+            false => self.admit(group)?,
+        }
+        self.require_level(O::LEVEL).await?;
+        group.wake();
+        let response = group
+            .lane()
+            .submit(operation.to_command())
+            .ok_or(WriteError::Busy)?;
+        let verdict = response.await.unwrap_or(Verdict::Unknown);
+        if let Some(result) = verdict.result::<O>() {
+            return result;
+        }
+        recover.await
+    }
+
+    /// Checks that this node and the group accept a new write.
+    pub(crate) fn admit(&self, group: &Group) -> Result<(), WriteError> {
+        if self.ctx().is_draining() {
+            return Err(WriteError::Stopping);
+        }
+        if self.services().witness.is_left_behind() {
+            return Err(WriteError::NoLeader);
+        }
+        group.admit()
+    }
+
+    /// Checks that the cluster has reached a feature level. It never raises the level, because that would
+    /// prevent a rollback.
+    async fn require_level(&self, level: u32) -> Result<(), WriteError> {
+        if level <= FIRST_LEVEL || self.feature_level() >= level {
+            return Ok(());
+        }
+        // The level may have risen in an entry that this node has not applied yet.
+        let directory = self.groups().directory();
+        let caught_up = Box::pin(directory.caught_up(Consistency::Linearizable)).await;
+        caught_up.map_err(|_| WriteError::NoLeader)?;
+        match self.feature_level() >= level {
+            true => Ok(()),
+            false => Err(WriteError::LevelTooLow { needed: level }),
+        }
+    }
+}

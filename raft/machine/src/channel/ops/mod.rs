@@ -1,0 +1,190 @@
+//! The operations of a channel. `CONTRIBUTING.md` shows how to add one.
+//!
+//! Invariant: an operation that adds a message contains the whole message and returns it from
+//! [`ChannelOp::message`]. An index row and its log entry are then enough to read the message again.
+
+mod ban;
+mod job;
+mod post;
+mod schedule;
+
+pub use ban::*;
+pub use job::*;
+pub use post::*;
+pub use schedule::*;
+
+use super::Head;
+use super::agenda::Agenda;
+use crate::operation::commands;
+use crate::{ApplyResult, MachineError, Operation, Overlay, Response};
+
+commands! {
+    /// A command in a channel's log. The position of a variant is its encoding, so add new ones at the end.
+    pub enum Command<'a> {
+        Post(Post<'a>),
+        Call(PostCall<'a>),
+        Schedule(Schedule<'a>),
+        Deliver(Deliver<'a>),
+        Unschedule(Unschedule),
+        Claim(Claim),
+        Reply(Reply<'a>),
+        Retry(Retry<'a>),
+        Fail(Fail<'a>),
+        Cancel(Cancel),
+        Ban(Ban<'a>),
+    }
+}
+
+/// An operation on a channel.
+pub trait ChannelOp: Operation {
+    /// Runs the operation. It must be deterministic, and must finish its checks before its first write,
+    /// because a rejection rolls nothing back.
+    ///
+    /// # Errors
+    /// If this replica cannot read its rows.
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self>;
+
+    /// Returns the message that the operation adds if it advances the head.
+    fn message(&self) -> Option<Content<'_>> {
+        None
+    }
+}
+
+/// The state of a channel while an operation runs.
+pub struct State<'s, 'v> {
+    pub(super) rows: &'s mut Overlay<'v>,
+    pub(super) head: &'s mut Head,
+    pub(super) agenda: &'s mut Agenda,
+    /// The jobs that this batch has cancelled.
+    pub(super) cancelled: &'s mut Vec<[u8; 16]>,
+}
+
+/// The fields of a message, borrowed from the command that adds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Content<'a> {
+    pub id: [u8; 16],
+    pub username: &'a str,
+    pub body: &'a str,
+    pub reply_to: Option<[u8; 16]>,
+    pub agent: Option<&'a str>,
+}
+
+impl<'a> Command<'a> {
+    /// Returns the message that this command adds if it is accepted.
+    #[must_use]
+    pub fn content(&self) -> Option<Content<'_>> {
+        dispatch!(self, operation => operation.message())
+    }
+
+    pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Response, MachineError> {
+        dispatch!(self, operation => respond(operation, state))
+    }
+
+    /// Returns the post in a command that can have an idempotency key, and its due time if it is scheduled.
+    pub(super) fn keyed_post(&self) -> Option<(&Post<'a>, Option<u64>)> {
+        match self {
+            Command::Post(post) | Command::Call(PostCall { post, .. }) => Some((post, None)),
+            Command::Schedule(schedule) => Some((&schedule.post, Some(schedule.due_ms))),
+            _ => None,
+        }
+    }
+}
+
+fn respond<O: ChannelOp>(
+    operation: &O,
+    state: &mut State<'_, '_>,
+) -> Result<Response, MachineError> {
+    Ok(Response::of::<O>(&operation.apply(state)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn golden() {
+        let check = |command: Command<'_>, expected: &[&[u8]]| {
+            assert_eq!(codec::encode(&command), expected.concat(), "{command:?}");
+        };
+        let id = [7; 16];
+        let post = || Post {
+            id,
+            username: "ada",
+            body: "hé",
+            key: Some("k"),
+            expected_head: Some(300),
+            reply_to: Some([8; 16]),
+        };
+        let posted = [
+            &id[..],
+            b"\x03ada",
+            b"\x03h\xc3\xa9",
+            b"\x01\x01k",
+            &[1, 251, 44, 1],
+            &[1],
+            &[8; 16],
+        ];
+        let posted = posted.concat();
+        let call = Call {
+            agent: "ask",
+            attempts_max: 8,
+            is_outward: true,
+        };
+        check(Command::Post(post()), &[&[0], &posted]);
+        check(
+            Command::Call(PostCall { post: post(), call }),
+            &[&[1], &posted, b"\x03ask\x08\x01"],
+        );
+        let schedule = |call| {
+            Command::Schedule(Schedule {
+                post: post(),
+                due_ms: 300,
+                call,
+            })
+        };
+        let due = &[251, 44, 1][..];
+        check(schedule(None), &[&[2], &posted, due, &[0]]);
+        check(
+            schedule(Some(call)),
+            &[&[2], &posted, due, b"\x01\x03ask\x08\x01"],
+        );
+        let deliver = Deliver {
+            id,
+            username: "a",
+            body: "b",
+            reply_to: None,
+        };
+        check(Command::Deliver(deliver), &[&[3], &id, b"\x01a\x01b", &[0]]);
+        check(Command::Unschedule(Unschedule { id }), &[&[4], &id]);
+        let claim = Claim {
+            job: id,
+            attempt: 2,
+            term: 3,
+            node: 4,
+        };
+        check(Command::Claim(claim), &[&[5], &id, &[2, 3, 4]]);
+        let reply = || Reply {
+            job: id,
+            attempt: 2,
+            id: [9; 16],
+            agent: "ask",
+            body: "b",
+        };
+        let replied = [&id[..], &[2], &[9; 16], b"\x03ask\x01b"].concat();
+        check(Command::Reply(reply()), &[&[6], &replied]);
+        let retry = Command::Retry(Retry {
+            job: id,
+            attempt: 2,
+            until_ms: 300,
+            reason: "r",
+        });
+        check(retry, &[&[7], &id, &[2], due, b"\x01r"]);
+        let fail = Command::Fail(Fail {
+            reply: reply(),
+            reason: "r",
+        });
+        check(fail, &[&[8], &replied, b"\x01r"]);
+        check(Command::Cancel(Cancel { job: id }), &[&[9], &id]);
+    }
+}

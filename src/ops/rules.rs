@@ -1,0 +1,76 @@
+//! Changes grants and bans.
+
+use accord_raft::RuleError;
+use accord_raft::machine::directory::RuleRejection;
+use accord_raft::machine::directory::rules::BANS_MAX;
+use accord_raft::machine::directory::rules::Change;
+use accord_raft::machine::directory::rules::GRANTS_MAX;
+use accord_raft::names::Username;
+use axum::http::StatusCode;
+use uuid::Uuid;
+
+use super::app::App;
+use crate::access::rights::Scope;
+use crate::config::rights::Right;
+use crate::config::rights::Rights;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
+
+const TOO_MANY_RULES: Kind = Kind::new(
+    "too-many-rules",
+    StatusCode::CONFLICT,
+    "Too many grants or bans",
+);
+
+/// Replaces a user's granted rights in a scope. An empty set revokes them.
+pub async fn grant(
+    app: &App,
+    user: &Username,
+    scope: Scope,
+    rights: Rights,
+) -> Result<(), Problem> {
+    // A manager could otherwise grant this right to themselves.
+    if rights.allow(Right::Impersonate) {
+        return Err(Problem::bad_request(
+            "The right \"impersonate\" comes with a key or a token, and cannot be granted.",
+        ));
+    }
+    change(app, user, scope, Change::Grant(rights.0)).await
+}
+
+/// Bans a user in a scope, or lifts the ban.
+pub async fn ban(app: &App, user: &Username, scope: Scope, is_banned: bool) -> Result<(), Problem> {
+    change(app, user, scope, Change::Ban(is_banned)).await
+}
+
+/// Checks that the scope's server or channel exists.
+pub async fn require_scope(app: &App, scope: Scope) -> Result<(), Problem> {
+    let id = Uuid::from_bytes;
+    match scope {
+        Scope::All => Ok(()),
+        Scope::Server(server) => {
+            let found = app.node.server(id(server)).await;
+            found
+                .map(drop)
+                .map_err(|error| Problem::of_read(error, Subject::Server))
+        }
+        Scope::Channel(server, channel) => {
+            super::channel(app, id(server), id(channel)).await.map(drop)
+        }
+    }
+}
+
+async fn change(app: &App, user: &Username, scope: Scope, change: Change) -> Result<(), Problem> {
+    require_scope(app, scope).await?;
+    app.node.change_rule(user, scope, change).await.map_err(|error| match error {
+        RuleError::Rejected(RuleRejection::TooManyRules) => Problem::new(
+            TOO_MANY_RULES,
+            format!(
+                "A user has at most {GRANTS_MAX} grants and {BANS_MAX} bans in channels, and as many in \
+                 servers; nothing was written."
+            ),
+        ),
+        RuleError::Failed(error) => error.into(),
+    })
+}
