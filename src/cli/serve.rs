@@ -10,14 +10,14 @@ use crate::telemetry::logging::LogFormat;
 pub struct Options {
     #[command(flatten)]
     pub target: Target,
-    /// How log lines look
+    /// Log format
     #[arg(long, env = "ACCORD_LOG_FORMAT", value_enum, default_value_t = LogFormat::Human)]
     log_format: LogFormat,
-    /// What is logged: a level, or targets with levels, such as "info,accord_raft=debug"
+    /// Log filter: a level, or targets with levels, such as "info,accord_raft=debug"
     #[arg(long, env = "ACCORD_LOG", value_name = "FILTER")]
     log: Option<String>,
-    /// For a supervisor: stop when standard input ends, and write the line "ready" to standard output
-    /// once the node can serve
+    /// For supervisors: exit when standard input closes, and print "ready" to standard output once the node
+    /// can serve
     #[arg(long)]
     exit_with_parent: bool,
 }
@@ -33,7 +33,7 @@ pub fn run(serve: Options) -> Result<(), Box<dyn std::error::Error>> {
         .worker_threads(config.worker_threads(&own, cores))
         .enable_all()
         .build()?;
-    // They have a message to write to thousands, for which all processors are welcome, also where nodes share them.
+    // Fan-out to thousands of sockets may use all cores, even if several nodes share the machine.
     let writers = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores)
         .thread_name("fan-out")
@@ -41,7 +41,7 @@ pub fn run(serve: Options) -> Result<(), Box<dyn std::error::Error>> {
     let handle = writers.handle().clone();
     let serving = server::serve(config, own, serve.exit_with_parent, handle);
     let result = runtime.block_on(accord_raft::vital::task("node", serving));
-    // Whatever still runs was cut off on purpose; a thread that hangs must not hold the process.
+    // Remaining tasks were cancelled on purpose, and a hung thread must not delay the exit.
     runtime.shutdown_background();
     writers.shutdown_background();
     Ok(result?)

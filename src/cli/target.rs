@@ -1,4 +1,4 @@
-//! Which node of which configuration a command is about.
+//! The flags that select a configuration file and a node.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::config::path;
 
 #[derive(Debug, clap::Args)]
 pub struct ConfigFile {
-    /// The cluster's configuration, the same for all nodes
+    /// The cluster's configuration file
     #[arg(
         long,
         env = "ACCORD_CONFIG",
@@ -22,7 +22,7 @@ pub struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// For a command that is about no node in particular.
+    /// Loads the configuration without selecting a node.
     pub fn load(&self) -> Result<Config, ConfigError> {
         Config::load_common(&self.config)
     }
@@ -32,7 +32,7 @@ impl ConfigFile {
 pub struct Target {
     #[command(flatten)]
     pub file: ConfigFile,
-    /// Which node of it
+    /// The id of a node in the configuration
     #[arg(long, env = "ACCORD_NODE", value_name = "ID")]
     pub node: u64,
     #[command(flatten)]
@@ -40,10 +40,10 @@ pub struct Target {
 }
 
 impl Target {
-    /// The whole configuration, and the node's own part of it.
+    /// Loads the configuration and the selected node's section.
     ///
     /// # Errors
-    /// If the file cannot be read, is not sound, or does not know the node.
+    /// If the file is unreadable or invalid, or has no such node.
     pub fn load(&self) -> Result<(Config, NodeConfig), ConfigError> {
         let config = Config::load(&self.file.config, self.node, &self.overrides)?;
         let own = config.node(self.node).cloned();

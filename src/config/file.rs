@@ -1,4 +1,4 @@
-//! The text of `cluster.toml` as serde sees it, and the checks that make a [`Config`] of it.
+//! The serde schema of `cluster.toml`, and its validation into a [`Config`].
 
 use std::path::Path;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ use super::path::NODE;
 use super::tls::TlsConfig;
 use super::web::WebSection;
 
-/// The file as a whole. Defaults are the values that a section has when nothing sets them.
+/// The whole file. Missing sections and keys take their defaults.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct File {
@@ -70,7 +70,7 @@ pub struct File {
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterSection {
     pub name: String,
-    /// Three, or the number of nodes if there are fewer.
+    /// Defaults to three, or to the number of nodes if that is smaller.
     pub replication: Option<usize>,
 }
 
@@ -122,7 +122,7 @@ pub struct HibernationSection {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSection {
-    /// A share of the node's memory, if it is left out.
+    /// Defaults to a fraction of the node's memory.
     pub block_cache_bytes: Option<usize>,
     pub free_bytes_min: u64,
 }
@@ -130,9 +130,9 @@ pub struct StorageSection {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RuntimeSection {
-    /// This node's share of the machine's cores, if it is left out.
+    /// Defaults to this node's part of the machine's cores.
     pub worker_threads: Option<usize>,
-    /// This node's share of what the container or the machine has, if it is left out.
+    /// Defaults to this node's part of the container's or machine's memory.
     pub memory_bytes: Option<usize>,
 }
 
@@ -163,7 +163,7 @@ impl Default for TimingSection {
         TimingSection {
             election_timeout_ms: 6_000,
             heartbeat_ms: 2_000,
-            // A client is to hear within five seconds that a write was refused.
+            // A client must learn within five seconds that a write was rejected.
             request_timeout_ms: 4_500,
         }
     }
@@ -191,15 +191,15 @@ impl Default for StorageSection {
     fn default() -> Self {
         StorageSection {
             block_cache_bytes: None,
-            // RocksDB was seen not to reopen on a full disk; compaction needs room as well.
+            // RocksDB can fail to reopen on a full disk, and compaction needs space too.
             free_bytes_min: 512 << 20,
         }
     }
 }
 
-/// Every key of the file but `node.id`, which `--node` selects instead of replacing, and those of
-/// `[[agent]]`: which of several agents would a flag be about? Nor those of access, TLS and `[web]`, which no stray
-/// variable is to loosen.
+/// The keys that flags and environment variables can override. `--node` selects `node.id` instead. The keys
+/// of `[[agent]]` are excluded because there may be several agents. Access, TLS and `[web]` are excluded so
+/// that a stray variable cannot weaken security.
 #[cfg(test)]
 pub const KEYS: [&str; 25] = [
     "cluster.name",
@@ -229,7 +229,7 @@ pub const KEYS: [&str; 25] = [
     "runtime.memory_bytes",
 ];
 
-/// The flag that replaces a key: its own name, with the section's where it says too little alone.
+/// Returns the flag that overrides a key: the key's name, prefixed where it would be ambiguous.
 #[cfg(test)]
 pub fn flag_of(key: &str) -> String {
     let (section, name) = key.split_once('.').expect("keys have a section");
@@ -261,14 +261,14 @@ impl File {
         })
     }
 
-    /// Where all listen on every address of their machine, it takes another address to find one.
+    /// Rejects a wildcard `peer` address in a cluster of several nodes, because peers cannot dial it.
     pub fn check_peers_are_found(&self) -> Result<(), ConfigError> {
         let nowhere = self.node.iter().find(|node| is_everywhere(&node.peer));
         match nowhere {
             Some(NodeSection { id, peer, .. }) if self.node.len() > 1 => {
                 let reason = format!(
-                    "is where the other nodes find node {id}, and \"{peer}\" is no such place: name its \
-                     machine there, and let it listen everywhere by peer_listen = \"{peer}\""
+                    "of node {id} is \"{peer}\", which other nodes cannot dial: use the machine's address, \
+                     and listen on all interfaces with peer_listen = \"{peer}\""
                 );
                 Err(invalid("node.peer", reason))
             }
@@ -276,8 +276,8 @@ impl File {
         }
     }
 
-    /// Replaces what stands for something else in the paths that are used on this `node`'s machine, or without
-    /// one in that of the shared secret alone. The file that they are in is, or is to be, at `path`.
+    /// Expands variables in the paths that `node` uses, or only in the shared secret's path if there is no
+    /// node. `path` is the location of the configuration file.
     pub fn expand_paths(&mut self, node: Option<u64>, path: &Path) -> Result<(), ConfigError> {
         let variable = |name: &str| match name {
             CONFIG_DIR => Some(std::path::absolute(path).ok()?.parent()?.into()),
@@ -286,7 +286,7 @@ impl File {
         };
         let expand = |key: &str, path: &mut PathBuf| {
             *path = path::expand(path, variable)
-                .map_err(|error| invalid(key, format!("is no path: {error}")))?;
+                .map_err(|error| invalid(key, format!("is not a valid path: {error}")))?;
             Ok(())
         };
         let expand_some = |key: &str, path: &mut Option<PathBuf>| {
@@ -312,7 +312,8 @@ impl File {
         }
         for section in self.node.iter_mut().filter(|section| section.id == node) {
             expand("node.data_dir", &mut section.data_dir)?;
-            // Every message then names the place, wherever the node was started. An empty path stays.
+            // An absolute path makes later messages unambiguous. An empty path stays empty and is rejected
+            // later.
             if let Ok(whole) = std::path::absolute(&section.data_dir) {
                 section.data_dir = whole;
             }
@@ -329,7 +330,7 @@ impl File {
         Ok(())
     }
 
-    /// Checks everything that types alone cannot.
+    /// Validates ranges, names and addresses.
     pub fn check(self) -> Result<Config, ConfigError> {
         let nodes = check_nodes(self.node)?;
         let replication = match self.cluster.replication {
@@ -346,7 +347,7 @@ impl File {
             timing.election_timeout_ms,
             50..=60_000,
         )?;
-        // Two heartbeats must fit, or one lost frame would cost a leader its office.
+        // Two heartbeats must fit, or one lost frame would cause an election.
         let heartbeat_most = timing.election_timeout_ms / 2;
         within(
             "timing.heartbeat_ms",
@@ -417,7 +418,7 @@ impl File {
     }
 }
 
-/// Line and column of a byte, both from 1, columns in characters.
+/// Returns the 1-based line and character column of a byte offset.
 fn place(text: &str, at: usize) -> (usize, usize) {
     let before = text.get(..at).unwrap_or(text);
     let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
@@ -425,7 +426,7 @@ fn place(text: &str, at: usize) -> (usize, usize) {
     (line, before[line_start..].chars().count() + 1)
 }
 
-/// What is wrong with a value, without the value, which serde shows in quotes of either kind.
+/// Removes the quoted value from a serde error message, because it may be a secret.
 fn without_value(message: &str) -> String {
     let is_about_one = ["invalid type: ", "invalid value: "]
         .iter()
@@ -440,7 +441,7 @@ fn without_value(message: &str) -> String {
 }
 
 fn check_limits(limits: &LimitsSection) -> Result<Limits, ConfigError> {
-    // A message travels in one part between nodes, which holds a megabyte at most.
+    // A message must fit into one part, which holds at most 1 MiB.
     let message = limits.message_bytes_max;
     within("limits.message_bytes_max", message, 1..=256 << 10)?;
     let request = limits.request_bytes_max;
@@ -509,8 +510,8 @@ fn check_nodes(sections: Vec<NodeSection>) -> Result<Vec<NodeConfig>, ConfigErro
     Ok(nodes)
 }
 
-/// Two nodes cannot be found at one address. Each listens for itself: only its own two ports can be in
-/// each other's way, since the others may well be on other machines.
+/// Checks that no two nodes advertise the same address, and that each node's two listen addresses differ.
+/// Listen addresses of different nodes may be equal, since the nodes may run on different machines.
 fn check_addresses(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
     let mut taken: Vec<&str> = Vec::with_capacity(2 * nodes.len());
     for node in nodes {
@@ -523,7 +524,7 @@ fn check_addresses(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
         ] {
             check_address(key, address)?;
         }
-        // All may be found behind one name, such as a load balancer's, if each says where it listens.
+        // Nodes with their own `api_listen` may advertise one address, such as a load balancer's.
         let api_is_shared = node.api_listen.is_some() || is_everywhere(&node.api);
         for (key, address, is_shared) in [
             ("node.api", &node.api, api_is_shared),

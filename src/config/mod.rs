@@ -1,12 +1,10 @@
-//! `cluster.toml`: what it may say, and the values that the node runs with.
+//! Loads and validates `cluster.toml`.
 //!
-//! Reading goes through three steps: the text becomes a [`File`] (unknown keys are errors that name
-//! the key), environment variables and flags replace single keys ([`Overrides`]), and the result is
-//! checked as a whole and becomes a [`Config`]. A `Config` that exists is valid: addresses have
-//! ports, numbers lie in their ranges, ids are unique.
+//! Loading has three steps. The text is parsed into a [`File`], and an unknown key is an error. Environment
+//! variables and flags then override single keys ([`Overrides`]). Finally the result is validated and becomes
+//! a [`Config`], so every `Config` is valid.
 //!
-//! Paths are relative to the directory in which the process was started, and may hold what
-//! [`path::expand`] replaces.
+//! Paths are relative to the working directory, and may contain the variables of [`path::expand`].
 
 pub mod access;
 pub mod agents;
@@ -51,21 +49,21 @@ use node::NodeConfig;
 use tls::TlsConfig;
 use web::WebConfig;
 
-/// Most nodes of a cluster: each pair keeps a connection, and the directory group has them all.
+/// The maximum number of nodes. Every pair is connected, and all nodes replicate the directory.
 pub const NODES_MAX: usize = 64;
-/// Most replicas of a channel: more would only make every commit wait for more disks.
+/// The maximum replication factor. More replicas would only make each commit wait for more disks.
 pub const REPLICATION_MAX: usize = 7;
-/// A node with less has no room for anything but itself.
+/// The minimum memory limit. With less, a node has no memory left for requests.
 pub const MEMORY_BYTES_MIN: usize = 64 << 20;
-/// Most threads that serve clients and peers.
+/// The maximum number of worker threads.
 pub const WORKER_THREADS_MAX: usize = 1_024;
 
-/// Everything that one node needs to know.
+/// The validated configuration of a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// Name of the cluster, the same on all nodes.
+    /// The cluster name. It must be equal on all nodes.
     pub cluster: String,
-    /// Replicas of each channel, the same on all nodes.
+    /// The number of replicas of each channel. It must be equal on all nodes.
     pub replication: usize,
     pub nodes: Vec<NodeConfig>,
     pub agents: Vec<AgentConfig>,
@@ -80,27 +78,27 @@ pub struct Config {
     pub snapshot_keep_entries: u64,
     pub idle: Duration,
     pub channels_awake_max: usize,
-    /// The node's share of its memory, if it is left out.
+    /// Defaults to a fraction of the node's memory.
     pub block_cache_bytes: Option<usize>,
     pub free_bytes_min: u64,
     /// See [`Config::memory`].
     pub memory_bytes: Option<usize>,
-    /// Threads that serve clients and peers; see [`Config::worker_threads`].
+    /// See [`Config::worker_threads`].
     pub worker_threads: Option<usize>,
 }
 
-/// What clients may ask of one node.
+/// The limits for the clients of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Most bytes of UTF-8 in a message body.
+    /// The maximum size of a message body, in UTF-8 bytes.
     pub message_bytes_max: usize,
-    /// Most bytes in a request body, and in a frame from a client.
+    /// The maximum size of a request body or a client's frame.
     pub request_bytes_max: usize,
-    /// Most sends of one socket that are not answered yet; more are left in its TCP connection.
+    /// The maximum number of unacknowledged sends on a socket. At the limit, the node stops reading from it.
     pub socket_unacked_max: usize,
-    /// Most WebSockets on this node.
+    /// The maximum number of WebSockets on this node.
     pub sockets_max: usize,
-    /// How long a connection is kept that asks for nothing.
+    /// The idle timeout of an HTTP connection.
     pub keep_alive: Duration,
 }
 
@@ -111,28 +109,28 @@ impl Default for Limits {
             request_bytes_max: 65_536,
             socket_unacked_max: 100,
             sockets_max: 50_000,
-            // Balancers keep theirs for 60 s, and would use one at the moment in which it is closed here.
+            // Longer than the usual 60 s of load balancers, which could otherwise reuse a connection as it
+            // closes.
             keep_alive: Duration::from_secs(75),
         }
     }
 }
 
 impl Config {
-    /// Reads `path` and replaces what `overrides` sets; those that belong to a node are applied to
-    /// `node`.
+    /// Reads `path` and applies `overrides`. Per-node overrides apply to `node`.
     pub fn load(path: &Path, node: u64, overrides: &Overrides) -> Result<Config, ConfigError> {
         let text = read(path)?;
         Config::parse(&text, path, node, overrides)
     }
 
-    /// Reads `path` for no node in particular, on a machine that may be none of theirs.
+    /// Reads `path` without selecting a node, for commands that may run on any machine.
     pub fn load_common(path: &Path) -> Result<Config, ConfigError> {
         let mut file = File::parse(&read(path)?, &path.display().to_string())?;
         file.expand_paths(None, path)?;
         file.check()
     }
 
-    /// As [`Config::load`], from the text that `path` has or is to have.
+    /// Like [`Config::load`], with the file's text given. The file need not exist yet.
     pub fn parse(
         text: &str,
         path: impl AsRef<Path>,
@@ -141,7 +139,7 @@ impl Config {
     ) -> Result<Config, ConfigError> {
         let path = path.as_ref();
         let mut file = File::parse(text, &path.display().to_string())?;
-        // What a flag says of this node's address concerns nobody who dials it.
+        // Check before overrides: other nodes dial the address in the file.
         file.check_peers_are_found()?;
         let Some(own) = file.node.iter_mut().find(|section| section.id == node) else {
             return Err(ConfigError::NoSuchNode {
@@ -155,40 +153,39 @@ impl Config {
         file.check()
     }
 
-    /// Whether the node's memory or environment holds a key or a token.
+    /// Returns whether the process holds a key or a token in its memory or environment.
     pub fn has_secrets(&self) -> bool {
         let calls_out = self.agents.iter().any(|agent| agent.kind.is_outward());
         calls_out || self.access.has_credentials() || self.tls != TlsConfig::default()
     }
 
-    /// The section of a node that [`Config::parse`] was asked for.
+    /// Returns the section of a node.
     pub fn node(&self, id: u64) -> Option<&NodeConfig> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// How many threads serve clients and peers on a machine with so many `cores`: unless it is set, the
-    /// node's share of those that it has in common with the other nodes at its address. Threads
-    /// that have no core of their own cost more in waking each other than they bring.
+    /// Returns the number of worker threads. By default, nodes at the same address divide the machine's
+    /// `cores` among them, because threads without a core of their own cost more in wakeups than they gain.
     pub fn worker_threads(&self, own: &NodeConfig, cores: usize) -> usize {
         let share = cores / self.nodes_beside(own);
         self.worker_threads.unwrap_or(share.max(1))
     }
 
-    /// What the node's memory is for: unless it is set how much that is, its share of what the container or the
-    /// machine has.
+    /// Returns the node's memory budgets. By default, nodes at the same address divide the memory of the
+    /// container or machine among them.
     pub fn memory(&self, own: &NodeConfig) -> Shares {
         let usual = || Shares::usual(self.nodes_beside(own));
         self.memory_bytes.map_or_else(usual, Shares::of)
     }
 
-    /// The nodes at the same address as this one, itself included.
+    /// Counts the nodes at this node's peer host, including itself.
     fn nodes_beside(&self, own: &NodeConfig) -> usize {
         let host = |node: &NodeConfig| node.peer.rsplit_once(':').map(|(host, _)| host.to_owned());
         let here = self.nodes.iter().filter(|node| host(node) == host(own));
         here.count().max(1)
     }
 
-    /// What the replicated store is started with. `listen` is the resolved peer address.
+    /// Builds the options for `Node::start`. `listen` is the resolved peer address.
     pub fn node_options(
         &self,
         own: &NodeConfig,
@@ -225,7 +222,7 @@ impl Config {
     }
 }
 
-/// The text of a configuration file.
+/// Reads and decodes a configuration file.
 pub fn read(path: &Path) -> Result<String, ConfigError> {
     let bytes = std::fs::read(path).map_err(|source| ConfigError::Read {
         path: path.to_owned(),
@@ -457,7 +454,7 @@ data_dir = "data/node-3"
                 r#"api = "n{}:81", peer = "0.0.0.0:91""#,
                 "peer_listen = \"0.0.0.0:91\"",
             ),
-            (r#"api = "n{}:81", peer = "[::]:9{}""#, "find node 1"),
+            (r#"api = "n{}:81", peer = "[::]:9{}""#, "of node 1"),
             (
                 r#"api = "n{}:81", peer = "n:91""#,
                 "node.peer uses n:91 a second time",

@@ -1,4 +1,4 @@
-//! One node of the configuration, and its addresses.
+//! A node's section of the configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,16 +7,16 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
     pub id: u64,
-    /// `host:port` where clients find it.
+    /// The `host:port` that clients connect to.
     pub api: String,
-    /// `host:port` where it listens for them, if that is not where they find it.
+    /// The listen address for clients, if it differs from `api`.
     pub api_listen: Option<String>,
-    /// `host:port` where the other nodes find it.
+    /// The `host:port` that other nodes connect to.
     pub peer: String,
-    /// `host:port` where it listens for them, if that is not where they find it.
+    /// The listen address for other nodes, if it differs from `peer`.
     pub peer_listen: Option<String>,
-    /// As it is written, but for the node that the configuration was read for: only its machine knows
-    /// what a variable in it stands for.
+    /// The data directory. Variables are expanded only for the local node, because their values depend on the
+    /// machine.
     pub data_dir: PathBuf,
     pub zone: Option<String>,
     /// If false, the node runs every group on openraft.
@@ -24,25 +24,25 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// `host:port` where it listens for clients.
+    /// Returns the listen address for clients.
     pub fn api_listens_at(&self) -> &str {
         self.api_listen.as_deref().unwrap_or(&self.api)
     }
 
-    /// `host:port` where it listens for the other nodes.
+    /// Returns the listen address for other nodes.
     pub fn peer_listens_at(&self) -> &str {
         self.peer_listen.as_deref().unwrap_or(&self.peer)
     }
 }
 
-/// Whether this is the address that means all of a machine's, `0.0.0.0` or `[::]`.
+/// Returns whether the address is a wildcard: `0.0.0.0` or `[::]`.
 pub fn is_everywhere(address: &str) -> bool {
     host_of(address)
         .parse()
         .is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
 
-/// Of `host:port`, without the brackets of IPv6.
+/// Returns the host of `host:port`, without IPv6 brackets.
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')

@@ -1,7 +1,7 @@
-//! Flags and environment variables that replace single keys of `cluster.toml`.
+//! Flags and environment variables that override single keys of `cluster.toml`.
 //!
-//! A flag wins over a variable, a variable over the file. Keys of a `[[node]]` are replaced for the
-//! node that the process runs; what other nodes are called stays in the file.
+//! A flag takes precedence over a variable, and a variable over the file. The keys of `[[node]]` are
+//! overridden only for the local node.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use super::file::NodeSection;
 
 /// One optional value per key.
 #[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Replacing keys of the configuration file")]
+#[command(next_help_heading = "Configuration overrides")]
 pub struct Overrides {
     /// cluster.name
     #[arg(long, env = "ACCORD_CLUSTER_NAME", value_name = "NAME")]
@@ -18,25 +18,25 @@ pub struct Overrides {
     /// cluster.replication: replicas of each channel
     #[arg(long, env = "ACCORD_REPLICATION", value_name = "COUNT")]
     replication: Option<usize>,
-    /// api of this node: where clients find it
+    /// node.api: the address that clients connect to
     #[arg(long, env = "ACCORD_API", value_name = "HOST:PORT")]
     api: Option<String>,
-    /// api_listen of this node: where it listens for them, if not there
+    /// node.api_listen: the listen address for clients, if it differs
     #[arg(long, env = "ACCORD_API_LISTEN", value_name = "HOST:PORT")]
     api_listen: Option<String>,
-    /// peer of this node: where other nodes find it
+    /// node.peer: the address that other nodes connect to
     #[arg(long, env = "ACCORD_PEER", value_name = "HOST:PORT")]
     peer: Option<String>,
-    /// peer_listen of this node: where it listens for them, if not there
+    /// node.peer_listen: the listen address for other nodes, if it differs
     #[arg(long, env = "ACCORD_PEER_LISTEN", value_name = "HOST:PORT")]
     peer_listen: Option<String>,
-    /// data_dir of this node
+    /// node.data_dir
     #[arg(long, env = "ACCORD_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// zone of this node
+    /// node.zone
     #[arg(long, env = "ACCORD_ZONE", value_name = "NAME")]
     zone: Option<String>,
-    /// fast_path of this node: false runs every group on openraft
+    /// node.fast_path: false runs every group on openraft
     #[arg(long, env = "ACCORD_FAST_PATH", value_name = "BOOL")]
     fast_path: Option<bool>,
     /// limits.message_bytes_max
@@ -51,7 +51,7 @@ pub struct Overrides {
     /// limits.sockets_max
     #[arg(long, env = "ACCORD_SOCKETS_MAX", value_name = "COUNT")]
     sockets_max: Option<usize>,
-    /// limits.keep_alive_ms: how long an idle connection is kept
+    /// limits.keep_alive_ms: the idle timeout of HTTP connections
     #[arg(long, env = "ACCORD_KEEP_ALIVE_MS", value_name = "MS")]
     keep_alive_ms: Option<u64>,
     /// timing.election_timeout_ms
@@ -78,13 +78,13 @@ pub struct Overrides {
     /// storage.block_cache_bytes
     #[arg(long, env = "ACCORD_BLOCK_CACHE_BYTES", value_name = "BYTES")]
     block_cache_bytes: Option<usize>,
-    /// storage.free_bytes_min: below this, other nodes lead
+    /// storage.free_bytes_min: the free space below which this node gives up leadership
     #[arg(long, env = "ACCORD_FREE_BYTES_MIN", value_name = "BYTES")]
     free_bytes_min: Option<u64>,
     /// runtime.worker_threads: threads that serve clients and peers
     #[arg(long, env = "ACCORD_WORKER_THREADS", value_name = "COUNT")]
     worker_threads: Option<usize>,
-    /// runtime.memory_bytes: how much memory the node may have
+    /// runtime.memory_bytes: the node's memory limit
     #[arg(long, env = "ACCORD_MEMORY_BYTES", value_name = "BYTES")]
     memory_bytes: Option<usize>,
 }

@@ -1,20 +1,18 @@
 //! Durable storage for all groups of one node.
 //!
-//! One RocksDB holds everything, with one write-ahead log before it, so one fsync
-//! serves every group. The invariants that this crate keeps:
+//! One RocksDB instance holds all data, behind one write-ahead log (the journal), so one fsync serves every
+//! group. Invariants:
 //!
-//! - A write is acknowledged (`done`) only when it is as durable as it asked
-//!   to be; all writes of all groups take effect in the order of the calls.
+//! - A write's `done` callback runs only when the write has the requested durability. The writes of all
+//!   groups take effect in call order.
 //! - An appended entry is readable when [`Group::append`] returns.
-//! - Applied rows and the applied position change together, and are never
-//!   ahead of the log on disk.
-//! - A snapshot is installed wholly or not at all.
-//! - A directory that lost acknowledged writes is noticed when it is opened.
-//! - After a failed write nothing is accepted, and a damaged directory is
-//!   refused by name, never served from what is left of it.
+//! - Applied rows and the applied position change atomically, and are never ahead of the log on disk.
+//! - Installing a snapshot is atomic.
+//! - Opening a directory detects the loss of acknowledged writes.
+//! - After a failed write, the store accepts no more. A damaged directory is rejected with an error that
+//!   names it, and is never served in part.
 //!
-//! What the bytes of entries and rows mean is not known here. RocksDB is named
-//! nowhere else.
+//! Entries and rows are opaque bytes here. No other crate uses RocksDB.
 
 mod alarm;
 mod aside;
@@ -63,7 +61,7 @@ mod sorting;
     feature = "sim",
     expect(
         dead_code,
-        reason = "a simulated disk has no files, and is as full as it is told"
+        reason = "a simulated disk has no files, and the test sets its free space"
     )
 )]
 mod space;

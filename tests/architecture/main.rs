@@ -222,7 +222,7 @@ const RULES: &[Rule] = &[
         tests_too: false,
     },
     Rule {
-        statement: "There is no `unsafe` but in `os/src/transfers.rs`, `storage/src/mark.rs` and `jepsen-tests/src/world/ioctl.rs`.",
+        statement: "`unsafe` appears only in `os/src/transfers.rs`, `storage/src/mark.rs` and `jepsen-tests/src/world/ioctl.rs`.",
         words: &["unsafe"],
         packages: &[],
         forbidden_in: |path| {
@@ -238,7 +238,7 @@ const RULES: &[Rule] = &[
 ];
 
 /// The sentence about circles; it is checked by [`circles::between_folders`].
-const CIRCLES: &str = "No circle of imports in `src/` or `raft/` spans two folders of a crate.";
+const CIRCLES: &str = "No import cycle in `src/` or `raft/` spans two folders of a crate.";
 
 /// The sentence about lints; it is checked by [`lint_violations`] instead of a [`Rule`].
 const LINTS: &str = "Every crate inherits the workspace's lints.";

@@ -135,7 +135,7 @@ fn a_new_cluster_begins_when_all_its_nodes_have_met() {
                 .await
                 .map_err(|error| error.to_string())?;
             let text = answer.text().to_owned();
-            match text.contains("nothing was heard of node 3 yet") {
+            match text.contains("still waiting for node 3") {
                 true => Ok(()),
                 false => Err(text),
             }
@@ -252,7 +252,7 @@ fn nodes_that_are_added_to_the_file_found_no_second_cluster() {
                 grown.start_node(node).unwrap();
             }
             logged(&grown, nodes + 1, "link to peer is up").await;
-            logged(&grown, nodes + 1, "nothing was heard of node 1").await;
+            logged(&grown, nodes + 1, "still waiting for node 1").await;
             let refused = grown.api(nodes + 1).create_server("second").await;
             assert_eq!(refused.unwrap_err().status(), Some(503));
             post(&cluster, &channel, &cluster.ids(), 3).await;

@@ -1,7 +1,6 @@
-//! What the node sees of the replicated store: plain values, no Raft.
+//! The types of this crate's public interface. They expose no Raft internals.
 //!
-//! Every error says whether a write certainly did not happen or may have happened; nothing here
-//! leaves that open.
+//! Every write error states whether the write certainly did not happen or may have happened.
 
 mod agenda;
 
@@ -33,55 +32,53 @@ pub use agenda::*;
 pub use accord_machine::directory::Channel;
 pub use accord_machine::directory::Server;
 
-/// How one node takes part in the cluster. Everything under "must agree" is compared by the peers'
-/// handshake.
+/// The settings of one node. The peer handshake compares those marked "must agree".
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// Name of the cluster; must agree.
+    /// The cluster name. Must agree.
     pub cluster: String,
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// All nodes of the cluster, this one included; ids must agree.
+    /// All nodes, including this one. The ids must agree.
     pub members: Vec<Member>,
-    /// Replicas of each channel; must agree.
+    /// The number of replicas of each channel. Must agree.
     pub replication: usize,
-    /// Where this node keeps its data.
     pub data_dir: PathBuf,
-    /// Where this node listens for its peers.
+    /// The listen address for peer connections.
     pub listen: SocketAddr,
-    /// What links are encrypted with, if they are.
+    /// The encryption of peer connections, if any.
     pub encryption: Option<Arc<dyn Encryption>>,
     pub timing: Timing,
     pub snapshots: SnapshotPolicy,
     pub hibernation: Hibernation,
-    /// Bytes of RocksDB's block cache.
+    /// The size of RocksDB's block cache.
     pub block_cache_bytes: usize,
-    /// All else that grows with use.
+    /// The limits of all other memory that grows with load.
     pub memory: Memory,
-    /// Free disk space, in bytes, under which other nodes lead.
+    /// The free disk space below which this node gives up leadership.
     pub free_bytes_min: u64,
     /// Whether this node may use the fast path. If false, openraft runs all its replicas. Nodes may differ.
     pub fast_path: bool,
 }
 
-/// One node of the cluster as the configuration names it.
+/// A node as the configuration describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub node: NodeId,
-    /// `host:port` of its peer listener, resolved at each dial.
+    /// The `host:port` of the node's peer listener, resolved for each connection attempt.
     pub peer: String,
-    /// Where it stands; replicas of one channel are spread over zones.
+    /// The node's failure domain. A channel's replicas are spread across zones.
     pub zone: Option<String>,
 }
 
-/// Raft's timers. They only decide how soon a silent failure is noticed, never correctness. A node's
-/// death is noticed by its links, so these are long: each open group pays for them.
+/// Raft's timers. They affect how soon a silent failure is detected, never safety. They are long because
+/// every open group pays for them, and the peer links detect a dead node sooner.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Lower bound of the election timeout; the upper bound is twice that.
+    /// The lower bound of the election timeout. The upper bound is twice as long.
     pub election_timeout: Duration,
     pub heartbeat: Duration,
-    /// How long a write or a linearizable read may wait for a leader before it is refused.
+    /// The maximum time that a write or a linearizable read waits for a leader.
     pub request_timeout: Duration,
 }
 
@@ -95,13 +92,12 @@ impl Default for Timing {
     }
 }
 
-/// When a channel falls asleep on this node. It wakes by itself at the next request.
+/// The conditions under which a channel hibernates. The next request wakes it.
 #[derive(Clone, Copy, Debug)]
 pub struct Hibernation {
-    /// How long nobody has used it.
+    /// The idle time after which a channel hibernates.
     pub idle: Duration,
-    /// More channels than this are not kept awake for `idle`: the least recently used ones fall asleep
-    /// first.
+    /// The maximum number of awake channels. Above it, the least recently used ones hibernate early.
     pub awake_max: usize,
 }
 
@@ -114,12 +110,12 @@ impl Default for Hibernation {
     }
 }
 
-/// When a group's log is cut.
+/// The thresholds for taking a snapshot and purging a group's log.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPolicy {
-    /// Entries since the last snapshot that lead to the next one.
+    /// The number of entries between two snapshots.
     pub after_entries: u64,
-    /// Entries below the snapshot that stay readable for followers that lag a little.
+    /// The number of entries kept below the snapshot for slightly lagging followers.
     pub keep_entries: u64,
 }
 
@@ -132,39 +128,39 @@ impl Default for SnapshotPolicy {
     }
 }
 
-/// What a read may miss.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// Sees every write that was acknowledged, through any node, before the read began.
+    /// Sees every write that any node acknowledged before the read began.
     Linearizable,
-    /// Sees what this node has applied.
+    /// Sees the state that this node has applied.
     Stale,
 }
 
-/// A message on its way in. The id is minted by the node that took it, and makes it recognisable
-/// through retries.
+/// A validated message that is not committed yet. The receiving node generates its id, which identifies the
+/// message across retries.
 #[derive(Clone, Debug)]
 pub struct Draft {
     pub id: Uuid,
     pub username: Username,
     pub body: MessageBody,
     pub key: Option<IdempotencyKey>,
-    /// The message is refused unless the channel's head is this.
+    /// Rejects the post unless the channel's head has this value.
     pub expected_head: Option<u64>,
     pub reply_to: Option<Uuid>,
-    /// It is a command, and makes a job.
+    /// The job to create, if the message is an agent command.
     pub call: Option<Call>,
 }
 
-/// Where a message stands in its channel for good.
+/// The final position of a message in its channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// 1, 2, 3 …, gapless within the channel.
+    /// The sequence number in the channel. It starts at 1 and has no gaps.
     pub seq: u64,
-    /// Unix time in milliseconds, never decreasing within the channel.
+    /// Unix milliseconds. Timestamps never decrease within a channel.
     pub timestamp_ms: u64,
     pub id: Uuid,
-    /// An earlier message with the same idempotency key is the answer.
+    /// Whether this is the position of an earlier post with the same idempotency key.
     pub repeated: bool,
 }
 
@@ -179,22 +175,22 @@ impl From<Posted> for Position {
     }
 }
 
-/// Which stretch of a channel to read.
+/// A range of messages to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Range {
-    /// The newest `limit`, newest first.
+    /// The newest messages, newest first.
     Latest { limit: usize },
-    /// Those below `seq`, newest first.
+    /// The messages below `seq`, newest first.
     Before { seq: u64, limit: usize },
-    /// Those above `seq`, oldest first.
+    /// The messages above `seq`, oldest first.
     After { seq: u64, limit: usize },
 }
 
 #[derive(Clone, Debug)]
 pub struct Messages {
-    /// In the order that the range asked for.
+    /// The messages, in the order that the range specifies.
     pub messages: Vec<Message>,
-    /// The channel's head as the answering node had applied it.
+    /// The channel's head on the replica that served the read.
     pub head: u64,
 }
 
@@ -202,27 +198,26 @@ pub struct Messages {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T> {
     pub items: Vec<T>,
-    /// Pass it as `after` to go on; `None` at the end.
+    /// The `after` value for the next page, or `None` on the last page.
     pub next: Option<u64>,
 }
 
-/// Why a write did not give an answer.
+/// A write failure that is independent of the operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// Certainly not written: no leader took it in time.
+    /// Not written: no leader accepted the write in time.
     #[error("no leader could be reached in time; nothing was written")]
     NoLeader,
-    /// May have been written, or may yet be.
+    /// The write may have committed, or may still commit.
     #[error("the write may or may not have happened")]
     OutcomeUnknown,
-    /// Certainly not written: too much is waiting already.
+    /// Not written: too many writes are queued.
     #[error("too many writes are waiting; nothing was written")]
     Busy,
-    /// Certainly not written: the disks of these nodes are nearly full, as far as they are known, and without
-    /// them there is no majority.
+    /// Not written: too many replicas have nearly full disks to form a majority. Lists those nodes, if known.
     #[error("the disks of too many replicas are nearly full, on nodes {0:?}; nothing was written")]
     NoRoom(Vec<NodeId>),
-    /// Certainly not written: this node is stopping.
+    /// Not written: this node is shutting down.
     #[error("this node is stopping; nothing was written")]
     Stopping,
     /// Not written: the operation needs a feature level that the cluster has not reached.
@@ -276,10 +271,10 @@ impl From<WriteError> for RuleError {
     }
 }
 
-/// Why a node could not start.
+/// A startup failure.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("the node {0} is not among the cluster's nodes")]
+    #[error("node {0} is not a member of the cluster")]
     NotAMember(NodeId),
     #[error("{0}")]
     Storage(#[from] storage::OpenError),
@@ -306,17 +301,17 @@ pub enum StartError {
     },
 }
 
-/// Why the feature level did not rise.
+/// A failure to raise the feature level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeError {
-    /// These nodes.
+    /// The listed nodes are down or run an older version.
     #[error("{0} must run this version first; nothing was changed")]
     Behind(String),
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
-/// Why a read did not give an answer.
+/// A read failure.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("no such server or channel")]
@@ -327,47 +322,48 @@ pub enum ReadError {
     Busy,
     #[error("this node is stopping")]
     Stopping,
-    /// This node lost its disk and has not caught up with the group again.
+    /// This node lost its disk, and its replica has not caught up yet.
     #[error("this node's replica is recovering after a lost disk")]
     Recovering,
     #[error("the stored data could not be read: {0}")]
     Storage(String),
 }
 
-/// Where committed messages go on this node. Called by the group's applying task in commit order,
-/// so it must be quick and must not block. Channels are named by their groups here, which a replica
-/// knows without asking the directory.
+/// Receives committed messages on this node. The group's apply task calls it in commit order, so it must be
+/// fast and must not block. Channels are identified by group id, which a replica knows without a directory
+/// lookup.
 pub trait Delivery: Send + Sync + 'static {
-    /// `batch` follows without a gap on what was delivered before for this channel, from [`Attachment::head`] on.
-    /// Batches of channels without an attachment may come too. While this node's disk is full they come from others,
-    /// and some may come again when it is not. Readers find it from now on; no socket is woken for it before
-    /// [`Delivery::announce`].
+    /// Adds a batch that directly follows the channel's previous one, starting after [`Attachment::head`].
+    /// Batches may also arrive for channels without an attachment. While this node's disk is full, batches
+    /// come from other nodes, and some may be repeated afterwards. Readers can see the batch at once, but no
+    /// socket is woken before [`Delivery::announce`].
     fn committed(&self, channel: GroupId, batch: &Arc<Committed>);
 
-    /// Wakes those who wait for what was committed. Senders' answers are on their way by then: in
-    /// a wide channel they would otherwise queue behind the message's way to everybody.
+    /// Wakes the subscribers of committed batches. It is called after the acknowledgements are sent, which
+    /// would otherwise wait behind the fan-out in a large channel.
     fn announce(&self, channel: GroupId);
 
-    /// This node caught up by a snapshot: the channel's head is now `head`, and the messages between
-    /// what was delivered and `head` are read with `messages` only.
+    /// Reports that this node installed a snapshot and the channel's head is now `head`. The skipped messages
+    /// must be read from history.
     fn skipped(&self, channel: GroupId, head: u64);
 
-    /// The channel's era has changed. Messages that were delivered may be lost, and their numbers reused, so every
-    /// subscription to the channel must end.
+    /// Reports that the channel's era has changed. Delivered messages may be lost and their sequence numbers
+    /// reused, so every subscription to the channel must end.
     fn era_changed(&self, _channel: GroupId) {}
 
-    /// Something that a node broadcast to all: unreplicated, best effort, unordered.
+    /// Receives a broadcast event. Such events are unreplicated, unordered and best effort.
     fn ephemeral(&self, channel: GroupId, event: &Bytes);
 
-    /// What another node passed to [`Node::send_presence`](crate::Node::send_presence). False refuses it.
+    /// Receives an update from another node's [`Node::send_presence`](crate::Node::send_presence). Returns
+    /// false to reject it.
     fn presence(&self, _from: NodeId, _update: &Bytes) -> bool {
         false
     }
 
-    /// The channels whose messages a subscriber on this node waits for.
+    /// Returns the channels that have subscribers on this node.
     fn followed(&self) -> Vec<GroupId>;
 
-    /// Whether this is one of them.
+    /// Returns whether a channel has subscribers on this node.
     fn follows(&self, channel: GroupId) -> bool;
 }
 
@@ -393,19 +389,19 @@ impl Delivery for NoClients {
     }
 }
 
-/// This node's subscription to a channel's messages; ends when dropped.
+/// This node's subscription to a channel's messages. Dropping it unsubscribes.
 #[derive(Debug)]
 pub struct Attachment {
-    /// Messages above this seq are delivered; those up to it are read with `messages`.
+    /// Messages above this `seq` are delivered. Earlier ones must be read from history.
     pub head: u64,
-    /// Ends a feed when dropped.
+    /// Stops the feed when dropped.
     pub(crate) _hold: Option<tokio::sync::oneshot::Sender<()>>,
 }
 
-/// A group got another leader.
+/// A change of a group's leader.
 #[derive(Clone, Debug)]
 pub struct LeaderChange {
-    /// When this node saw it, in Unix milliseconds.
+    /// The time at which this node observed the change, in Unix milliseconds.
     pub at_ms: u64,
     pub group: u64,
     /// `None` for the directory, and for a channel that this node has not looked up.
@@ -422,9 +418,9 @@ pub struct Status {
     pub groups_open: usize,
     pub groups_leading: usize,
     pub directory: GroupStatus,
-    /// Why this node is not ready, if it is not.
+    /// The reason why this node is not ready, if it is not.
     pub not_ready: Option<String>,
-    /// That, and all else that an operator should mend, in sentences.
+    /// All problems that need an operator's attention, including `not_ready`.
     pub problems: Vec<String>,
 }
 
@@ -438,11 +434,11 @@ pub struct MemberStatus {
 pub struct GroupStatus {
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// Index of the last applied log entry here.
+    /// The index of the last log entry applied on this node.
     pub applied: u64,
-    /// Index of the last log entry here.
+    /// The index of the last log entry on this node.
     pub last: u64,
-    /// Term of that entry.
+    /// The term of the last log entry.
     pub last_term: u64,
 }
 
@@ -450,35 +446,35 @@ pub struct GroupStatus {
 pub struct ChannelStatus {
     pub channel: Arc<Channel>,
     pub raft: GroupStatus,
-    /// Newest seq applied here.
+    /// The `seq` of the last message applied on this node.
     pub head: u64,
 }
 
-/// What a replica's applied state comes to.
+/// The hashes of a replica's applied state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
-    /// Index of the last log entry that it covers.
+    /// The index of the last log entry that the hashes cover.
     pub applied: u64,
-    /// SHA-256; equal on all replicas with equal `applied`.
+    /// SHA-256 of the log and the rows. It is equal on all replicas with the same `applied`.
     pub hash: [u8; 32],
     /// SHA-256 of the content alone. It ignores terms, log indexes, sessions and membership.
     pub logical: [u8; 32],
 }
 
-/// A gauge with a value for each of some nodes: its name without prefix, its help, and the values.
+/// A gauge labelled by node: its name without the prefix, its help text, and the values.
 pub type NodeGauge = (&'static str, &'static str, Vec<(NodeId, f64)>);
 
-/// Counters for `/metrics`, all since the process started.
+/// The values for `/metrics`. Counters start at 0 when the process starts.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
-    /// `(name without prefix, help, kind is counter, value)`; base units.
+    /// The name without the prefix, the help text, whether it is a counter, and the value in base units.
     pub values: Vec<(&'static str, &'static str, bool, f64)>,
-    /// Gauges that have a value for each of the other nodes.
+    /// The gauges that are labelled by node.
     pub by_node: Vec<NodeGauge>,
-    /// Refused peer connections by reason.
+    /// Rejected peer connections by reason.
     pub peer_refused: Vec<(&'static str, u64)>,
-    /// How far each node's clock is ahead of the median, in seconds.
+    /// The offset of each node's clock from the median, in seconds. Positive means ahead.
     pub clock_offsets: Vec<(NodeId, f64)>,
-    /// fsync latency: upper bounds in seconds and cumulative counts, then sum in seconds.
+    /// The fsync latency histogram: bucket bounds in seconds with cumulative counts, and the sum in seconds.
     pub fsync_seconds: (Vec<(f64, u64)>, f64),
 }

@@ -1,6 +1,5 @@
-//! Entries for the fuzz targets: each takes any bytes, as they could come from a peer or from the
-//! log, and asserts more than that nothing panics. Compiled for tests, which feed them the kept
-//! corpus, and with the feature `fuzzing`.
+//! Entry points for the fuzz targets. Each takes arbitrary bytes, as from a peer or the log, and checks
+//! invariants. They are compiled for tests, which replay the stored corpus, and with the feature `fuzzing`.
 
 use bytes::Bytes;
 
@@ -30,10 +29,10 @@ use crate::messages::encode_answer;
 use crate::status::StatusAnswer;
 use crate::vitals::report::Report;
 
-/// Times that a batch is applied: what is no repetition the first time is one the second.
+/// The number of times that a batch is applied. The second round exercises deduplication.
 const ROUNDS: usize = 2;
 
-/// The payload of a log entry; the first byte says of which group.
+/// Applies the payload of a log entry. The first byte selects the kind of group.
 pub fn machine_batch(bytes: &[u8]) {
     let Some((kind, payload)) = bytes.split_first() else {
         return;
@@ -50,18 +49,18 @@ pub fn machine_batch(bytes: &[u8]) {
         commands_settle(&batch);
         slots
     });
-    // Replicas that lived differently agree on every row and outcome.
+    // Replicas with different restart histories must agree on every row and response.
     let mut replicas = Replicas::new(kind);
     for _ in 0..ROUNDS {
         let applied = replicas.apply(&payload);
-        // A payload that is no batch at all has one outcome: malformed.
+        // A payload that is not a batch gets one response: `Malformed`.
         assert_eq!(applied.outcomes.len(), slots.unwrap_or(1));
         replicas.join();
     }
     replicas.catch_up();
 }
 
-/// Commands that were read can be written and read again, and are the same.
+/// Checks that decoded commands survive another encoding and decoding.
 fn commands_settle(batch: &Batch<'_>) {
     use accord_machine::channel;
     for part in batch.parts() {
@@ -79,7 +78,7 @@ fn commands_settle(batch: &Batch<'_>) {
     }
 }
 
-/// The body of a request or of an answer between nodes; the first byte says of which kind.
+/// Decodes the body of a peer request or response. The first byte selects its kind.
 pub fn peer_body(bytes: &[u8]) {
     accord_consensus::fuzzing::peer_body(bytes);
     let Some((kind, body)) = bytes.split_first() else {

@@ -1,18 +1,18 @@
-//! The groups of a node, and what keeps them going.
+//! The Raft groups of a node and their background tasks.
 //!
-//! A message's way through it: [`Node::submit`] → the group's *lane* (numbered parts, one log entry
-//! for all that waits) → `accord_consensus` (log, replication, commit) → `accord_machine` (pure: rows and
-//! outcomes) → [`Delivery`] on every replica, and `feed` on the nodes that hold none.
+//! A message passes through [`Node::submit`], the group's lane (numbered parts, batched into one log entry),
+//! `accord_consensus` (log, replication, commit), `accord_machine` (rows and responses), and [`Delivery`] on
+//! every replica. Nodes without a replica receive it through `feed`.
 //!
 //! ```text
-//! node, peer ──▶ what a node does by itself: witness, recovery, hibernation, agenda, vitals, leadership
+//! node, peer ──▶ background tasks: witness, recovery, hibernation, agenda, vitals, leadership
 //!                    │
 //!                    ▼
 //!                  groups ──▶ elections ──▶ group: lane, replica, reads ──▶ accord_consensus
 //!                                             ╰──▶ context: options, store, links, clocks
 //! ```
-//! `node` is what the edge asks for, `peer` what other nodes ask for. A group knows nothing of the other groups, of
-//! elections or of hibernation: what it needs of them is a trait (`group/host.rs`).
+//! `node` serves this process's clients, and `peer` serves other nodes. A group does not depend on other
+//! groups, elections or hibernation; it reaches them only through the trait in `group/host.rs`.
 
 mod agenda;
 mod api;

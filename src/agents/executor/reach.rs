@@ -61,7 +61,7 @@ impl Shared {
             }
             Err(failure) => {
                 let patience = agent.away_max();
-                let now_ms = node.unix_ms();
+                let now_ms = node.now_ms();
                 let since_ms = job_task.since_ms.unwrap_or(now_ms);
                 if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= patience {
                     return Err(Missed::Over(given_up(failure, patience)));

@@ -1,11 +1,11 @@
-//! What the process says about itself, on standard error.
+//! The process's log on standard error.
 //!
-//! One line per event that an operator would want to know of, none per message or request. JSON on
-//! request, with the same fields. `ACCORD_LOG` (or `--log`) selects levels as `RUST_LOG` does
-//! elsewhere: `debug`, `info,accord_raft=debug`, …
+//! By default it has one line per event that matters to an operator, and none per message or request. The
+//! JSON format has the same fields. `ACCORD_LOG` or `--log` takes a filter in the syntax of `RUST_LOG`, such
+//! as `debug` or `info,accord_raft=debug`.
 //!
-//! Lines may be lost, and nothing else comes of a log that cannot be written: all of them, those of panics too, leave
-//! by way of [`Lines`].
+//! An unwritable log loses lines and has no other effect, because all output, including panics, goes through
+//! [`Lines`].
 
 mod file;
 pub mod lines;
@@ -27,25 +27,33 @@ use tracing_subscriber::EnvFilter;
 use file::LogFile;
 use lines::Lines;
 
-/// The engine below reports each of its own steps at `info`, and each attempt to reach a peer that is
-/// down at `warn`; what matters of them, the `raft` crate says in its own words and once.
+/// openraft logs each step at `info`, and each failed connection at `warn`. `accord_raft` logs the important
+/// events itself, once.
 const FILTER_DEFAULT: &str = "info,openraft=error";
-/// Crates that `accord_raft` is made of, and what logged in their place before they were crates of their own.
+/// The crates that make up `accord_raft`, each with its log target in earlier releases.
 const PARTS: [(&str, &str); 4] = [
     ("accord_consensus", "accord_raft::consensus"),
     ("accord_machine", "accord_raft::machine"),
     ("accord_runtime", "accord_raft::edge"),
     ("accord_transport", "accord_raft::transport"),
 ];
-/// How long a process that ends waits for the reader of its log. What stopping may take leaves half a second.
+/// Modules of this crate that have moved, each with its log target in earlier releases.
+const MOVED: [(&str, &str); 4] = [
+    ("accord::server::listen", "accord::listen"),
+    ("accord::net::tls", "accord::tls"),
+    ("accord::net::outbound", "accord::outbound"),
+    ("accord::telemetry::logging", "accord::logging"),
+];
+/// The time that an exiting process waits for its log to drain. The shutdown deadline leaves half a second.
 const FINAL_FLUSH_MAX: Duration = Duration::from_millis(400);
-/// The same for a panic, which may go on to end the process at once. Mostly it does not, and others use the thread.
+/// The time that a panic waits for the log to drain. It is short, because most panics do not end the process
+/// and other tasks need the thread.
 const PANIC_MAX: Duration = Duration::from_millis(20);
 
 /// Set if standard error is a regular file.
 static FILE: OnceLock<LogFile> = OnceLock::new();
 static LINES: Lines = Lines::new();
-/// Those of the audit log, where it has a file of its own.
+/// The queue for the audit log, if that has its own file.
 pub static AUDIT_LINES: Lines = Lines::new();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,10 +67,10 @@ pub enum LogFormat {
 /// Starts logging.
 ///
 /// # Errors
-/// A sentence, when `filter` cannot be understood, or there is no thread to write with.
+/// If `filter` is invalid, or the writer thread cannot start.
 pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), String> {
     let directives = match filter {
-        // What is asked for comes last and so wins over the default for the same target.
+        // The user's filter comes last, so it overrides the default for the same target.
         Some(filter) => format!("{FILTER_DEFAULT},{}", with_parts(filter)),
         None => FILTER_DEFAULT.to_owned(),
     };
@@ -74,7 +82,7 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), String> {
     thread::Builder::new()
         .name("log".into())
         .spawn(write)
-        .map_err(|error| format!("no thread to write the log with: {error}"))?;
+        .map_err(|error| format!("cannot start the log thread: {error}"))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(|| Line);
@@ -91,30 +99,31 @@ pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), String> {
     Ok(())
 }
 
-/// A filter in which what is said of `accord_raft` counts for all its parts, unless more is said of one.
+/// Extends a filter: a directive for `accord_raft` also applies to its crates, and a directive for a target
+/// of an earlier release also applies to the module's present name.
 fn with_parts(filter: &str) -> String {
     let mut directives: Vec<String> = Vec::new();
     for directive in filter.split(',').map(str::trim) {
         let (target, level) = directive.split_once('=').unwrap_or((directive, "trace"));
-        let of_parts = PARTS.iter().filter_map(|(part, place)| {
-            let is_whole = target == "accord_raft";
+        let of_parts = PARTS.iter().chain(&MOVED).filter_map(|(part, place)| {
+            let is_whole = target == "accord_raft" && place.starts_with(target);
             let rest = target.strip_prefix(place).filter(|_| !is_whole);
             let rest = rest.or(is_whole.then_some(""))?;
             (rest.is_empty() || rest.starts_with("::")).then(|| format!("{part}{rest}={level}"))
         });
         directives.extend(of_parts);
     }
-    // What is said of a part itself comes behind, and so wins.
+    // The original directives come last, so an explicit one for a crate wins.
     directives.push(filter.to_owned());
     directives.join(",")
 }
 
-/// By the convention that other programs keep too: `NO_COLOR` has any value but an empty one.
+/// Returns whether `NO_COLOR` is set to a non-empty value.
 fn is_colour_refused() -> bool {
     std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
 
-/// Says something as it is, behind all that has been logged.
+/// Writes a line verbatim, after all queued log lines.
 pub fn say(text: &str) {
     let line = format!("{text}\n");
     if tracing::dispatcher::has_been_set() {
@@ -135,13 +144,13 @@ pub fn reopen() {
     }
 }
 
-/// Waits a moment for what was logged to be written.
+/// Waits briefly for queued lines to be written.
 pub fn flush() {
     AUDIT_LINES.flush(FINAL_FLUSH_MAX / 4);
     LINES.flush(FINAL_FLUSH_MAX);
 }
 
-/// Lines that could not be written since the process began.
+/// Returns the number of lines dropped since the process started.
 pub fn lines_lost() -> u64 {
     LINES.lost()
 }
@@ -149,8 +158,8 @@ pub fn lines_lost() -> u64 {
 fn write() {
     let write = |bytes: &[u8]| lines::write(stderr(), bytes);
     let report_gap =
-        |lost| tracing::warn!(lost, "lines of this log have been lost since the start");
-    // What panics is not the writing, and has been logged.
+        |lost| tracing::warn!(lost, "log lines have been lost since the process started");
+    // The panic hook has logged the panic, and the writer itself still works.
     while panic::catch_unwind(|| LINES.write_by(write, report_gap)).is_err() {}
 }
 
@@ -170,7 +179,7 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
     LINES.flush(PANIC_MAX);
 }
 
-/// Takes an event as a whole.
+/// A writer that queues each event as one unit.
 struct Line;
 
 impl Write for Line {
@@ -207,5 +216,9 @@ mod tests {
             "accord_transport::dial=trace,accord_raft::transport::dial=trace",
         );
         check("accord_raft::group=trace", "accord_raft::group=trace");
+        check(
+            "accord::tls=debug",
+            "accord::net::tls=debug,accord::tls=debug",
+        );
     }
 }

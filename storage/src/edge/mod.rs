@@ -1,6 +1,5 @@
-//! Where the store touches the world besides the database: the directory's lock, threads, waiting,
-//! randomness. All of it is here so that a simulation can put its own in their place (docs/adr/0013);
-//! the code above is the same in both.
+//! The store's uses of the operating system besides the database: the directory lock, threads, blocking and
+//! randomness. The simulation replaces this module (docs/adr/0013), and runs the rest of the crate unchanged.
 
 #[cfg(not(feature = "sim"))]
 mod real;
@@ -12,5 +11,5 @@ pub use real::*;
 #[cfg(feature = "sim")]
 pub use simulated::*;
 
-/// The file whose lock an open store holds, below the node's directory.
+/// The name of the lock file in the data directory.
 pub const LOCK: &str = "lock";

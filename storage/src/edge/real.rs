@@ -1,4 +1,4 @@
-//! The edges as the product has them.
+//! The production implementation: real files and threads.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -18,15 +18,15 @@ use crate::store::Store;
 use crate::watchdog;
 use crate::writer;
 
-/// What the writer waits for while nothing is queued.
+/// Wakes the writer when a write is queued.
 pub type Arrived = std::sync::Condvar;
 
 /// The exclusive lock on the directory.
 pub struct Lock(File);
 
 impl Drop for Lock {
-    /// Closing the file is not enough: a child process that another thread is just starting holds a
-    /// copy of it until it runs its own program.
+    /// Unlocks explicitly, because a child process that another thread is spawning shares the descriptor
+    /// until it calls `exec`.
     fn drop(&mut self) {
         if let Err(error) = self.0.unlock() {
             tracing::warn!(%error, "the directory's lock could not be released");
@@ -34,7 +34,7 @@ impl Drop for Lock {
     }
 }
 
-/// Makes the directories of a store, and sees to it that no other store writes there.
+/// Creates the store's directories and locks the data directory.
 pub fn claim(dir: &Path, folders: &[&str]) -> Result<Lock, OpenError> {
     let io = |source| OpenError::Io {
         path: dir.to_path_buf(),
@@ -48,7 +48,7 @@ pub fn claim(dir: &Path, folders: &[&str]) -> Result<Lock, OpenError> {
     Ok(lock)
 }
 
-/// Only one store may write here. The lock ends with the process.
+/// Locks the data directory. The lock is released when the process exits.
 pub fn lock(dir: &Path) -> Result<Lock, OpenError> {
     let path = dir.join(LOCK);
     let file = File::options()
@@ -66,14 +66,14 @@ pub fn lock(dir: &Path) -> Result<Lock, OpenError> {
     }
 }
 
-/// Labels a store. It works without a label, and must open on a full disk too.
+/// Writes the directory's label. A failure is only logged, because the store must open on a full disk.
 pub fn write_label(dir: &Path, label: &Label) {
     if let Err(error) = label.write(dir) {
         tracing::warn!(%error, "the data directory could not be labelled");
     }
 }
 
-/// The writer, the watcher of the disk's space, and the watchdog of the writer.
+/// The writer, the disk space monitor and the writer's watchdog.
 pub struct Threads(Mutex<Vec<JoinHandle<()>>>);
 
 impl Threads {
@@ -109,12 +109,12 @@ impl Threads {
         }
     }
 
-    /// Waits until they have ended, which they were asked to before.
+    /// Joins the threads. The caller has already told them to stop.
     pub fn join(&self) {
         let mut threads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for joined in threads.drain(..) {
-            // A `Done` may hold the last handle: its thread cannot join itself,
-            // and ends right after.
+            // A `Done` callback may drop the last handle. Its thread cannot join itself, and exits right
+            // after.
             if joined.thread().id() != thread::current().id() && joined.join().is_err() {
                 tracing::error!("a storage thread panicked");
             }
@@ -122,12 +122,12 @@ impl Threads {
     }
 }
 
-/// How much of the disk is free, as [`space::run`] found it.
+/// Returns the disk space level that [`space::run`] measured last.
 pub fn space(core: &Core) -> Space {
     core.space.get()
 }
 
-/// Queues `op` and blocks until it is answered by way of `answer`.
+/// Queues `op` and blocks until its result arrives on `answer`.
 pub fn write_through(
     core: &Core,
     op: Op,
@@ -141,13 +141,15 @@ pub fn write_through(
 /// Shuts `store` down and drops it.
 pub async fn close(store: Store, shut_down: fn(&Store) -> Result<(), Error>) -> Result<(), Error> {
     let (sender, receiver) = oneshot::channel();
-    // Joining threads and closing RocksDB block, so a thread does that.
+    // Joining threads and closing RocksDB block, so they run on a separate thread.
     let closing = spawn("storage-close", move || {
         let result = shut_down(&store);
         drop(store);
         drop(sender.send(result));
     });
-    closing.map_err(|error| Error::Failed(format!("no thread to close with: {error}")))?;
+    closing.map_err(|error| {
+        Error::Failed(format!("cannot start a thread to close the store: {error}"))
+    })?;
     receiver.await.unwrap_or(Err(Error::Closed))
 }
 

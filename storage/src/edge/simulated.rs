@@ -1,4 +1,4 @@
-//! The edges as a simulation has them: a writer that is a task, an fsync that takes simulated time.
+//! The simulated implementation: the writer is a task, and an fsync takes simulated time.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -15,13 +15,13 @@ use crate::space::Space;
 use crate::store::Store;
 use crate::writer;
 
-/// What the writer waits for while nothing is queued.
+/// Wakes the writer when a write is queued.
 pub type Arrived = tokio::sync::Notify;
 
-/// The disk itself knows which store it belongs to.
+/// A placeholder: a simulated disk needs no lock.
 pub struct Lock;
 
-/// Always granted: a simulated machine runs one process at a time.
+/// Always succeeds, because a simulated machine runs one process at a time.
 pub fn claim(_: &Path, _: &[&str]) -> Result<Lock, OpenError> {
     Ok(Lock)
 }
@@ -49,7 +49,7 @@ impl Threads {
         Ok(Self { ended })
     }
 
-    /// Nothing to wait for: the task ends by itself once the queue is closed and empty.
+    /// Does nothing. The task exits once the queue is closed and empty.
     pub fn join(&self) {}
 
     pub fn ended(&self) -> watch::Receiver<bool> {
@@ -86,7 +86,7 @@ fn batch_of(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Batch {
     batch
 }
 
-/// Writes `op` past the queue: the caller must not wait for a task of its own thread.
+/// Writes `op` directly, because the caller cannot block on a task of its own thread.
 pub fn write_through(
     core: &Core,
     op: Op,
@@ -100,7 +100,7 @@ pub fn write_through(
 pub async fn close(store: Store, shut_down: fn(&Store) -> Result<(), Error>) -> Result<(), Error> {
     let mut ended = store.threads().ended();
     let result = shut_down(&store);
-    // A writer that is gone has ended too.
+    // A dropped sender also means that the writer has exited.
     let _ = ended.wait_for(|ended| *ended).await;
     result
 }

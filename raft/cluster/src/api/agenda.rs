@@ -1,4 +1,4 @@
-//! What a channel has yet to do: jobs of agents, and messages for later.
+//! The public types of a channel's agenda: agent jobs and scheduled messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,67 +11,67 @@ use uuid::Uuid;
 use crate::api::Channel;
 use crate::api::ExecuteError;
 
-/// A message is a command: it makes a job in the commit that adds it to the channel. The node decides
-/// what is one, since the state machine knows no configuration.
+/// Marks a message as an agent command, whose job is created in the same commit. The node detects commands,
+/// because the state machine has no configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     pub agent: AgentName,
-    /// Attempts that the executor makes before it lets the job fail. Kept with the job, so that all
-    /// nodes mean the same number; the state machine does not count.
+    /// The number of attempts after which the executor fails the job. It is stored with the job so that all
+    /// nodes use the same limit. The state machine does not enforce it.
     pub attempts_max: u32,
-    /// Whether the agent calls an external service. Such jobs may hang, so they are refused a little before the
-    /// channel is full: the others, with which people see to that, are still accepted then.
+    /// Whether the agent calls an external service. Such jobs can hang, so they have a slightly lower limit,
+    /// which leaves room for commands such as `/cancel`.
     pub is_outward: bool,
 }
 
-/// What an agent was asked to do, and how far that is.
+/// An agent job and its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// That of the message that is the command.
+    /// The id of the command message.
     pub id: Uuid,
-    /// Of that message.
+    /// The `seq` of the command message.
     pub seq: u64,
     pub agent: AgentName,
-    /// Who wrote the command.
+    /// The author of the command.
     pub username: String,
-    /// The whole message, with the agent's name.
+    /// The full text of the command, including the agent's name.
     pub command: String,
     pub state: JobState,
-    /// The number of the attempt that runs or ran last, 0 before the first.
+    /// The number of the current or last attempt, or 0 before the first.
     pub attempt: u32,
     pub attempts_max: u32,
-    /// When it became due, or becomes so: Unix milliseconds, as all times here.
+    /// The due time. All times here are Unix milliseconds.
     pub due_ms: u64,
     pub created_ms: u64,
-    /// Why the last attempt came to nothing.
+    /// The cause of the last failed attempt.
     pub last_error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
-    /// Nobody has tried it yet.
+    /// No attempt has started.
     Pending,
-    /// An attempt is under way, begun by this node when it led the channel in this term.
+    /// An attempt is running. `node` started it while leading the channel in `term`.
     Running {
         term: u64,
         node: u64,
     },
-    /// The next attempt comes at this time.
+    /// The job waits for a retry at this time.
     Waiting {
         until_ms: u64,
     },
-    /// The message with this seq is the answer.
+    /// The job succeeded. `reply` is the `seq` of the agent's reply.
     Done {
         reply: u64,
     },
-    /// The message with this seq says why.
+    /// The job failed. `reply` is the `seq` of the message that reports the failure.
     Failed {
         reply: u64,
     },
     Cancelled,
 }
 
-/// The states without what they hold, for choosing.
+/// A [`JobState`] without its fields, for filtering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobKind {
     Pending,
@@ -94,7 +94,7 @@ impl JobState {
         }
     }
 
-    /// Whether nothing will happen to it any more.
+    /// Returns whether the state is final.
     pub fn is_over(&self) -> bool {
         match self {
             JobState::Pending | JobState::Running { .. } | JobState::Waiting { .. } => false,
@@ -103,14 +103,14 @@ impl JobState {
     }
 }
 
-/// What an attempt came to.
+/// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Settlement {
-    /// The answer: one message of the agent, in the commit that ends the job.
+    /// Posts the agent's reply and ends the job in the same commit.
     Reply { body: MessageBody },
-    /// Nothing yet; the job is due again after so long, at most [`RETRY_MS_MAX`].
+    /// Retries the job after a delay of at most [`RETRY_MS_MAX`].
     Retry { after: Duration, reason: String },
-    /// Given up: one message of the agent that says so, in the commit that ends the job.
+    /// Posts a failure message and ends the job in the same commit.
     Fail { body: MessageBody, reason: String },
 }
 
@@ -118,12 +118,12 @@ pub enum Settlement {
 /// the same attempt.
 pub type JobError = ExecuteError<JobRejection>;
 
-/// A message that becomes part of the channel at its time.
+/// A scheduled message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scheduled {
-    /// It keeps it as a message.
+    /// The message id, which stays the same after delivery.
     pub id: Uuid,
-    /// Not before this time by the clock of the node that leads the channel then, Unix milliseconds.
+    /// The earliest delivery time, in Unix milliseconds by the clock of the channel's leader.
     pub deliver_at_ms: u64,
     pub created_ms: u64,
     pub username: String,
@@ -131,45 +131,44 @@ pub struct Scheduled {
     pub reply_to: Option<Uuid>,
 }
 
-/// Where a list of scheduled messages goes on, which is in the order of their times: after this one.
+/// The last message of a page of scheduled messages, which are ordered by delivery time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ScheduledCursor {
     pub deliver_at_ms: u64,
     pub id: Uuid,
 }
 
-/// That a message was put down for later.
+/// The result of scheduling a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appointment {
-    /// That of an earlier one with the same idempotency key, if `repeated`.
+    /// The message id. If `repeated`, it is the id of the earlier request with the same idempotency key.
     pub id: Uuid,
     pub deliver_at_ms: u64,
     pub repeated: bool,
 }
 
-/// The longest that an executor puts a job off. What waits for a time that is further away waits by a
-/// clock that was ahead, and is taken for due.
+/// The maximum retry delay. A due time further away was set by a clock that ran ahead, and counts as due.
 pub const RETRY_MS_MAX: u64 = 60 * 60 * 1000;
 
-/// Who runs jobs on this node. All of it is called from tasks that others wait for: quick, without
-/// blocking, and with a bound on what it keeps.
+/// Runs jobs on this node. Its methods are called from shared tasks, so they must be fast, must not block,
+/// and must use bounded memory.
 pub trait Executor: Send + Sync + 'static {
-    /// This node leads the channel, and the job is to be attempted: it is pending, its waiting time is
-    /// over, or an attempt at it was begun. The executor claims attempt `job.attempt + 1` when it begins
-    /// ([`Node::claim`](crate::Node::claim)) and settles it in the end.
+    /// Offers a job in a channel that this node leads. The job is pending, due for a retry, or already
+    /// running. The executor claims attempt `job.attempt + 1` with [`Node::claim`](crate::Node::claim), and
+    /// settles it at the end.
     ///
-    /// A job that is `Running` on this node may be the executor's own, whose attempt is under way. If it
-    /// is not, the attempt was given up without a settlement; the executor then settles it as one to be
-    /// made again ([`Settlement::Retry`]), or the job has no reply for as long as this node leads.
+    /// If the job is `Running` on this node but the executor is not working on it, the attempt was abandoned.
+    /// The executor must then settle it with [`Settlement::Retry`], or the job gets no reply while this node
+    /// leads.
     ///
-    /// Answers whether the executor has the job now, or had it already. Called again while the job is due: every few
-    /// seconds if not, and about once a minute if so, in case that it was dropped after all. An executor that drops a
-    /// job reports it with [`Node::left`](crate::Node::left).
+    /// Returns whether the executor now holds the job. A due job is offered again every few seconds if not,
+    /// and about once a minute otherwise, in case it was dropped. An executor that drops a job reports that
+    /// with [`Node::left`](crate::Node::left).
     fn due(&self, channel: &Arc<Channel>, job: Job) -> bool;
 
-    /// A job that [`Executor::due`] was called for is none of this node's business any more: it has ended, or another
-    /// node leads the channel. What is under way is to be given up, since its settlement would be refused; but an
-    /// executor may be notified of a job that its own settlement, whose answer is still on its way, has ended.
+    /// Reports that an offered job has ended, or that another node now leads its channel. The executor must
+    /// abort the running attempt, whose settlement would be rejected. The call may also be caused by the
+    /// executor's own settlement, before its response arrives.
     fn ended(&self, channel: Uuid, job: Uuid);
 }
 

@@ -1,4 +1,4 @@
-//! What the edge and the executor ask of a channel's agenda.
+//! Reads and changes a channel's jobs and scheduled messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,12 +59,12 @@ const SUPERSEDED: JobError = ExecuteError::Rejected(JobRejection::Superseded);
 const NOT_FOUND: JobError = ExecuteError::Rejected(JobRejection::NotFound);
 
 impl Node {
-    /// Begins an attempt at a job, for the term that this node leads the channel in. Attempts count from 1, and each
-    /// is begun by one node only; the same node may say so again, if it did not learn what came of the first time.
+    /// Starts an attempt at a job in this node's current term as leader. Attempts count from 1, and only one
+    /// node can claim each. That node may repeat its claim if the outcome was unknown.
     ///
     /// # Errors
-    /// [`JobRejection::Superseded`] unless `attempt` is the next one of a job that has not ended, whose last
-    /// one has come to nothing or was left behind by an older term; see [`JobError`].
+    /// [`JobRejection::Superseded`] unless the job is unfinished, `attempt` is its next attempt, and the
+    /// previous attempt failed or belongs to an older term. See also [`JobError`].
     pub async fn claim(
         &self,
         channel: &Arc<Channel>,
@@ -73,7 +73,7 @@ impl Node {
     ) -> Result<(), JobError> {
         let group = self.group(channel);
         let replica = group.replica().await.map_err(|_| WriteError::NoLeader)?;
-        // One that has just woken may have to be confirmed first.
+        // A replica that has just woken may have to confirm its leadership first.
         let led = attend::led(&group, &replica).await;
         let (node, term) = led
             .filter(|(leader, _)| *leader == self.id())
@@ -97,11 +97,10 @@ impl Node {
         }
     }
 
-    /// Ends an attempt that this node has claimed. Answers where the message is that it brought, unless
-    /// it is to be tried again.
+    /// Ends an attempt that this node has claimed. Returns the position of the reply, or `None` for a retry.
     ///
     /// # Errors
-    /// [`JobRejection::Superseded`] if that attempt is not under way any more; see [`JobError`].
+    /// [`JobRejection::Superseded`] if that attempt is no longer running. See also [`JobError`].
     pub async fn settle(
         &self,
         channel: &Arc<Channel>,
@@ -111,7 +110,7 @@ impl Node {
     ) -> Result<Option<Position>, JobError> {
         let group = self.group(channel);
         group.admit()?;
-        // In whose name the message is; this node has claimed the job, so it knows it.
+        // The reply needs the agent's name. This node claimed the job, so a stale read finds it.
         let known = self.job(channel, job, Consistency::Stale).await;
         let known = known.map_err(|_| WriteError::NoLeader)?;
         let agent = known.ok_or(NOT_FOUND)?.agent;
@@ -172,14 +171,13 @@ impl Node {
         }
     }
 
-    /// The executor has dropped a job of this channel that it had, and wants to be offered it again soon,
-    /// though not at once.
+    /// Reports that the executor dropped a job of this channel. The job is offered again after a short delay.
     pub fn left(&self, channel: &Channel) {
         self.groups().timers.left(GroupId(channel.group));
     }
 
-    /// Jobs in the order of their commands, those above seq `after` that are in the state `kind`. Ended
-    /// ones are forgotten after a while.
+    /// Lists the jobs above `seq` `after` in order, optionally only those in the state `kind`. Ended jobs
+    /// expire.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -202,7 +200,7 @@ impl Node {
         }
     }
 
-    /// One job; `None` if it never was or is forgotten.
+    /// Returns a job, or `None` if it never existed or has expired.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -221,7 +219,7 @@ impl Node {
         }
     }
 
-    /// Ends a job without an answer; its executor is notified. Cancelling it again is no error.
+    /// Ends a job without a reply and notifies its executor. Cancelling it again succeeds.
     ///
     /// # Errors
     /// A [`CancelRejection`] or a [`WriteError`].
@@ -241,11 +239,11 @@ impl Node {
             .await
     }
 
-    /// Puts a message down for later. `draft.expected_head` is not looked at: what it would be compared
-    /// with lies in the future. If it is a command, its job begins when it is delivered.
+    /// Schedules a message. `draft.expected_head` is ignored. The job of an agent command is created on
+    /// delivery.
     ///
     /// # Errors
-    /// See [`WriteError`].
+    /// A [`ScheduleRejection`] or a [`WriteError`].
     pub async fn schedule(
         &self,
         channel: &Arc<Channel>,
@@ -269,8 +267,8 @@ impl Node {
         })
     }
 
-    /// Scheduled messages in the order in which they will be delivered, those after `after`; with them
-    /// where the next page begins.
+    /// Lists the scheduled messages after `after` in order of delivery. Also returns the cursor of the next
+    /// page.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -291,7 +289,7 @@ impl Node {
         }
     }
 
-    /// One scheduled message; `None` if it never was, was cancelled, or has been delivered.
+    /// Returns a scheduled message, or `None` if it never existed, was cancelled or was delivered.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -318,7 +316,7 @@ impl Node {
             .ok_or(NOT_FOUND)
     }
 
-    /// Where the message with this seq is, which is there.
+    /// Reads the position of a committed message.
     async fn position(&self, channel: &Arc<Channel>, seq: u64) -> Result<Position, JobError> {
         let range = Range::After {
             seq: seq.saturating_sub(1),
@@ -385,7 +383,7 @@ impl Node {
         }
     }
 
-    /// Reads of the agenda, here or from a replica elsewhere.
+    /// Reads the agenda from the local replica, or else from a remote one.
     async fn agenda(
         &self,
         channel: &Arc<Channel>,
@@ -415,7 +413,7 @@ impl Node {
         }
     }
 
-    /// Asks one of the replicas; `None` if another one is to be asked.
+    /// Sends the request to one replica. Returns `None` if the caller should try another.
     async fn ask(
         &self,
         id: GroupId,

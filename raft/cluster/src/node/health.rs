@@ -1,7 +1,7 @@
-//! What is wrong with the cluster, as this node sees it, in sentences for an operator.
+//! Describes the cluster's problems for operators, as this node sees them.
 //!
-//! What is said of a channel is said by numbers that the directory keeps for each node: nothing here looks
-//! through the channels, of which there may be a million.
+//! Channel counts come from the directory's per-node counters. Nothing here scans the channels, of which
+//! there may be a million.
 
 use accord_consensus::quorum;
 use accord_machine::directory;
@@ -18,12 +18,12 @@ use crate::format;
 use crate::group::Group;
 use crate::services::Services;
 
-/// As the log warns of clocks.
+/// The smallest clock offset that is reported. The log warns at the same threshold.
 const CLOCK_OFF_S_MIN: f64 = 0.5;
 
 impl Node {
-    /// What keeps this node from serving a channel, or from serving at all, if it knows. It asks nobody, and
-    /// opens nothing.
+    /// Returns the known reason why this node cannot serve a channel, or cannot serve at all. It sends no
+    /// request and opens no replica.
     pub fn obstacle(&self, channel: Option<Uuid>) -> Option<String> {
         let of_channel = || channel_obstacle(self.services(), channel?);
         self.ready()
@@ -33,7 +33,7 @@ impl Node {
     }
 }
 
-/// Everything that an operator should mend, most urgent first; `not_ready`: why this node cannot serve.
+/// Lists all problems, most urgent first. `not_ready` is the reason why this node cannot serve, if any.
 pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<String> {
     let ctx = &services.ctx;
     let mut problems: Vec<String> = not_ready.map(str::to_owned).into_iter().collect();
@@ -80,7 +80,9 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
                 "the disk of node {node} is full: {} one replica less",
                 format::channels_have(held_by(node))
             ),
-            false => format!("the disk of node {node} is nearly full: others lead in its place"),
+            false => format!(
+                "the disk of node {node} is nearly full: other nodes take over its leadership"
+            ),
         });
     }
     problems.extend(slow_nodes(ctx));
@@ -98,7 +100,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     problems
 }
 
-/// Channels keep the replicas that they were made with, whatever the configuration says since.
+/// Reports a replication factor that differs from that of existing channels, which keep their replicas.
 pub(super) fn other_replication(services: &Services) -> Option<String> {
     let (channels, held) = services.groups.channels_and_replicas()?;
     let replication = services.ctx.options.replication;
@@ -106,12 +108,13 @@ pub(super) fn other_replication(services: &Services) -> Option<String> {
     (copies != held).then(|| {
         format!(
             "there are {held} replicas of {channels} channels, and not {replication} of each: cluster.replication \
-             counts for channels that are made from now on"
+             applies only to new channels"
         )
     })
 }
 
-/// Why too few nodes reach this one for it to serve, though it reaches them: no leader's request would arrive.
+/// Reports that too few peers can connect to this node, although it connects to them. A leader's requests
+/// would not arrive.
 pub(super) fn unreached_by_majority(services: &Services) -> Option<String> {
     let ctx = &services.ctx;
     let peers = ctx.peers();
@@ -120,12 +123,12 @@ pub(super) fn unreached_by_majority(services: &Services) -> Option<String> {
     if reaching >= quorum(peers.len() + 1) {
         return None;
     }
-    let not_yet = || "the other nodes have yet to reach this one".to_owned();
+    let not_yet = || "the other nodes have not connected to this node yet".to_owned();
     Some(unreached(ctx, &peers).unwrap_or_else(not_yet))
 }
 
-/// Copies of channels that are incomplete: all on nodes that are down or have a full disk, and on the others those
-/// that lack entries.
+/// Counts incomplete replicas: all replicas on nodes that are down or have a full disk, and lagging replicas
+/// on the other nodes.
 pub(super) fn replicas_missing(services: &Services) -> u64 {
     let channels = channels_by_node(services).into_iter();
     let missing = channels.map(|(node, held)| match is_out(services, node) {
@@ -144,7 +147,8 @@ fn is_out(services: &Services, node: NodeId) -> bool {
         }
 }
 
-/// The replicas of a node that have yet to be copied or to catch up, by its own report or by those of the leaders.
+/// Counts the replicas on a node that are not copied yet or are lagging, according to that node or to the
+/// leaders.
 fn replicas_behind(ctx: &Context, node: NodeId) -> u64 {
     let by_leader = |leader| Some(ctx.vitals.of(leader)?.link(node)?.groups_behind);
     let leaders = ctx.nodes().into_iter().filter(|leader| ctx.is_up(*leader));
@@ -186,12 +190,12 @@ fn saturated_links(ctx: &Context) -> Vec<String> {
     problems
 }
 
-/// How many channels have a replica on each node; nothing while the directory is not open.
+/// Returns the number of replicas on each node, or nothing while the directory is closed.
 fn channels_by_node(services: &Services) -> Vec<(NodeId, u64)> {
     let Some(directory) = services.groups.directory().open_replica() else {
         return Vec::new();
     };
-    // A disk that cannot be read is reported to the clients that read messages.
+    // Message reads report storage errors, so they are ignored here.
     let nodes = directory::nodes(&directory.rows).unwrap_or_default();
     nodes
         .into_iter()
@@ -199,7 +203,7 @@ fn channels_by_node(services: &Services) -> Vec<(NodeId, u64)> {
         .collect()
 }
 
-/// Why a node's replicas count for nothing.
+/// The reason why a node's replicas are unavailable.
 enum PeerHealth {
     Away {
         since_ms: u64,
@@ -212,7 +216,7 @@ enum PeerHealth {
 fn missing(node: NodeId, state: PeerHealth, channels: u64) -> String {
     let (what, why) = match state {
         PeerHealth::Recovers => (
-            format!("node {node} recovers from the loss of its disk"),
+            format!("node {node} is recovering from the loss of its disk"),
             None,
         ),
         PeerHealth::Away {
@@ -238,7 +242,7 @@ fn missing(node: NodeId, state: PeerHealth, channels: u64) -> String {
     format!("{what}{less}{}", why.unwrap_or_default())
 }
 
-/// A clock that is so far from the median that it should be set right.
+/// Reports a clock that is too far from the median.
 fn clock_off(node: NodeId, ahead_s: f64) -> Option<String> {
     let direction = if ahead_s < 0.0 { "behind" } else { "ahead of" };
     let by_s = ahead_s.abs();
@@ -247,7 +251,7 @@ fn clock_off(node: NodeId, ahead_s: f64) -> Option<String> {
     })
 }
 
-/// Some channels may have lost their majority although the nodes have one.
+/// Reports that some channels may have lost their quorum, although a majority of the nodes is up.
 fn without_majority(short: &[NodeId], replication: usize, nodes: usize) -> Option<String> {
     let fatal = replication + 1 - quorum(replication);
     let is_possible = replication < nodes && short.len() >= fatal;
@@ -259,7 +263,7 @@ fn without_majority(short: &[NodeId], replication: usize, nodes: usize) -> Optio
     })
 }
 
-/// The nodes that cannot reach this one, though it reaches them.
+/// Reports the peers that this node reaches but that cannot connect to it.
 fn unreached(ctx: &Context, peers: &[Peer]) -> Option<String> {
     let is_deaf = |peer: &&Peer| peer.is_up() && peer.reach() == Reach::No;
     let deaf: Vec<NodeId> = peers.iter().filter(is_deaf).map(Peer::node).collect();
@@ -326,7 +330,7 @@ mod tests {
         );
         assert_eq!(
             missing(2, PeerHealth::Recovers, 1),
-            "node 2 recovers from the loss of its disk: 1 channel has one replica less"
+            "node 2 is recovering from the loss of its disk: 1 channel has one replica less"
         );
     }
 

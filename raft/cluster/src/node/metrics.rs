@@ -1,4 +1,4 @@
-//! The counters of this crate's parts, gathered for the edge's `/metrics`.
+//! Collects this crate's metrics for `/metrics`.
 
 use std::collections::BTreeMap;
 
@@ -63,13 +63,13 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "storage_queue_length",
-        "Writes that wait or are being written.",
+        "Writes that are queued or in progress.",
         false,
         store.queue_length as u64,
     );
     put(
         "storage_queue_bytes",
-        "Bytes of those writes.",
+        "Bytes of the writes that are queued or in progress.",
         false,
         store.queue_bytes as u64,
     );
@@ -93,13 +93,13 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "storage_cache_bytes",
-        "Memory of blocks that were read from the disk.",
+        "Memory used by the block cache.",
         false,
         store.cache_bytes,
     );
     put(
         "storage_memtable_bytes",
-        "Memory of rows that are not in tables yet.",
+        "Memory used by memtables.",
         false,
         store.memtable_bytes,
     );
@@ -123,7 +123,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "groups_slept_total",
-        "Replicas that were closed because nobody used them.",
+        "Replicas that were closed because they were idle.",
         true,
         slept,
     );
@@ -188,14 +188,14 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "channel_replicas_missing",
-        "Copies of channels that are on a node that is down or full, or that have not been fully copied, as this node \
-         sees it. While that is one node, so many channels are short of one replica.",
+        "Channel replicas that are incomplete, or on a node that is down or has a full disk, as this node sees it. \
+         If only one node is affected, this is the number of under-replicated channels.",
         false,
         health::replicas_missing(services),
     );
     put(
         "writes_overloaded_total",
-        "Posts that were refused because more was offered than the cluster commits.",
+        "Posts that were rejected because the cluster was overloaded.",
         true,
         services.groups.refused_writes(),
     );
@@ -204,7 +204,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         .map(|reason| (reason.name(), links.refused.of(*reason)));
     values.push((
         "scheduled_lateness_seconds_total",
-        "How late the delivered messages were, all together, by this node's clock.",
+        "Total delay of delivered scheduled messages past their due time, by this node's clock.",
         true,
         late_ms as f64 / 1_000.0,
     ));
@@ -244,7 +244,7 @@ fn by_node(ctx: &Context, open: &[GroupHandle]) -> Vec<NodeGauge> {
     vec![
         (
             "node_slow",
-            "Whether a node is much slower than its peers, so that they lead in its place.",
+            "Whether a node is much slower than its peers, which then take over its leadership.",
             ctx.nodes().into_iter().map(is_slow).collect(),
         ),
         (
@@ -259,7 +259,7 @@ fn by_node(ctx: &Context, open: &[GroupHandle]) -> Vec<NodeGauge> {
         ),
         (
             "peer_queued_bytes",
-            "Bytes that wait for the link to another node.",
+            "Bytes queued for the link to another node.",
             of_links(|link| Some(link.queued_bytes as f64)),
         ),
         (
@@ -277,7 +277,7 @@ fn by_node(ctx: &Context, open: &[GroupHandle]) -> Vec<NodeGauge> {
     ]
 }
 
-/// Cumulative, as Prometheus wants it; the last bucket has no bound.
+/// Converts a histogram to Prometheus's cumulative buckets. The last bucket is unbounded.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus values are floats")]
 fn histogram(latency: &LatencyHistogram) -> (Vec<(f64, u64)>, f64) {
     let mut sum = 0;

@@ -1,4 +1,4 @@
-//! This process's part in the cluster: one handle for everything that the edge asks of it.
+//! [`Node`], the handle through which the server uses the cluster.
 
 mod agenda;
 mod create;
@@ -48,13 +48,13 @@ use state_hash::StateHashes;
 pub use ready::NotReady;
 pub use repair::RepairError;
 
-/// How often, and how long apart, a node that stops asks others to take its groups over.
+/// The number of leadership transfer rounds at shutdown, and the pause between them.
 const HANDOVER_TRIES: usize = 8;
 const HANDOVER_PAUSE: Duration = Duration::from_millis(100);
-/// Between two looks at something that another node is about to change.
+/// The interval for polling state that another node is about to change.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// A cheap handle to this process's part in the cluster.
+/// A cheaply cloneable handle to the local node.
 #[derive(Clone)]
 pub struct Node(Arc<Inner>);
 
@@ -81,7 +81,7 @@ impl Node {
         &self.0.services.groups
     }
 
-    /// Unix time in milliseconds, by the clocks of all nodes.
+    /// Returns the cluster time in Unix milliseconds: the median of the nodes' clocks.
     pub fn now_ms(&self) -> u64 {
         self.ctx().clocks.now_ms()
     }
@@ -91,13 +91,13 @@ impl Node {
         self.services().witness.channel_era(GroupId(channel.group))
     }
 
-    /// The feature level in force.
+    /// Returns the active feature level.
     pub fn feature_level(&self) -> u32 {
         self.services().witness.level()
     }
 
-    /// Has the level of this program come into force now, instead of ten minutes after all nodes offer it: older
-    /// programs are refused from then on. The level in force.
+    /// Raises the feature level to this program's highest now, instead of ten minutes after all nodes support
+    /// it. Older programs are rejected from then on. Returns the active level.
     ///
     /// # Errors
     /// See [`UpgradeError`].
@@ -121,14 +121,13 @@ impl Node {
         Ok(level)
     }
 
-    /// Memory for what clients have under way on this node. Each command that is submitted takes some of it until it
-    /// is answered, whether or not there is any left: the task that reads from a client checks first.
+    /// Returns the memory budget for clients' commands in flight. A submitted command is charged until it is
+    /// answered, even if the budget is exhausted, so the task that reads from a client must check it first.
     pub fn commands(&self) -> &Arc<Budget> {
         self.groups().commands()
     }
 
-    /// Sends a message on its way. It has its place behind all that this node sent to the channel
-    /// before when this returns.
+    /// Submits a post without waiting for it. Posts from this node commit in the order of these calls.
     pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> Pending {
         let group = self.group(channel);
         if let Err(error) = self.admit(&group) {
@@ -145,13 +144,14 @@ impl Node {
         }
     }
 
-    /// Calls every node's [`Delivery::ephemeral`](crate::Delivery::ephemeral), this one's too. Best effort.
+    /// Calls [`Delivery::ephemeral`](crate::Delivery::ephemeral) on every node, including this one. Best
+    /// effort.
     pub fn broadcast(&self, channel: &Arc<Channel>, event: Bytes) {
         let (ctx, channel) = (self.ctx(), GroupId(channel.group));
         ctx.delivery.ephemeral(channel, &event);
         let body = [Bytes::copy_from_slice(&channel.0.to_le_bytes()), event];
         for peer in ctx.peers().iter().filter(|peer| !peer.is_congested()) {
-            // Nobody waits for the answer.
+            // The response is ignored.
             drop(peer.call_then(
                 Traffic::Ephemeral,
                 kind::EPHEMERAL,
@@ -162,28 +162,28 @@ impl Node {
         }
     }
 
-    /// Hands an update to the [`Delivery::presence`](crate::Delivery::presence) of another node. False if that node
-    /// is down, refuses the update, or runs a program without presence.
+    /// Sends an update to another node's [`Delivery::presence`](crate::Delivery::presence). Returns false if
+    /// that node is down, rejects the update, or does not support presence.
     pub async fn send_presence(&self, to: NodeId, update: Bytes) -> bool {
         let Some(peer) = self.ctx().peer(to).filter(|peer| peer.is_up()) else {
             return false;
         };
-        // After a timeout the sender would begin again with all its users.
+        // The deadline is long, because a timeout makes the sender resend all its users.
         let call = peer.call(kind::PRESENCE, update, kind::REPLICATION_DEADLINE);
         call.await.is_ok()
     }
 
-    /// About a second from now, together with the node's own periodic work, so that an idle node wakes up
-    /// once for all.
+    /// Returns a beat about a second from now. Periodic work shares beats, so that an idle node wakes up
+    /// rarely.
     pub fn next_beat(&self) -> Instant {
         self.ctx().next_beat(PING_EVERY.saturating_mul(3))
     }
 
-    /// Refuses new writes and hands this node's groups to others, for 0.8 seconds at most. What is
-    /// under way is finished.
+    /// Rejects new writes and transfers leadership of this node's groups, for at most 0.8 seconds. Writes in
+    /// flight complete.
     pub async fn drain(&self) {
         self.ctx().draining.send_replace(true);
-        // Where all nodes stop at once no node takes over; a few tries show that.
+        // If all nodes stop at once, no node takes over, so the number of rounds is bounded.
         for _ in 0..HANDOVER_TRIES {
             let mut left = 0;
             for group in self.groups().open() {
@@ -195,15 +195,16 @@ impl Node {
             pause(HANDOVER_PAUSE).await;
         }
         tracing::warn!(
-            "stopping although this node still leads groups: nobody took them over in time"
+            "stopping while this node still leads groups: the leadership transfer timed out"
         );
     }
 
-    /// Ends everything, in the order in which it depends on each other.
+    /// Stops the groups, then the transport, then the store.
     pub async fn stop(&self) {
         self.ctx().stopping.send_replace(true);
         let (groups, closing) = self.groups().take_all();
-        // Those that were asked for again while they closed have a place of their own in the registry.
+        // A group that was requested again while closing has a new registry entry, which tracks the old
+        // close.
         let before = groups.iter().filter_map(|group| group.before());
         for closing in closing.into_iter().chain(before) {
             closing.ended().await;

@@ -1,4 +1,4 @@
-//! A message on its way: resolves to its place in the channel, or to why it has none.
+//! A post in flight, and the recovery of its result after a failover.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,8 +27,8 @@ use crate::api::ReadError;
 use crate::api::WriteError;
 use crate::group::outbox::Verdict;
 
-/// How far back a message is looked for whose first try was taken while its answer was lost. A search
-/// ends sooner where the channel stood when the message was sent.
+/// The maximum number of messages searched for a post whose result was lost. The search also stops at the
+/// head that the channel had when the post was submitted.
 const SEARCH_MESSAGES_MAX: usize = 50_000;
 const SEARCH_PAGE: usize = 1_000;
 
@@ -37,7 +37,7 @@ pub type PostResult = Result<Position, ExecuteError<PostRejection>>;
 
 const UNKNOWN: ExecuteError<PostRejection> = ExecuteError::Write(WriteError::OutcomeUnknown);
 
-/// See [`Node::submit`].
+/// The future that [`Node::submit`] returns.
 pub struct Pending {
     state: PendingState,
 }
@@ -46,7 +46,7 @@ enum PendingState {
     Refused(Option<WriteError>),
     Waiting {
         answer: oneshot::Receiver<Verdict>,
-        /// What it takes to find the message again.
+        /// The data needed to recover a lost result.
         origin: Option<Box<Origin>>,
     },
     Searching(Pin<Box<dyn Future<Output = PostResult> + Send>>),
@@ -56,11 +56,11 @@ struct Origin {
     node: Node,
     channel: Arc<Channel>,
     id: Uuid,
-    /// The message again, if it has a key.
+    /// A copy of the post, if it has an idempotency key.
     keyed: Option<Draft>,
     is_conditional: bool,
     is_command: bool,
-    /// The channel's head, as far as this node knew, when the message was sent.
+    /// The channel's head as this node knew it when the post was submitted.
     head_before: u64,
 }
 
@@ -111,7 +111,7 @@ fn command(draft: &Draft) -> Command<'_> {
     }
 }
 
-/// The message of a draft as a command has it.
+/// Converts a draft into the state machine's operation.
 pub(crate) fn post(draft: &Draft) -> Post<'_> {
     Post {
         id: draft.id.into_bytes(),
@@ -145,7 +145,8 @@ impl Future for Pending {
                     let Poll::Ready(verdict) = Pin::new(answer).poll(context) else {
                         return Poll::Pending;
                     };
-                    // A lane that ends answers what it holds; a lost answer says nothing.
+                    // A lane answers all its commands before it exits. A dropped sender means an unknown
+                    // outcome.
                     match verdict.unwrap_or(Verdict::Unknown).result::<Post<'_>>() {
                         Some(result) => return Poll::Ready(result.map(Position::from)),
                         None => match origin.take() {
@@ -162,8 +163,7 @@ impl Future for Pending {
 }
 
 impl Origin {
-    /// The first try was taken and its answer lost. What it came to can be seen: in what is remembered for its key,
-    /// or in the channel.
+    /// Recovers the result of a post that was applied: from its idempotency key, or else from the history.
     async fn find(self: Box<Self>) -> PostResult {
         if let Some(draft) = &self.keyed {
             let stored = self
@@ -177,12 +177,12 @@ impl Origin {
                     ..position
                 });
             }
-            // It was refused then, or its key has been forgotten since.
+            // The post was rejected, or its key has expired since.
         }
         self.search().await
     }
 
-    /// Looks for the message among the latest.
+    /// Searches the newest messages for the post.
     async fn search(&self) -> PostResult {
         let lost = |_: ReadError| UNKNOWN;
         let mut range = Range::Latest { limit: SEARCH_PAGE };
@@ -208,7 +208,7 @@ impl Origin {
                     repeated: false,
                 });
             }
-            // What was there before the message was sent cannot be it.
+            // Messages that existed before the post was submitted need no search.
             let older = page
                 .messages
                 .last()
@@ -226,10 +226,10 @@ impl Origin {
         Err(UNKNOWN)
     }
 
-    /// Why a message that had its turn is not in the channel.
+    /// Infers why a post that was applied is not in the channel.
     fn refusal(&self, head: u64) -> ExecuteError<PostRejection> {
         match (self.is_conditional, self.is_command) {
-            // It may have been there already, with the id of an earlier request whose key is forgotten by now.
+            // The message may exist under the id of an earlier request whose key has expired.
             _ if self.keyed.is_some() => UNKNOWN,
             (true, _) => ExecuteError::Rejected(PostRejection::HeadMismatch { head }),
             (false, true) => ExecuteError::Rejected(PostRejection::TooManyJobs),

@@ -1,4 +1,4 @@
-//! What clients read: lists of the directory, messages, and from where on new ones are delivered.
+//! Reads the directory and messages, and subscribes to new messages.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -36,14 +36,14 @@ use crate::messages;
 use crate::messages::ReadRequest;
 use crate::witness::ChannelEra;
 
-/// A read from another node is tried this often on different replicas.
+/// The minimum number of attempts at a remote read, on different replicas, even past the deadline.
 const REMOTE_TRIES_MAX: usize = 3;
-/// How long a new subscriber waits for the leader to confirm the head before it takes this node's.
+/// The time that a new subscriber waits for the leader to confirm the head, before it uses a stale one.
 const ATTACH_WAIT: Duration = Duration::from_secs(2);
 
-/// Highest heads that reads through this node answered from other nodes' replicas. One number for
-/// each channel that was read so, for as long as the process lives: a session on this node must
-/// never see a channel go back within an era, however long the channel slept.
+/// The highest head that this node has returned from a remote replica, for each channel read that way.
+/// Entries last as long as the process, because reads through one node must be monotonic within an era,
+/// however long the channel hibernates.
 #[derive(Default)]
 pub(super) struct HeadsSeen(Mutex<BTreeMap<GroupId, (ChannelEra, u64)>>);
 
@@ -69,6 +69,8 @@ impl HeadsSeen {
 }
 
 impl Node {
+    /// Lists servers in order of creation.
+    ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn servers(
@@ -80,8 +82,10 @@ impl Node {
         self.groups().servers(consistency, after, limit).await
     }
 
+    /// Lists a server's channels in order of creation.
+    ///
     /// # Errors
-    /// `NotFound` for an unknown server; see [`ReadError`].
+    /// `NotFound` for an unknown server. See also [`ReadError`].
     pub async fn channels(
         &self,
         server: Uuid,
@@ -94,8 +98,8 @@ impl Node {
             .await
     }
 
-    /// As [`Node::servers`] by what this node has applied, but only these: it costs what they cost, however many
-    /// others there are.
+    /// Lists the servers with these ids, by a stale read. The cost does not depend on the number of other
+    /// servers.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -110,7 +114,7 @@ impl Node {
             .await
     }
 
-    /// As [`Node::servers_among`], for the channels of a server.
+    /// Like [`Node::servers_among`], for the channels of a server.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -128,8 +132,10 @@ impl Node {
         page.await
     }
 
+    /// Looks up a server.
+    ///
     /// # Errors
-    /// `NotFound` for an unknown server; see [`ReadError`].
+    /// `NotFound` for an unknown server. See also [`ReadError`].
     pub async fn server(&self, server: Uuid) -> Result<Server, ReadError> {
         self.groups()
             .find_server(server)
@@ -137,8 +143,10 @@ impl Node {
             .ok_or(ReadError::NotFound)
     }
 
+    /// Looks up a channel of a server.
+    ///
     /// # Errors
-    /// `NotFound` for an unknown channel and for one of another server; see [`ReadError`].
+    /// `NotFound` if the channel is unknown or belongs to another server. See also [`ReadError`].
     pub async fn channel(&self, server: Uuid, channel: Uuid) -> Result<Arc<Channel>, ReadError> {
         let found = self.groups().find_channel(channel).await?;
         if found.server == *server.as_bytes() {
@@ -148,12 +156,16 @@ impl Node {
         }
     }
 
+    /// Looks up a channel by its id alone.
+    ///
     /// # Errors
-    /// `NotFound` for an unknown channel; see [`ReadError`].
+    /// `NotFound` for an unknown channel. See also [`ReadError`].
     pub async fn find_channel(&self, channel: Uuid) -> Result<Arc<Channel>, ReadError> {
         self.groups().find_channel(channel).await
     }
 
+    /// Reads a range of messages from the local replica, or else from a remote one.
+    ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn messages(
@@ -168,7 +180,7 @@ impl Node {
         }
         if group.serves_here() {
             let replica = group.caught_up(consistency).await?;
-            // It may have yet to reach what others answered here while it could not.
+            // The local replica may still be behind a remote read that this node has served.
             if consistency == Consistency::Linearizable || self.has_caught_up(&group, &replica) {
                 return history::read(&replica, range);
             }
@@ -181,7 +193,7 @@ impl Node {
         .await
     }
 
-    /// The channel's head.
+    /// Returns the channel's head.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -204,14 +216,14 @@ impl Node {
             .map(|found| found.head)
     }
 
-    /// Whether a replica of this node has everything that this node has answered.
+    /// Returns whether the local replica has every message that this node has served from remote replicas.
     fn has_caught_up(&self, group: &Group, replica: &Replica) -> bool {
         let era = self.services().witness.channel_era(group.id);
         replica.tap.head() >= self.0.heads_seen.of(group.id, era)
     }
 
-    /// Asks the replicas in turn. What this node has answered once is the least that it answers from
-    /// then on, whichever replica it asks: a session on one node never sees a channel go back.
+    /// Tries the remote replicas in turn. It rejects a head below any that this node has returned, so that
+    /// reads through one node are monotonic.
     async fn read_elsewhere(
         &self,
         group: &Group,
@@ -219,7 +231,7 @@ impl Node {
         request: ReadRequest,
     ) -> Result<Messages, ReadError> {
         let deadline = self.deadline();
-        // Its own replica may have answered before it fell behind.
+        // The local replica may have served reads before it fell behind.
         let own = group.open_replica();
         let own = own.map_or(0, |replica| replica.tap.head());
         let era = self.era(channel);
@@ -261,12 +273,12 @@ impl Node {
             if tries >= REMOTE_TRIES_MAX && Instant::now() >= deadline {
                 return Err(ReadError::NoLeader);
             }
-            // Ever longer, so that replicas that are too busy to answer are not asked more often.
+            // Back off, so that retries do not add load to busy replicas.
             pause(LOOK_AGAIN * (1 << tries.saturating_sub(REMOTE_TRIES_MAX).min(3))).await;
         }
     }
 
-    /// From now on the channel's messages are delivered on this node.
+    /// Starts delivering the channel's messages on this node.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -283,7 +295,7 @@ impl Node {
                 }
             }
         };
-        // A replica on a full disk serves while no other can, and falls behind as soon as they go on.
+        // A replica on a full disk falls behind once the others continue, so it needs a feed too.
         if serves_here && !disk_space::is_full(self.ctx(), self.id()) {
             return Ok(Attachment { head, _hold: None });
         }
@@ -297,15 +309,15 @@ impl Node {
     }
 }
 
-/// After which seq this node's replica delivers to a new socket.
+/// Returns the `seq` after which the local replica delivers to a new subscriber.
 async fn own_head(group: &GroupHandle) -> Result<u64, ReadError> {
-    // Listening is no reason to wake a channel.
+    // Subscribing must not wake a channel.
     if let Some(head) = unopened_head::of(group).await {
         return Ok(head);
     }
     let replica = group.replica().await?;
-    // A socket must not be shown as new what was acknowledged before it connected; without a leader this node's own
-    // head has to do.
+    // Messages acknowledged before the socket connected must not appear as new. Without a leader, the local
+    // head is the best available.
     let _ = tokio::time::timeout(ATTACH_WAIT, group.caught_up(Consistency::Linearizable)).await;
     Ok(replica.tap.head())
 }

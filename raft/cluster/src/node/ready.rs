@@ -1,4 +1,4 @@
-//! Whether a node can serve everything.
+//! The readiness check.
 
 use accord_consensus::quorum;
 use accord_transport::NodeId;
@@ -7,22 +7,22 @@ use super::Node;
 use super::health;
 use crate::format;
 
-/// How far a replica of the directory may lag, in entries, and the node still be ready.
+/// The maximum number of unapplied directory entries on a ready node.
 const READY_LAG_MAX: u64 = 10_000;
 
-/// Why not, in a sentence for an operator.
+/// The reason why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     #[error("this node is stopping")]
     Stopping,
     #[error(
-        "this node is new, and a new cluster begins when all its nodes have met: nothing was heard of {} yet",
+        "this node is new, and a new cluster starts only when all its nodes have connected: still waiting for {}",
         format::each_node(.0)
     )]
     Alone(Vec<NodeId>),
     #[error("{up} of {nodes} nodes are up, which is no majority")]
     NoMajority { up: usize, nodes: usize },
-    /// Too few of the others reach this node.
+    /// Too few peers can connect to this node.
     #[error("{0}")]
     Unreached(String),
     #[error("the directory has no leader yet")]
@@ -38,11 +38,11 @@ pub enum NotReady {
 }
 
 impl Node {
-    /// Whether this node can serve everything: it is not stopping, sees a quorum, which sees it, and a leader of
-    /// the directory, and its own copy is not far behind.
+    /// Checks that this node can serve all requests: it is not stopping, it is connected to a quorum in both
+    /// directions, and the directory has a live leader and is nearly up to date here.
     ///
     /// # Errors
-    /// What is missing.
+    /// The first condition that fails.
     pub fn ready(&self) -> Result<(), NotReady> {
         let (ctx, services) = (self.ctx(), self.services());
         if ctx.is_draining() {

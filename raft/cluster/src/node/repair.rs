@@ -15,7 +15,7 @@ use crate::recovery::plan;
 use crate::recovery::plan::LostChannel;
 use crate::status::StatusAnswer;
 
-/// Why channels cannot be repaired now. Nothing was changed.
+/// The reason why channels cannot be repaired now. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepairError {
     #[error(

@@ -1,4 +1,4 @@
-//! Grants and bans, as the edge reads and changes them.
+//! Reads and changes grants and bans.
 
 use accord_machine::MachineError;
 use accord_machine::channel::Ban;
@@ -20,11 +20,11 @@ use crate::api::RuleError;
 use crate::api::WriteError;
 use crate::group::storage_error;
 
-/// How often a ban is copied into its channel while others keep changing it.
+/// The maximum number of attempts to copy a ban into its channel while concurrent requests change it.
 const COPIES_MAX: usize = 4;
 
 impl Node {
-    /// The rules of a user as this node has applied them. It asks nobody.
+    /// Returns a user's rules by a stale, local read.
     ///
     /// # Errors
     /// `Storage`.
@@ -32,7 +32,7 @@ impl Node {
         rules::of_user(&self.ctx().directory_rows(), user.as_str()).map_err(storage_error)
     }
 
-    /// The rules of a user with every change that was acknowledged, through any node.
+    /// Returns a user's rules by a linearizable read.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -41,7 +41,7 @@ impl Node {
         self.rules(user)
     }
 
-    /// See [`rules::listed`].
+    /// Lists the grants or bans in a scope. See [`rules::listed`].
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -57,11 +57,11 @@ impl Node {
         rules::listed(&replica.rows, list, scope, after, limit).map_err(storage_error)
     }
 
-    /// Waits for changes after the revision `seen`, and moves that past them. Answers with the users whom they
-    /// concern, or `None` if that may be anybody.
+    /// Waits for rule changes after the revision `seen`, and advances `seen`. Returns the affected users, or
+    /// `None` if any user may be affected.
     ///
     /// # Errors
-    /// The directory is not open on this node; see [`ReadError`].
+    /// `NoLeader` if the directory is not open on this node. See also [`ReadError`].
     pub async fn rules_changed(&self, seen: &mut u64) -> Result<Option<Vec<String>>, ReadError> {
         let replica = self
             .groups()
@@ -84,8 +84,8 @@ impl Node {
         }
     }
 
-    /// Changes a rule; doing it again changes nothing more. The first change raises the feature level to that of rules,
-    /// and no further.
+    /// Changes a grant or ban. It is idempotent. For compatibility, the first change raises the feature level
+    /// to [`RULES_LEVEL`]; no other operation may raise the level.
     ///
     /// # Errors
     /// See [`RuleError`].
@@ -112,13 +112,13 @@ impl Node {
             Err(ExecuteError::Write(error)) => return Err(error.into()),
         }
         if let (Scope::Channel(_, channel), Change::Ban(is_banned)) = (scope, change) {
-            // Half of it is done, whatever keeps the channel from taking the rest.
+            // The directory has already changed, so any failure here leaves the outcome unknown.
             let copied = self
                 .copy_ban(user, scope, Uuid::from_bytes(channel), is_banned)
                 .await;
             copied.ok_or(WriteError::OutcomeUnknown)?;
         }
-        // A command is answered before its rows can be read; the caller's next request must find them.
+        // The response arrives before the rows are readable, and the caller's next request must see them.
         let applied = self
             .groups()
             .directory()
@@ -129,8 +129,9 @@ impl Node {
             .map_err(|_| WriteError::OutcomeUnknown.into())
     }
 
-    /// Has the channel's log say what the directory says. Two changes at once may reach the two logs in different
-    /// orders; the one that reaches the channel last sees that in the directory afterwards, and mends it.
+    /// Copies a ban from the directory into the channel's log. Concurrent changes may reach the two logs in
+    /// different orders. The one that reaches the channel last detects that by rereading the directory, and
+    /// corrects it.
     async fn copy_ban(
         &self,
         user: &Username,

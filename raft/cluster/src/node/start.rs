@@ -1,4 +1,4 @@
-//! How a node starts: what it opens, and what runs until it stops.
+//! Starts a node and its background tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,11 +52,11 @@ use crate::witness::BeginError;
 use crate::witness::Witness;
 
 impl Node {
-    /// Opens the store, listens for peers and joins the directory. The first start of a new cluster
-    /// needs nothing else; a restart finds what is on the disk and never founds a cluster again.
+    /// Opens the store, listens for peers and joins the directory. A new cluster bootstraps itself. A restart
+    /// continues from the disk and never bootstraps again.
     ///
     /// # Errors
-    /// See [`StartError`]; each text is a sentence for an operator.
+    /// See [`StartError`].
     pub async fn start(
         options: NodeOptions,
         delivery: Arc<dyn Delivery>,
@@ -98,7 +98,7 @@ impl Node {
     }
 }
 
-/// Starts what a node does by itself.
+/// Spawns the background tasks.
 fn begin(services: &Arc<Services>) {
     let (ctx, groups) = (&services.ctx, || Arc::clone(&services.groups));
     let (recovery, witness) = (&services.recovery, || Arc::clone(&services.witness));
@@ -137,7 +137,7 @@ fn begin(services: &Arc<Services>) {
     ctx.lifelong("agenda", agenda::run::run(groups()));
 }
 
-/// Refuses a configuration with other nodes than those of the stored directory, before anything is written.
+/// Rejects a configuration whose nodes differ from those in the stored directory, before any write.
 fn same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartError> {
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);
     let listed = machine::directory::nodes(&rows).map_err(storage_error)?;
@@ -157,7 +157,7 @@ fn same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartError> {
     })
 }
 
-/// Opens the directory, and begins it if all nodes are new.
+/// Opens the directory, and bootstraps it if all nodes are new.
 async fn open_directory(services: Arc<Services>) {
     let ctx = &services.ctx;
     let directory = services.groups.directory();
@@ -169,10 +169,10 @@ async fn open_directory(services: Arc<Services>) {
             return accord_runtime::end_process(storage::EXIT_CODE_FATAL);
         }
     };
-    // Every node gives it the same first entry. A node that starts later gets it from a leader.
+    // Every node writes the same first entry. A node that starts later receives it from the leader.
     while replica.consensus.group().is_pristine() && !ctx.is_stopping() {
         if services.witness.may_bootstrap() {
-            // Fails if a leader's first entry has just come, which does as well.
+            // This fails harmlessly if the leader's first entry has just arrived.
             let _ = replica.consensus.initialize(&ctx.nodes()).await;
             return;
         }
@@ -180,15 +180,14 @@ async fn open_directory(services: Arc<Services>) {
     }
 }
 
-/// Records the nodes in the directory, unless they are there already. Every node offers to: the command changes
-/// nothing the second time.
+/// Records the nodes in the directory if they are missing. Every node tries, since the command is idempotent.
 async fn introduce_nodes(services: Arc<Services>) {
     let groups = &services.groups;
     let directory = groups.directory();
     while !services.ctx.is_draining() {
         let caught_up = directory.caught_up(Consistency::Linearizable).await;
         if let Ok(replica) = caught_up {
-            // What is made from now on was never bootstrapped by an earlier life of this disk.
+            // No earlier incarnation of this disk can have bootstrapped a group from this number on.
             if let Ok(next) = machine::directory::next_group(&replica.rows) {
                 groups.note_next_group(next);
             }
@@ -200,7 +199,7 @@ async fn introduce_nodes(services: Arc<Services>) {
             }
             let command = next_introduction(&services, &replica.rows);
             if let Some(answer) = command.and_then(|command| directory.lane().submit(command)) {
-                // Whatever came of it shows in the next look.
+                // The next iteration sees the result.
                 let _ = answer.await;
             }
         }
@@ -208,8 +207,8 @@ async fn introduce_nodes(services: Arc<Services>) {
     }
 }
 
-/// Returns the next command that introduces the nodes. A new cluster has no upgrade to take back, so it first rises to
-/// the highest level that all its nodes offer, and waits until it knows that level.
+/// Returns the next command that introduces the nodes. A new cluster has no upgrade to roll back, so it first
+/// raises the feature level to the highest that all nodes support. Returns `None` until that level is known.
 fn next_introduction(services: &Services, rows: &GroupRows) -> Option<EncodedCommand> {
     if machine::directory::nodes(rows).ok()?.is_empty() {
         let level = services.witness.level_offered_by_all()?;

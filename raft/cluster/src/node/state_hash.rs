@@ -19,14 +19,13 @@ use crate::group::Replica;
 use crate::group::storage_error;
 use crate::history;
 
-/// Bytes read at a time. Part of what is hashed, since chunks have headers: all replicas must cut
-/// alike.
+/// The chunk size. Chunk headers are hashed too, so all replicas must use the same size.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// States hashed at the same time: each reads a group's whole history.
+/// The maximum number of concurrent hash computations. Each reads a channel's whole history.
 const AT_ONCE_MAX: usize = 2;
 
-/// Permits for them.
+/// Limits concurrent hash computations.
 pub(super) struct StateHashes(Arc<Semaphore>);
 
 impl Default for StateHashes {
@@ -35,8 +34,10 @@ impl Default for StateHashes {
     }
 }
 
+/// Computes both hashes, or returns `None` if the replica has applied nothing.
+///
 /// # Errors
-/// `Busy` while too many are being made, `Storage` if the state cannot be read.
+/// `Busy` if too many computations are running, `Storage` if the state cannot be read.
 pub(super) async fn of(
     hashes: &StateHashes,
     replica: &Arc<Replica>,
@@ -51,7 +52,7 @@ pub(super) async fn of(
         .map_err(storage_error)?;
     let replica = Arc::clone(replica);
     let hashed = accord_runtime::blocking(move || {
-        // Held until the work is done, whether or not anybody still waits for it.
+        // The permit is held until the work ends, even if the caller has gone.
         let _permit = permit;
         hash(&view, &replica)
     });

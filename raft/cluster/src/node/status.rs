@@ -1,4 +1,4 @@
-//! What operators see of a node.
+//! The status of a node and its channels, for operators.
 
 use std::sync::Arc;
 
@@ -45,6 +45,8 @@ impl Node {
         }
     }
 
+    /// Returns a channel's Raft status from the local replica, or else from a remote one.
+    ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn channel_status(&self, channel: &Arc<Channel>) -> Result<ChannelStatus, ReadError> {
@@ -73,11 +75,11 @@ impl Node {
         })
     }
 
-    /// The hash of the channel's applied state and history on this node; `None` where there is no
-    /// open replica. It reads all of it, which takes a while for a long history.
+    /// Hashes the channel's applied state on this node, or returns `None` without an open replica. It reads
+    /// the whole history.
     ///
     /// # Errors
-    /// `Busy` while others are being made, `Storage` if the state cannot be read.
+    /// `Busy` if too many computations are running, `Storage` if the state cannot be read.
     pub async fn state_hash(&self, channel: &Arc<Channel>) -> Result<Option<StateHash>, ReadError> {
         match self.group(channel).open_replica() {
             Some(replica) => state_hash::of(&self.0.hashes, &replica).await,
@@ -85,25 +87,20 @@ impl Node {
         }
     }
 
-    /// The nodes whose disks are short of space, as far as this one knows: others lead in their place.
+    /// Returns the nodes that are known to be low on disk space. They give up leadership.
     pub fn short_of_space(&self) -> Vec<NodeId> {
         let mut nodes = self.ctx().nodes();
         nodes.retain(|node| disk_space::is_short(self.ctx(), *node));
         nodes
     }
 
-    /// How far each node's clock is ahead of the median, in seconds, with this node's own; nothing as long as
-    /// no other is known.
+    /// Returns the offset of each node's clock from the median, in seconds. The list is empty until a peer's
+    /// clock is known.
     pub fn clock_offsets(&self) -> Vec<(NodeId, f64)> {
         self.ctx().clocks.ahead()
     }
 
-    /// Unix time in milliseconds, by the clocks of all nodes: what jobs and messages are stamped with.
-    pub fn unix_ms(&self) -> u64 {
-        self.ctx().clocks.now_ms()
-    }
-
-    /// The last changes that this node has seen since its start, oldest first.
+    /// Returns the most recent leader changes that this node has observed, oldest first.
     pub fn leader_changes(&self) -> Vec<LeaderChange> {
         self.groups().elections.log.recent()
     }
