@@ -64,7 +64,7 @@ impl Store {
         let engine = Engine::open(&database, &options, &alarm)?;
         let found = mark::find(dir).map_err(io)?;
         let before = engine.sequence();
-        let identity = settle(&engine, found, &options)?;
+        let identity = check_or_init_metadata(&engine, found, &options)?;
         engine.settle().map_err(|detail| OpenError::Engine {
             dir: dir.clone(),
             detail,
@@ -373,7 +373,11 @@ impl Drop for Handle {
 
 /// Initializes the metadata of a new store, or validates that of an existing one. Returns the store's
 /// identity.
-fn settle(engine: &Engine, found: Found, options: &Options) -> Result<[u8; 16], OpenError> {
+fn check_or_init_metadata(
+    engine: &Engine,
+    found: Found,
+    options: &Options,
+) -> Result<[u8; 16], OpenError> {
     let dir = &options.dir;
     let damaged = |detail: &str| OpenError::Damaged {
         file: dir.join(DATABASE),

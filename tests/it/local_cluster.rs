@@ -110,7 +110,7 @@ fn a_node_speaks_for_itself() {
         // It cannot start, and without it the first one has no majority.
         std::fs::write(home.path().join("node-2"), "no directory").unwrap();
         let mut dev = Dev::start(&home, "", &[]);
-        dev.wait_for("node 2 has ended").await;
+        dev.wait_for("node 2 exited unexpectedly").await;
         dev.wait_for("waiting").await;
         dev.stop();
         assert!(!dev.said().contains("is ready"), "{}", dev.said());

@@ -15,7 +15,7 @@ minted = set(IDS.values())
 # A request that fits its schemas may be refused only by these rules, which the description states in words.
 RULES_BEYOND_SCHEMAS = [
     # One parameter depends on another, or on the token.
-    "exclude each other",
+    "are mutually exclusive",
     "cannot have If-Match",
     "missing field `username`",
     '"username" is missing',
