@@ -1,4 +1,4 @@
-//! `/api/agents`: who can be called, as this node knows them.
+//! `/api/agents`: lists the agents configured on this node.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use super::json_of;
 use crate::config::agents::WORDS;
 use crate::ops::app::App;
 
-/// Nothing of where an agent is or of its secrets.
+/// The public description of an agent. It omits the agent's address and secrets.
 #[derive(Debug, Serialize)]
 struct AgentView<'a> {
     name: &'a str,
     kind: &'static str,
     description: &'a str,
-    /// What a message begins with to call it.
+    /// The slash commands that call the agent.
     commands: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `/api/servers/{server}/channels`.
+//! `/api/servers/{server}/channels`: lists and creates channels.
 
 use std::sync::Arc;
 

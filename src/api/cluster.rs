@@ -1,4 +1,4 @@
-//! `/api/cluster`: the cluster as this node sees it.
+//! `/api/cluster`: reports this node's view of the cluster.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -25,21 +25,22 @@ struct Overview<'a> {
     nodes: Vec<NodeView<'a>>,
     groups: Groups,
     directory: Directory,
-    /// What all nodes' programs can do, by number: it rises some time after an upgrade.
+    /// The feature level that all nodes support. It rises after an upgrade.
     feature_level: u32,
-    /// What an operator should mend; empty if all is well.
+    /// The problems that need an operator's attention. Empty if the cluster is healthy.
     problems: Vec<String>,
     version: &'static str,
     timestamp: u64,
     replication: usize,
-    /// Copies of channels on nodes that are down or still recover.
+    /// The number of channel replicas on nodes that are down or recovering.
     replicas_missing: u64,
     usage: Usage,
-    /// The last ones that this node saw, oldest first.
+    /// The most recent leader changes that this node observed, oldest first.
     leader_changes: Vec<LeaderChangeView<'a>>,
 }
 
-/// The page's share of `/metrics`, which does not say which node behind a balancer has answered.
+/// The metrics that the page shows. It cannot use `/metrics`, which does not identify the responding node
+/// behind a load balancer.
 #[derive(Debug, Serialize)]
 struct Usage {
     sockets: usize,
@@ -54,7 +55,7 @@ struct Usage {
 struct LeaderChangeView<'a> {
     timestamp: u64,
     group: u64,
-    /// Null for the directory.
+    /// The group's channel, or null for the directory.
     channel: Option<NamedChannel<'a>>,
     leader: u64,
 }
@@ -94,13 +95,14 @@ struct ChannelView<'a> {
     replicas: &'a [u64],
     leader: Option<u64>,
     term: u64,
-    /// Newest seq applied here.
+    /// The newest seq applied on this node.
     head: u64,
-    /// Last log entry applied here, and the last one here at all.
+    /// The index of the last log entry applied on this node. `last` is the index of the last entry in its
+    /// log.
     applied: u64,
     last: u64,
-    /// Of the state and history applied here, in hexadecimal; null unless asked for with
-    /// `?hash=true` and a replica is open here. `applied` is then what it covers.
+    /// The hexadecimal hash of this node's state and history at index `applied`. Null unless the request has
+    /// `?hash=true` and this node has an open replica.
     state_hash: Option<String>,
     /// Like `state_hash`, but of the content alone: it ignores terms, sessions and membership.
     logical_hash: Option<String>,
@@ -183,7 +185,7 @@ struct Raised {
     feature_level: u32,
 }
 
-/// Ends an upgrade: from now on no node can go back to the version before.
+/// Finalizes an upgrade. Afterwards no node can roll back to the previous version.
 pub async fn end_upgrade(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     let feature_level = app.node.raise_feature_level().await?;
     Ok(json_of(&Raised { feature_level }))
@@ -218,7 +220,7 @@ pub async fn channel(
 fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
-        write!(text, "{byte:02x}").expect("a String takes any text");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
     }
     text
 }

@@ -1,5 +1,5 @@
-//! Conditions on a channel's head: `If-Match`, `If-None-Match`, and the `ETag` that they are about (RFC 9110,
-//! 8.8.3 and 13.1). The tag is the seq of the last message, in double quotes.
+//! Conditional requests on a channel's head: `ETag`, `If-Match` and `If-None-Match` (RFC 9110, 8.8.3 and
+//! 13.1). The entity tag is the seq of the last message, in double quotes.
 
 use axum::http::HeaderMap;
 use axum::http::HeaderName;
@@ -8,52 +8,53 @@ use axum::http::header;
 
 use super::extract::HeaderError;
 
-/// No channel has this head, so nothing is written where it is expected.
+/// An impossible head. A write that expects it always fails.
 const NO_HEAD: u64 = u64::MAX;
 
 pub fn etag(head: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{head}\"")).expect("digits are visible ASCII")
 }
 
-/// Heads of which the channel must have one.
+/// The heads that an `If-Match` header accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heads(Vec<u64>);
 
 impl Heads {
-    /// `If-Match`. `*` asks for nothing, since a channel that exists always has a head.
+    /// Parses `If-Match`. Returns `None` for `*`, which always matches because every channel has a head.
     pub fn parse(headers: &HeaderMap) -> Result<Option<Heads>, HeaderError> {
         let Some(tags) = tags(headers, header::IF_MATCH)? else {
             return Ok(None);
         };
         if tags.is_empty() {
-            // An empty variable of a script, perhaps, that was meant to protect what it writes over.
+            // Reject an empty header. It may come from an unset variable in a script that wanted a
+            // conditional write.
             return Err(malformed());
         }
-        // What was made weak on the way is never what a write may be based on.
+        // `If-Match` uses strong comparison, so weak tags never match.
         let strong = tags.into_iter().filter(|tag| !tag.is_weak);
         Ok(Some(Heads(strong.map(|tag| tag.head).collect())))
     }
 
-    /// All tags were weak.
+    /// Whether no heads remain. Directly after parsing, this means that all tags were weak.
     pub fn is_none(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The one to try first.
+    /// Removes and returns the head to try first.
     pub fn first(&mut self) -> u64 {
         self.0.pop().unwrap_or(NO_HEAD)
     }
 
-    /// Whether it may be tried with the `head` that the channel turned out to have.
+    /// Removes `head` from the list. Returns true if it was listed, so that the write can be retried with it.
     pub fn take(&mut self, head: u64) -> bool {
         let place = self.0.iter().position(|known| *known == head);
         place.map(|place| self.0.swap_remove(place)).is_some()
     }
 }
 
-/// Whether a client that reads has what there is at this head: `If-None-Match`.
+/// Whether `If-None-Match` lists `head`, meaning that the client's cached copy is current.
 pub fn is_known(headers: &HeaderMap, head: u64) -> bool {
-    // A read must not fail for a condition that is not understood: it only saves an answer.
+    // Ignore a malformed header. It is only an optimization and must not fail the read.
     let tags = tags(headers, header::IF_NONE_MATCH).ok().flatten();
     tags.is_some_and(|tags| tags.iter().any(|tag| tag.head == head))
 }
@@ -64,7 +65,7 @@ struct Tag {
     is_weak: bool,
 }
 
-/// The tags that a header lists; `None` if it is not there, or `*`.
+/// Parses the entity tags in a header. Returns `None` if the header is absent or `*`.
 fn tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Vec<Tag>>, HeaderError> {
     let mut tags = headers.contains_key(&name).then(Vec::new);
     for value in headers.get_all(&name) {

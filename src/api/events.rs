@@ -1,16 +1,18 @@
-//! `/api/servers/{server}/channels/{channel}/events`: the stream of a rich socket, for clients
-//! without WebSockets, as server-sent events.
+//! `/api/servers/{server}/channels/{channel}/events`: streams a channel as server-sent events, for clients
+//! without WebSockets.
 //!
-//! Each event's data is a frame as a rich socket gets it. Messages have their seq as the event's id, and
-//! `hello` that behind which the stream begins, so that a browser which reconnects asks for what follows by
-//! itself (`Last-Event-ID`), also if it has seen no message yet; everything else has none.
+//! The data of each event is a frame of a rich socket. A message's event id is its seq, and the id of `hello`
+//! is the starting cursor. Other events have no id. A browser therefore resumes correctly with
+//! `Last-Event-ID`, even if it has not received a message yet.
 //!
-//! A browser reconnects by itself, but never again after a status other than 200 (HTML standard, 9.2.3). So what
-//! passes is told in a stream that ends at once ([`later`]).
+//! A browser reconnects automatically, but stops for good after any status other than 200 (HTML standard,
+//! 9.2.3). Transient errors are therefore reported in a stream that ends immediately ([`later`]).
 //!
-//! Invariants: the connection is a cursor on the channel's tail and has no queue; the next piece is
-//! made when the last one has been written, so a slow reader holds up only itself, and one that
-//! does not read is ended by the listener; at most [`EVENT_STREAMS_MAX`] run.
+//! Invariants:
+//! - A connection has a cursor on the channel's tail and no queue.
+//! - The next chunk is built only after the previous one is written, so a slow reader delays only itself. The
+//!   listener closes a connection that stops reading.
+//! - At most [`EVENT_STREAMS_MAX`] streams are open.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,17 +60,17 @@ use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
-/// Most event streams on this node: half of the connections that may be open besides sockets.
+/// The maximum number of event streams on this node: half of the limit on HTTP connections.
 pub const EVENT_STREAMS_MAX: usize = 2_048;
-/// Bytes of frames in one piece of the answer, if one frame alone is not larger.
+/// The maximum size of a response chunk, unless a single event is larger.
 const PIECE_BYTES_MAX: usize = 32 << 10;
-/// A comment is sent when nothing else was for so long: below what proxies wait.
+/// The idle time after which a keepalive comment is sent. It is shorter than common proxy timeouts.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// What a browser is told to wait before it reconnects, in milliseconds.
+/// The reconnection delay that browsers are asked to use.
 const RETRY_MS: u32 = 1_000;
 
-/// `GET …/events?after=&era=`, or with `Last-Event-ID`, which wins: a browser repeats the query of its
-/// first request, but the header says what it has seen since.
+/// Handles `GET …/events?after=&era=`. `Last-Event-ID` overrides `after`, because a reconnecting browser
+/// repeats its original query.
 pub async fn stream(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -89,7 +91,7 @@ pub async fn stream(
     let channel = channel.map_err(of_read)?;
     let permit = Permit::new(&app.access, caller, None, scope, Some(Right::Read)).await?;
     let place = app.event_streams.clone().try_acquire_owned().map_err(|_| {
-        let detail = "This node has as many event streams as it may. Try another node.";
+        let detail = "This node has reached its limit of event streams. Try another node.";
         Problem::new(Kind::OVERLOADED, detail)
     })?;
     let (mut subscription, head) = subscribe(&app, &channel, after, query.text("era")?).await?;
@@ -111,7 +113,7 @@ pub async fn stream(
         _place: place,
         _listening: client.only_listens(),
     };
-    // What retention has removed can still be said with a status now.
+    // Read the first page now, while an HTTP status can still report that retention has removed it.
     events.first_page().await?;
     let pieces = stream::unfold(events, |mut events| async {
         let piece = events.next_piece().await?;
@@ -122,14 +124,14 @@ pub async fn stream(
     Ok(response)
 }
 
-/// Whether a path is that of [`stream()`].
+/// Whether `path` is the route of [`stream()`].
 pub fn is_stream(path: &str) -> bool {
-    // A user may be called so, too.
+    // Check the parent segment too, because a user can be named "events".
     path.strip_suffix("/events")
         .is_some_and(|path| path.rsplit('/').nth(1) == Some("channels"))
 }
 
-/// The answer to a client that should ask again, as browsers do by themselves.
+/// Returns a stream that reports a transient problem and ends, which makes a browser reconnect.
 pub fn later(problem: &Problem) -> Response {
     let mut out = Out::default();
     out.retry();
@@ -142,9 +144,9 @@ fn answer(body: Body) -> Response {
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_TYPE, "text/event-stream"),
-        // Nothing in between may keep it, or compress it and wait for more on the way.
+        // Proxies must not cache the stream, or buffer it for compression.
         (header::CACHE_CONTROL, "no-store, no-transform"),
-        // nginx would collect it, up to a page or the end of the stream.
+        // By default, nginx buffers until a page is full or the stream ends.
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));
@@ -166,7 +168,7 @@ struct Events {
 }
 
 impl Events {
-    /// Begins with history if that is needed.
+    /// Reads the first messages, from history if the cursor is behind the tail.
     async fn first_page(&mut self) -> Result<(), Problem> {
         if self.read() != Reading::Behind {
             return Ok(());
@@ -177,11 +179,11 @@ impl Events {
         self.take_page(&messages)
     }
 
-    /// What is sent next: everything that is there, up to a bound. `None` at the end.
+    /// Waits for events and returns the next chunk, or `None` when the stream has ended.
     async fn next_piece(&mut self) -> Option<Bytes> {
-        // The server asks for the next piece when it has written the last one.
+        // The HTTP server polls for the next chunk only after it has written the previous one.
         self.catch_up.taken();
-        // A channel that is never silent does not get as far as the waiting below.
+        // Check here too, because a busy channel never reaches the `select!` below.
         if self.permit.due().now_or_never().is_some() {
             self.review();
         }
@@ -210,7 +212,7 @@ impl Events {
         self.out.take()
     }
 
-    /// Ends a stream that is no longer allowed.
+    /// Rechecks the permit, and ends the stream if the client has lost access.
     fn review(&mut self) {
         match self.permit.review(&self.app.access) {
             Ok(None) => {}
@@ -228,7 +230,7 @@ impl Events {
         }
     }
 
-    /// Events that wait.
+    /// Queues the pending ephemeral events.
     fn events(&mut self) {
         let mut events = Vec::new();
         self.subscription.read_events(&mut events);
@@ -237,7 +239,7 @@ impl Events {
         }
     }
 
-    /// Messages that the tail still has.
+    /// Queues the messages that are available in the tail.
     fn read(&mut self) -> Reading {
         let mut frames = Vec::new();
         let before = self.subscription.cursor();
@@ -272,7 +274,7 @@ impl Events {
     }
 }
 
-/// Frames as server-sent events, in pieces.
+/// A queue of encoded server-sent events.
 #[derive(Debug, Default)]
 struct Out(VecDeque<Bytes>);
 
@@ -286,7 +288,7 @@ impl Out {
         self.0.push_back(format!("retry: {RETRY_MS}\n\n").into());
     }
 
-    /// Frames are JSON on one line, as the format needs.
+    /// Queues a frame as an event. Frames are single-line JSON, so one `data` field is enough.
     fn event(&mut self, frame: &Bytes, seq: Option<u64>) {
         let mut event = Vec::with_capacity(frame.len() + 32);
         if let Some(seq) = seq {
@@ -312,7 +314,8 @@ impl Out {
         self.0.is_empty()
     }
 
-    /// At least one event if there is any, then up to the bound.
+    /// Removes the next chunk: at least one event, and otherwise at most `PIECE_BYTES_MAX` bytes. Returns
+    /// `None` if the queue is empty.
     fn take(&mut self) -> Option<Bytes> {
         let mut piece = Vec::new();
         while let Some(event) = self.0.front() {

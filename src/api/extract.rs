@@ -1,7 +1,6 @@
-//! From requests to values: ids in paths, headers, JSON bodies.
+//! Extracts headers and JSON bodies from requests.
 //!
-//! Everything from a client is bounded in size and in the time that it may take, and becomes either
-//! a value that is right or an error with a sentence.
+//! A body has a size limit and a timeout. Invalid input produces an error that explains the mistake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +18,13 @@ use crate::parse::object;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
-/// How long a client may take to send a body, all of it.
+/// The timeout for receiving a complete request body.
 const BODY_READ_MAX: Duration = Duration::from_secs(10);
-/// Bytes of a body that is too large which are still read, so that the client gets to see the
-/// answer instead of a reset connection.
+/// The maximum number of bytes to discard from an oversized body. Reading them lets the client see the
+/// response instead of a connection reset.
 const BODY_DISCARD_BYTES_MAX: usize = 1 << 20;
 
-/// Why a header cannot be used.
+/// An invalid request header.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     #[error("The header {name} is given more than once.")]
@@ -44,10 +43,10 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, HeaderError>
     single(headers, "Idempotency-Key")
 }
 
-/// `Last-Event-ID`: the seq of the last message that the client got.
+/// Parses `Last-Event-ID`, the seq of the last message that the client received.
 pub fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, HeaderError> {
     const NAME: &str = "Last-Event-ID";
-    // A browser that has seen no message yet sends none, or an empty one.
+    // A browser that has received no event omits the header or sends it empty.
     let Some(text) = single(headers, NAME)?.filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
@@ -71,24 +70,24 @@ fn single<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a s
     Ok(Some(text))
 }
 
-/// Why a request body cannot be used.
+/// An invalid request body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     #[error("The body must be JSON, with the content type application/json.")]
     NotJsonType,
-    #[error("The body must be sent as it is: the Content-Encoding is not understood.")]
+    #[error("The body must not be compressed: the Content-Encoding is not supported.")]
     Encoded,
     #[error("The body must not have more than {bytes_max} bytes.")]
     TooLarge { bytes_max: usize },
     #[error("The body took too long to arrive.")]
     TooSlow,
-    #[error("The body ended before it was whole.")]
+    #[error("The body is incomplete.")]
     CutOff,
     #[error("{0}")]
     Malformed(String),
 }
 
-/// A JSON object as the request's body. Fields that are not known are ignored.
+/// Extracts a JSON object from the request body. Unknown fields are ignored.
 #[derive(Debug)]
 pub struct Json<T>(pub T);
 
@@ -99,8 +98,8 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for Json<T> {
         let bytes_max = app.limits.request_bytes_max;
         let is_json = is_json(request.headers());
         let is_encoded = is_encoded(request.headers());
-        // Read in any case: a client that is still sending when the connection closes would see
-        // the reset, not the answer.
+        // Read the body even if the headers are invalid. Otherwise a client that is still sending would see
+        // a connection reset instead of the response.
         let body = tokio::time::timeout(BODY_READ_MAX, read(request.into_body(), bytes_max));
         let bytes = body.await.map_err(|_| BodyError::TooSlow)?;
         if is_encoded {
@@ -130,8 +129,8 @@ fn is_encoded(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Reads a body for nothing: a client that is still sending when the connection closes would see the reset, not
-/// the answer.
+/// Reads and discards a body. Otherwise a client that is still sending would see a connection reset instead
+/// of the response.
 pub async fn discard(body: Body) {
     let _ = tokio::time::timeout(BODY_READ_MAX, read(body, 0)).await;
 }

@@ -10,13 +10,13 @@ use crate::ops::app::App;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
-/// The process answers. Nothing else is asked: restarting a node because its peers are away would
-/// not help.
+/// Reports that the process is responsive. It checks nothing else, because restarting a node does not help
+/// when its peers are down.
 pub async fn live() -> Response {
     json(b"{\"live\":true}".to_vec())
 }
 
-/// This node can serve writes and fresh reads now.
+/// Reports whether this node can serve writes and linearizable reads.
 pub async fn ready(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     match app.ready() {
         Ok(()) => Ok(json(b"{\"ready\":true}".to_vec())),

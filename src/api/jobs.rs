@@ -1,4 +1,4 @@
-//! `…/channels/{channel}/jobs`: what agents were asked to do, and how far that is.
+//! `…/channels/{channel}/jobs`: lists, shows and cancels agent jobs.
 
 use std::sync::Arc;
 
@@ -38,13 +38,13 @@ struct View<'a> {
     attempt: u32,
     attempts_max: u32,
     created_at: u64,
-    /// When the next attempt comes; only while it waits for that.
+    /// The time of the next attempt. Present only while the job waits for a retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_attempt_at: Option<u64>,
-    /// Which node attempts it; only while one does.
+    /// The node that runs the job. Present only during an attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<u64>,
-    /// The seq of the answer, or of the message that says why there is none.
+    /// The seq of the agent's reply or of the failure notice.
     #[serde(skip_serializing_if = "Option::is_none")]
     reply_seq: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -116,7 +116,7 @@ fn view(job: &Job) -> View<'_> {
         username: &job.username,
         message: &job.command,
         state: name(job.state.kind()),
-        // One more is begun to say that no attempt was finished; it asks nobody.
+        // Hide the extra attempt that only posts the failure notice and does not call the agent.
         attempt: job.attempt.min(job.attempts_max),
         attempts_max: job.attempts_max,
         created_at: job.created_ms,

@@ -1,4 +1,4 @@
-//! `/api/servers/{server}/channels/{channel}/messages`.
+//! `/api/servers/{server}/channels/{channel}/messages`: reads and posts messages.
 
 use std::sync::Arc;
 
@@ -40,21 +40,21 @@ use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
-/// Messages on a page without `limit`.
+/// The default page size.
 const LIMIT_DEFAULT: usize = 50;
-/// Most messages on a page.
+/// The maximum page size.
 const LIMIT_MAX: usize = 1_000;
-/// How far the answering node had applied the channel.
+/// The header that reports the channel's head as applied on the responding node.
 const ACCORD_SEQ: HeaderName = HeaderName::from_static("accord-seq");
 
-/// `{username,message}`, and what it answers to and when, if that is said.
+/// The request body of a post.
 #[derive(Debug, Deserialize)]
 pub struct Post {
-    /// May be left out by a caller who has a name.
+    /// The author. Optional if the caller's credential has a name.
     username: Option<String>,
     message: String,
     reply_to: Option<String>,
-    /// Not now, but at this time: Unix milliseconds.
+    /// Schedules the message for this time, in Unix milliseconds.
     deliver_at: Option<u64>,
 }
 
@@ -73,9 +73,10 @@ pub async fn list(
         .messages(&channel, query.range, query.consistency)
         .await
         .map_err(of_read)?;
-    // Once more: a repair may have begun during the read. The page keeps the earlier era, which is the safe one.
+    // Check again, because a repair may have started during the read. The response reports the earlier era,
+    // which is the safe choice.
     let era_now = era::check(&app.node, &channel, query.era.as_deref())?;
-    // The tag is the head alone, so after a recovery it may be that of other messages.
+    // The tag contains only the head, so after a recovery it may refer to different messages.
     let mut response = match era::is_first(era_now) && conditions::is_known(&headers, page.head) {
         true => StatusCode::NOT_MODIFIED.into_response(),
         false => json(encode::array(&page.messages)),
@@ -84,7 +85,7 @@ pub async fn list(
     let headers = response.headers_mut();
     headers.insert(ACCORD_SEQ, HeaderValue::from(page.head));
     headers.insert(header::ETAG, conditions::etag(page.head));
-    // Kept, but asked about each time.
+    // Clients may cache the page but must revalidate it each time.
     let no_cache = HeaderValue::from_static("no-cache");
     headers.insert(header::CACHE_CONTROL, no_cache);
     if let Some(next) = query.next(&page) {
@@ -134,7 +135,7 @@ pub async fn post(
     let accepts_head = |head| expected.as_mut().is_some_and(|others| others.take(head));
     let position = ops::post::commit(&app, &channel, draft, accepts_head).await;
     let position = position.map_err(|problem| match is_weak {
-        // A proxy that compresses makes tags weak.
+        // A compressing proxy turns strong tags into weak ones.
         true => problem
             .and("A weak tag (W/) never matches; take the number from the header Accord-Seq."),
         false => problem,
@@ -162,14 +163,15 @@ fn messages_path(ids: ChannelIds) -> String {
     format!("/api/servers/{server}/channels/{channel}/messages")
 }
 
-/// A message has no path of its own; the page that holds it alone always shows it.
+/// Returns the `Location` of a message. A message has no route of its own, so this is a page with only that
+/// message.
 fn location(ids: ChannelIds, seq: u64) -> HeaderValue {
     let before = seq.saturating_sub(1);
     let text = format!("{}?after={before}&limit=1", messages_path(ids));
     HeaderValue::try_from(text).expect("ids and numbers are visible ASCII")
 }
 
-/// Which messages are asked for.
+/// The query parameters of a history read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MessagesQuery {
     range: Range,
@@ -201,7 +203,7 @@ impl MessagesQuery {
         })
     }
 
-    /// The query of the page that follows, going the same way.
+    /// Returns the query string for the next page in the same direction.
     fn next(&self, page: &Messages) -> Option<String> {
         let last = page.messages.last()?.seq;
         let (more, limit, name) = match self.range {
@@ -212,7 +214,7 @@ impl MessagesQuery {
             Consistency::Linearizable => "",
             Consistency::Stale => "&consistency=stale",
         };
-        // It has been checked to be the channel's, so it needs no encoding.
+        // The era was checked to equal the channel's, so it needs no percent-encoding.
         let era = self.era.as_ref().map(|era| format!("&era={era}"));
         let era = era.unwrap_or_default();
         more.then(|| format!("{name}={last}&limit={limit}{consistency}{era}"))

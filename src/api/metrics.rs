@@ -1,7 +1,7 @@
-//! `/metrics` in the text format of Prometheus.
+//! `/metrics` in the Prometheus text format.
 //!
-//! Names begin with `accord_`, apart from the standard `process_*` ones. Units are base units, and no label takes
-//! values that grow in number with use.
+//! Names start with `accord_`, except for the standard `process_*` metrics. Values use base units, and every
+//! label has bounded cardinality.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -42,10 +42,14 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
 fn of_clients(text: &mut Text, app: &App) {
     let counters = &app.counters;
     let ready = f64::from(u8::from(app.ready().is_ok()));
-    text.gauge("ready", "Whether this node can serve.", ready);
+    text.gauge(
+        "ready",
+        "Whether this node is ready to serve requests.",
+        ready,
+    );
     text.head(
         "http_requests_total",
-        "Answered requests by class of status.",
+        "HTTP responses by status class.",
         "counter",
     );
     for (index, counter) in counters.http_answers.iter().enumerate() {
@@ -54,7 +58,7 @@ fn of_clients(text: &mut Text, app: &App) {
     }
     text.head(
         "http_rejected_total",
-        "Connections closed for what came, or did not come, instead of a request.",
+        "Connections closed without a valid request, by reason.",
         "counter",
     );
     for (reason, counter) in [
@@ -74,7 +78,7 @@ fn of_clients(text: &mut Text, app: &App) {
     let open = app.open.count() as f64;
     text.gauge(
         "connections",
-        "Open connections of clients, sockets included.",
+        "Open client connections, including WebSockets.",
         open,
     );
     let taken = app.sockets.taken() as f64;
@@ -82,19 +86,23 @@ fn of_clients(text: &mut Text, app: &App) {
     let (commands, answers) = (app.node.commands(), &app.answers);
     text.gauge(
         "memory_budget_bytes",
-        "Most memory for what clients have under way: messages that are not acknowledged, and answers not read yet.",
+        "Memory limit for unacknowledged messages and unread responses.",
         (commands.bytes_max() + answers.bytes_max()) as f64,
     );
     text.gauge(
         "memory_in_flight_bytes",
-        "Memory that these take up now.",
+        "Memory used by unacknowledged messages and unread responses.",
         (commands.taken() + answers.taken()) as f64,
     );
     let (channels, subscribers) = app.hub.size();
-    text.gauge("tails", "Channels with subscribers here.", channels as f64);
+    text.gauge(
+        "tails",
+        "Channels with subscribers on this node.",
+        channels as f64,
+    );
     text.gauge(
         "subscribers",
-        "Connections that receive messages, once for each of their channels.",
+        "Subscriptions: one per connection and channel.",
         subscribers as f64,
     );
     for (name, help, counter) in [
@@ -120,7 +128,7 @@ fn of_clients(text: &mut Text, app: &App) {
         ),
         (
             "messages_in_total",
-            "Messages that clients asked to be written.",
+            "Messages submitted by clients.",
             &counters.messages_in,
         ),
         (
@@ -157,7 +165,7 @@ fn of_access(text: &mut Text, app: &App) {
     let access = &app.access;
     text.head(
         "refused_total",
-        "Requests, frames and sockets refused for who asked or how fast.",
+        "Requests, frames and sockets rejected by access checks or rate limits.",
         "counter",
     );
     for (status, counter) in REFUSALS.iter().zip(&access.audit.refused) {
@@ -170,7 +178,7 @@ fn of_access(text: &mut Text, app: &App) {
     }
     text.counter(
         "audit_lines_lost_total",
-        "Lines that the audit log lacks: too many refusals, or its file failed.",
+        "Audit log lines dropped because of too many rejections or a write error.",
         access.audit.lost() as f64,
     );
     text.counter(
@@ -180,7 +188,7 @@ fn of_access(text: &mut Text, app: &App) {
     );
     text.head(
         "tls_expires_seconds",
-        "Time until the certificate in use ends.",
+        "Time until the current certificate expires.",
         "gauge",
     );
     for port in app.tls.ports() {
@@ -193,7 +201,7 @@ fn of_access(text: &mut Text, app: &App) {
     }
     text.head(
         "tls_reload_failing",
-        "Whether a port's files have changed and cannot be used.",
+        "Whether a port's TLS files have changed and failed to load.",
         "gauge",
     );
     for port in app.tls.ports() {
@@ -215,7 +223,7 @@ fn of_agents(text: &mut Text, app: &App) {
     );
     let agents = &app.agents.all;
     for (name, help, counts) in [
-        ("agent_running", "Attempts under way.", load.running),
+        ("agent_running", "Attempts in progress.", load.running),
         (
             "agent_jobs_away",
             "Jobs that wait because the agent cannot be reached.",
@@ -229,18 +237,20 @@ fn of_agents(text: &mut Text, app: &App) {
     }
     type Count = fn(&AgentCounters) -> &Counter;
     let counts: [(&str, &str, Count); 4] = [
-        ("agent_attempts_total", "Attempts begun.", |c| &c.attempts),
+        ("agent_attempts_total", "Attempts started.", |c| &c.attempts),
         (
             "agent_replies_total",
             "Attempts that ended with a reply in the channel.",
             |c| &c.replies,
         ),
-        ("agent_given_up_total", "Jobs that were given up.", |c| {
-            &c.given_up
-        }),
+        (
+            "agent_given_up_total",
+            "Jobs that failed permanently.",
+            |c| &c.given_up,
+        ),
         (
             "agent_stopped_total",
-            "Attempts cut short: cancelled, or this node led the channel no longer.",
+            "Attempts stopped by cancellation or loss of channel leadership.",
             |c| &c.stopped,
         ),
     ];
@@ -253,7 +263,7 @@ fn of_agents(text: &mut Text, app: &App) {
     }
     text.head(
         "agent_failures_total",
-        "Failed attempts by what went wrong.",
+        "Failed attempts by kind of failure.",
         "counter",
     );
     for agent in agents {
@@ -263,7 +273,7 @@ fn of_agents(text: &mut Text, app: &App) {
             text.labels("agent_failures_total", &labels, counter.get() as f64);
         }
     }
-    text.head("agent_seconds", "Time that attempts took.", "histogram");
+    text.head("agent_seconds", "Duration of attempts.", "histogram");
     for agent in agents {
         agent_seconds(text, &agent.config.name, &agent.counters);
     }
@@ -292,7 +302,7 @@ fn of_process(text: &mut Text, usage: &Usage) {
     gauge(
         text,
         "process_resident_bytes",
-        "Memory in use.",
+        "Resident memory size.",
         usage.resident_bytes,
     );
     gauge(
@@ -304,7 +314,7 @@ fn of_process(text: &mut Text, usage: &Usage) {
     gauge(
         text,
         "process_max_fds",
-        "Most open files and sockets.",
+        "Limit on open files and sockets.",
         usage.max_fds,
     );
     if let Some(seconds) = usage.cpu_seconds {
@@ -333,7 +343,7 @@ fn of_store(text: &mut Text, metrics: &Metrics) {
     }
     text.head(
         "peer_refused_total",
-        "Refused connections of peers.",
+        "Rejected peer connections, by reason.",
         "counter",
     );
     for (reason, count) in &metrics.peer_refused {
@@ -341,7 +351,7 @@ fn of_store(text: &mut Text, metrics: &Metrics) {
     }
     text.head(
         "clock_offset_seconds",
-        "How far a node's clock is ahead of the nodes' median, as this node sees it.",
+        "Offset of a node's clock from the cluster's median, as measured by this node. Positive means ahead.",
         "gauge",
     );
     for (node, ahead) in &metrics.clock_offsets {
@@ -350,7 +360,7 @@ fn of_store(text: &mut Text, metrics: &Metrics) {
     let (buckets, sum) = &metrics.fsync_seconds;
     text.head(
         "fsync_seconds",
-        "Time that a synced write took.",
+        "Duration of a write and its fsync.",
         "histogram",
     );
     for (bound, count) in buckets.iter().filter(|(bound, _)| bound.is_finite()) {
@@ -367,7 +377,7 @@ fn of_store(text: &mut Text, metrics: &Metrics) {
     text.sample("fsync_seconds_count", count);
 }
 
-/// The text being written; names come without the prefix.
+/// A writer for the Prometheus text format. Its methods add the `accord_` prefix to names.
 #[derive(Debug, Default)]
 struct Text(String);
 
@@ -396,7 +406,8 @@ impl Text {
         self.labels(name, &[(label, of)], value);
     }
 
-    /// Values of labels are words of ours, or of the configuration, that need no escaping.
+    /// Writes a sample with labels. Label values are constants or validated configuration names, so they need
+    /// no escaping.
     fn labels(&mut self, name: &str, labels: &[(&str, &str)], value: f64) {
         let labels = labels.iter().map(|(label, of)| format!("{label}=\"{of}\""));
         let labels: Vec<String> = labels.collect();
@@ -407,7 +418,7 @@ impl Text {
     }
 
     fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        writeln!(self.0, "{line}").expect("a String takes any text");
+        writeln!(self.0, "{line}").expect("writing to a String cannot fail");
     }
 }
 

@@ -1,7 +1,7 @@
-//! The HTTP API: paths, methods, and what all answers have in common.
+//! The handlers of the HTTP API, and helpers for their responses.
 //!
-//! Any node answers any request; forwarding happens below, in the store. Everything that is not a
-//! success is a [`problem::Problem`].
+//! Any node can handle any request, because the Raft layer forwards it as needed. Every error response is a
+//! [`Problem`](crate::protocol::problem::Problem).
 
 pub mod agents;
 pub mod channels;
@@ -32,7 +32,7 @@ pub async fn root() -> Response {
     json(b"{\"api\":true}".to_vec())
 }
 
-/// An answer of JSON that is encoded already. It ends its line, for those who read it at a prompt.
+/// Builds a response from encoded JSON. Appends a newline for readers at a terminal.
 fn json(mut bytes: Vec<u8>) -> Response {
     bytes.push(b'\n');
     json_body(bytes.into())
@@ -45,7 +45,7 @@ fn json_body(body: Body) -> Response {
     response
 }
 
-/// An answer of a value that has a JSON form.
+/// Builds a JSON response from a serializable value.
 fn json_of<T: serde::Serialize>(value: &T) -> Response {
     let mut out = Vec::with_capacity(256);
     crate::delivery::encode::write_json(&mut out, value);
@@ -54,7 +54,7 @@ fn json_of<T: serde::Serialize>(value: &T) -> Response {
 
 /// Adds `Link: <path?…>; rel="next"`.
 fn link_next(response: &mut Response, path: &str, query: &str) {
-    // Paths have come through the parser of HTTP and queries are numbers and words of ours.
+    // This should not fail: the path has passed the HTTP parser, and this node generated the query.
     if let Ok(value) = HeaderValue::try_from(format!("<{path}?{query}>; rel=\"next\"")) {
         response.headers_mut().insert(header::LINK, value);
     }

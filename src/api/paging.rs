@@ -1,7 +1,7 @@
-//! Lists in order of creation: page by page, with `?cursor=&limit=` and `Link`, or as a whole, for clients that do
-//! not page.
+//! Paginates lists in creation order with `?cursor=&limit=` and the `Link` header. A client that uses neither
+//! parameter gets the whole list as a stream.
 //!
-//! Invariant: of a list as a whole no more than a page is in memory at a time, however long it is.
+//! Invariant: a streamed list holds at most one page in memory, whatever its length.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -24,18 +24,18 @@ use crate::access::rights::Id;
 use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 
-/// Most items on a page, and as many as there are without `limit`.
+/// The maximum and default page size.
 pub const ITEMS_MAX: usize = 1_000;
-/// Items of a list as a whole that are read at a time.
+/// The number of items per read when streaming a whole list.
 const ITEMS_AT_ONCE: usize = 250;
 
-/// Which page of a list is asked for, and how fresh.
+/// The pagination and consistency parameters of a list request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageQuery {
     pub after: Option<u64>,
     pub limit: usize,
     pub consistency: Consistency,
-    /// Neither a cursor nor a limit is named.
+    /// Whether the request has neither a cursor nor a limit.
     pub is_plain: bool,
 }
 
@@ -52,8 +52,8 @@ impl PageQuery {
         })
     }
 
-    /// A page, or the whole list if none is asked for. `read` takes a cursor, a limit and how fresh it must be;
-    /// `write` adds the JSON of an item.
+    /// Responds with the requested page, or streams the whole list. `read` fetches a page for a cursor, limit
+    /// and consistency. `write` appends the JSON of one item.
     pub async fn read<T, F>(
         &self,
         path: &str,
@@ -76,13 +76,14 @@ impl PageQuery {
             }
             return Ok(response);
         };
-        // This node has what the first page had to see, so that the others need not ask for it again.
+        // The first read brought this node up to the requested consistency, so stale reads suffice for the
+        // rest.
         let memory = answers.clone().hold(out.len()).await;
         let answers = answers.clone();
         let rest = stream::try_unfold((Some(next), memory), move |(cursor, memory)| {
             let (read, answers) = (read.clone(), answers.clone());
             async move {
-                // The server asks for the next piece when it has written the last one.
+                // The HTTP server polls for the next chunk only after it has written the previous one.
                 drop(memory);
                 let Some(cursor) = cursor else {
                     return Ok::<_, ReadError>(None);
@@ -104,8 +105,8 @@ impl PageQuery {
         Ok(json_body(Body::from_stream(pieces)))
     }
 
-    /// The array of items, with a link to the next page if there is one. `with` adds to its query what else the list
-    /// is asked for with.
+    /// Responds with a page as a JSON array, and links to the next page if there is one. `with` adds the
+    /// request's other parameters to the link's query.
     pub fn answer<'a, T, V: serde::Serialize>(
         &self,
         path: &str,
@@ -139,7 +140,7 @@ fn write_items<T>(out: &mut Vec<u8>, items: &[T], write: fn(&mut Vec<u8>, &T)) {
     }
 }
 
-/// The ids that a caller's list holds; `None` for all.
+/// The ids that the caller may list, or `None` if it may list all.
 #[derive(Clone, Debug)]
 pub struct Listed(pub Option<Arc<BTreeSet<Id>>>);
 

@@ -1,4 +1,4 @@
-//! `/api/servers/{server}/channels/{channel}/presence`: who is here, as this node knows it.
+//! `/api/servers/{server}/channels/{channel}/presence`: reports this node's view of the users in a channel.
 
 use std::sync::Arc;
 

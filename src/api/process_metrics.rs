@@ -24,7 +24,7 @@ pub fn write(text: &mut String, usage: &Usage) {
                 text,
                 "# HELP process_{name} {help}\n# TYPE process_{name} {kind}\nprocess_{name} {value}"
             )
-            .expect("a String takes any text");
+            .expect("writing to a String cannot fail");
         }
     }
 }

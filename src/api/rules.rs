@@ -1,4 +1,4 @@
-//! `…/grants` and `…/bans`, of the whole cluster, of a server and of a channel.
+//! `…/grants` and `…/bans`: manages grants and bans for the cluster, a server or a channel.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! `…/channels/{channel}/scheduled`: messages for later, and `POST …/messages` with `deliver_at`.
+//! `…/channels/{channel}/scheduled`: lists, shows and cancels scheduled messages. `POST …/messages` with
+//! `deliver_at` creates them.
 
 use std::sync::Arc;
 
@@ -32,10 +33,10 @@ use crate::protocol::path::ChannelIds;
 use crate::protocol::path::ScheduledIds;
 use crate::protocol::problem::Problem;
 
-/// Messages on a page without `limit`.
+/// The default page size.
 const LIMIT_DEFAULT: usize = 50;
 
-/// A message that is to come.
+/// The JSON form of a scheduled message.
 #[derive(Debug, Serialize)]
 struct View<'a> {
     id: Uuid,
@@ -149,7 +150,7 @@ fn path(ids: ChannelIds) -> String {
     format!("/api/servers/{server}/channels/{channel}/scheduled")
 }
 
-/// What `Link` has given: a time and the id of the last message before.
+/// Parses a cursor from a `Link` header: the delivery time and id of the previous page's last message.
 fn cursor(text: &str) -> Result<ScheduledCursor, QueryError> {
     let parse = |text: &str| {
         let (time, id) = text.split_once('.')?;
@@ -161,7 +162,7 @@ fn cursor(text: &str) -> Result<ScheduledCursor, QueryError> {
     };
     parse(text).ok_or(QueryError::Invalid {
         name: "cursor",
-        expected: "taken from the header Link of the page before".to_owned(),
+        expected: "taken from the header Link of the previous page".to_owned(),
     })
 }
 

@@ -1,4 +1,4 @@
-//! `/api/servers`.
+//! `/api/servers`: lists and creates servers.
 
 use std::sync::Arc;
 

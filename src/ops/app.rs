@@ -1,4 +1,4 @@
-//! What all requests and sockets of this node share.
+//! The state that all requests and sockets of this node share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -22,7 +22,7 @@ use crate::delivery::Hub;
 use crate::net::tls::Tls;
 use crate::telemetry::counters::Counters;
 
-/// See the module.
+/// The node's services, configuration and resource limits.
 pub struct App {
     pub node: Node,
     pub access: Access,
@@ -33,19 +33,19 @@ pub struct App {
     pub executor: Executor,
     pub counters: Arc<Counters>,
     pub limits: Limits,
-    /// All nodes as the configuration names them, for showing.
+    /// The configured nodes, for display only.
     pub nodes: Vec<NodeConfig>,
     pub cluster: String,
     pub replication: usize,
     pub web: WebConfig,
-    /// Empty while the page is switched off.
+    /// The other nodes that the page can connect to. Empty if the page is disabled.
     pub siblings: Siblings,
-    /// Under `accord dev` only.
+    /// The handle to the supervisor process. Present only under `accord dev`.
     pub supervisor: Option<Supervisor>,
-    /// Memory for what clients have asked for and not read yet.
+    /// The memory budget for responses that clients have not read yet.
     pub answers: Arc<Budget>,
     pub sockets: Slots,
-    /// For the channels that sockets of many channels have joined.
+    /// Limits the total number of channels that multiplexed sockets have joined.
     pub joins: Arc<Semaphore>,
     pub event_streams: Arc<Semaphore>,
     pub open: Open,
@@ -57,7 +57,7 @@ impl App {
         *self.phase.borrow()
     }
 
-    /// `Err` with the reason when this node should get no traffic.
+    /// Checks whether this node should receive traffic. The error gives the reason if it should not.
     pub fn ready(&self) -> Result<(), String> {
         if self.phase() != Phase::Running {
             return Err("this node is stopping".to_owned());
@@ -66,17 +66,17 @@ impl App {
     }
 }
 
-/// Where the process is on its way to the end.
+/// The stage of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     Running,
-    /// No new connections or sockets, and no new messages; those that are open go on receiving.
+    /// The node rejects new connections, sockets and messages. Open sockets still receive messages.
     Draining,
-    /// What is under way is finished, then everything is closed.
+    /// The node completes the requests in flight, then closes all connections.
     Closing,
 }
 
-/// The bound on WebSockets, and how many there are.
+/// Counts open WebSockets and enforces their limit.
 #[derive(Debug)]
 pub struct Slots {
     most: usize,
@@ -91,7 +91,7 @@ impl Slots {
         }
     }
 
-    /// Takes a place unless all are taken.
+    /// Reserves a slot, or returns `None` at the limit.
     pub fn take(app: &Arc<App>) -> Option<Slot> {
         let slots = &app.sockets;
         let more = |taken: usize| (taken < slots.most).then_some(taken + 1);
@@ -104,7 +104,7 @@ impl Slots {
     }
 }
 
-/// One socket's place, free again when dropped.
+/// A reservation for one WebSocket, released on drop.
 pub struct Slot {
     app: Arc<App>,
 }
@@ -115,7 +115,7 @@ impl Drop for Slot {
     }
 }
 
-/// Counts connections, so that stopping can wait for the last one.
+/// Counts open connections, so that shutdown can wait for the last one to close.
 #[derive(Clone, Debug)]
 pub struct Open(Arc<watch::Sender<usize>>);
 
@@ -134,12 +134,12 @@ impl Open {
     }
 
     pub async fn none(&self) {
-        // It cannot fail: the sender is right here.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
 
-/// One connection, until dropped.
+/// Counts as one open connection until it is dropped.
 #[derive(Debug)]
 pub struct OpenGuard(Arc<watch::Sender<usize>>);
 

@@ -57,8 +57,7 @@ pub async fn author(
     named: Option<String>,
 ) -> Result<Username, Problem> {
     let named = named.map(Username::parse).transpose()?;
-    let missing =
-        || Problem::bad_request("The JSON object does not fit: missing field `username`.");
+    let missing = || Problem::bad_request("The JSON object is invalid: missing field `username`.");
     let username = named
         .or_else(|| caller.name().cloned())
         .ok_or_else(missing)?;

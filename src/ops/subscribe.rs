@@ -1,4 +1,4 @@
-//! Where in a channel a connection begins.
+//! Subscribes a connection to a channel and chooses its starting position.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::protocol::era;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
-/// Follows the channel from `after`, or from now on. Answers with the channel's head too. `era` is the one that
-/// the client expects.
+/// Subscribes to the messages after `after`, or to new messages if it is `None`. Also returns the channel's
+/// head. Fails if the client expects an `era` other than the channel's.
 pub async fn subscribe(
     app: &Arc<App>,
     channel: &Arc<Channel>,
@@ -27,10 +27,10 @@ pub async fn subscribe(
         .subscribe(&app.node, channel)
         .await
         .map_err(of_read)?;
-    // What this node has applied may lack messages that were acknowledged elsewhere before this
-    // request; without `after` those are old and not to be sent, and with it they count for what
-    // the head is. While there is no leader nothing is acknowledged anywhere, and what this node
-    // knows has to do: better an open socket that may repeat a moment than none.
+    // The local head may lag behind messages that another node acknowledged before this request. Without
+    // `after`, those messages are old and must be skipped. With `after`, they make a higher cursor valid.
+    // Without a leader no new message is acknowledged, so fall back to the local head: repeating a few
+    // recent messages is better than rejecting the connection.
     let known = subscription.head();
     let head = match after {
         Some(after) if after <= known => known,
@@ -40,11 +40,11 @@ pub async fn subscribe(
             Err(error) => return Err(of_read(error)),
         },
     };
-    // Once more: a repair may have begun during the wait. A later one ends the subscription.
+    // Check again, because a repair may have started during the wait. A later repair ends the subscription.
     era::check(&app.node, channel, era)?;
     let cursor = after.unwrap_or(head);
-    // A client that claims to have seen what does not exist has mixed up channels or clusters; waiting
-    // for the channel to grow there would silently skip what comes until then.
+    // A cursor beyond the head means that the client has confused channels or clusters. Waiting for the head
+    // to reach it would silently skip the messages in between.
     if cursor > head {
         return Err(Problem::bad_request(format!(
             "The parameter \"after\" is {cursor}, beyond the channel's head, which is {head}."

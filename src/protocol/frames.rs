@@ -1,4 +1,5 @@
-//! The frames that a node sends, apart from those of messages, agents and presence, which all sockets share.
+//! Encodes the frames that a node sends. Message, agent and presence frames are not here: they are encoded
+//! once for all sockets.
 
 use accord_raft::ChannelEra;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use crate::delivery::encode::MessageView;
 use crate::delivery::encode::write_json;
 use crate::presence::Occupancy;
 
-/// The first frame of a rich socket: the channel's head and era, which node it is on, and its name in logs.
+/// Encodes the first frame of a rich socket: the channel's head and era, the node's id, and a session id.
 pub fn hello(seq: u64, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
     #[derive(Serialize)]
     struct Hello {
@@ -31,14 +32,14 @@ pub fn hello(seq: u64, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
     })
 }
 
-/// The first frame of a socket of many channels.
+/// Encodes the first frame of a multiplexed socket.
 pub fn multiplex_hello(node: u64, session: Uuid, username: &str) -> Bytes {
     let username = Value::from(username);
     format!(r#"{{"type":"hello","node":{node},"session":"{session}","username":{username}}}"#)
         .into()
 }
 
-/// A channel is joined; `seq` is its head.
+/// Encodes the confirmation of a join. `seq` is the channel's head.
 pub fn joined(seq: u64, era: ChannelEra, occupancy: Occupancy) -> Bytes {
     #[derive(Serialize)]
     struct Joined {
@@ -56,7 +57,7 @@ pub fn joined(seq: u64, era: ChannelEra, occupancy: Occupancy) -> Bytes {
     })
 }
 
-/// A channel is left: because of a problem, or because the client asked for it.
+/// Encodes the notice that the socket has left a channel. `problem` is `None` if the client asked to leave.
 pub fn left(problem: Option<&Problem>) -> Bytes {
     #[derive(Serialize)]
     struct Left<'a> {
@@ -70,7 +71,7 @@ pub fn left(problem: Option<&Problem>) -> Bytes {
     })
 }
 
-/// The message is durable on a majority. `hint` is for its author alone.
+/// Encodes the acknowledgement that a message is durable on a majority. Only the author sees `hint`.
 pub fn ack(nonce: Option<&str>, view: &MessageView<'_>, hint: Option<&str>) -> Bytes {
     let mut out = Vec::with_capacity(256 + view.message.len());
     out.extend_from_slice(b"{\"type\":\"ack\",");
@@ -88,7 +89,7 @@ pub fn ack(nonce: Option<&str>, view: &MessageView<'_>, hint: Option<&str>) -> B
     out.into()
 }
 
-/// The frame was refused.
+/// Encodes a problem as an error frame.
 pub fn error(nonce: Option<&str>, problem: &Problem) -> Bytes {
     #[derive(Serialize)]
     struct ErrorFrame<'a> {
@@ -105,12 +106,12 @@ pub fn error(nonce: Option<&str>, problem: &Problem) -> Bytes {
     })
 }
 
-/// The token ends soon.
+/// Encodes the warning that the token expires soon.
 pub fn expiring(in_ms: u64) -> Bytes {
     format!(r#"{{"type":"expiring","in_ms":{in_ms}}}"#).into()
 }
 
-/// The new token counts, until then; a key has no end.
+/// Encodes the confirmation of a new credential. `until_ms` is its expiry time, or `None` for an API key.
 pub fn authenticated(until_ms: Option<u64>) -> Bytes {
     format!(
         r#"{{"type":"authenticated","until":{}}}"#,

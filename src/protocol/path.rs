@@ -10,7 +10,7 @@ use super::problem::Problem;
 use crate::access::rights::Scope;
 use crate::parse::parse_id;
 
-/// Why an id in a path is none.
+/// An invalid id in a request path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
     #[error(
@@ -21,18 +21,18 @@ pub enum IdError {
     NotUtf8,
 }
 
-/// `{server}` of the path.
+/// The `{server}` path parameter.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerId(pub Uuid);
 
-/// `{server}` and `{channel}` of the path.
+/// The `{server}` and `{channel}` path parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct ChannelIds {
     pub server: Uuid,
     pub channel: Uuid,
 }
 
-/// `{server}`, `{channel}` and `{job}` of the path.
+/// The `{server}`, `{channel}` and `{job}` path parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct JobIds {
     pub server: Uuid,
@@ -40,7 +40,7 @@ pub struct JobIds {
     pub job: Uuid,
 }
 
-/// `{server}`, `{channel}` and `{scheduled}` of the path.
+/// The `{server}`, `{channel}` and `{scheduled}` path parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct ScheduledIds {
     pub server: Uuid,
@@ -48,7 +48,7 @@ pub struct ScheduledIds {
     pub scheduled: Uuid,
 }
 
-/// `{channel}` of a path without a server.
+/// The `{channel}` parameter of a path that has no server.
 #[derive(Clone, Copy, Debug)]
 pub struct ChannelId(pub Uuid);
 
@@ -103,7 +103,7 @@ impl<S: Send + Sync> FromRequestParts<S> for ChannelId {
     }
 }
 
-/// `{user}` of the path.
+/// The `{user}` path parameter.
 #[derive(Debug)]
 pub struct User(pub Username);
 
@@ -119,7 +119,7 @@ impl<S: Send + Sync> FromRequestParts<S> for User {
     }
 }
 
-/// The narrowest that the path names. A channel without its server is a matter of the whole cluster.
+/// Returns the narrowest scope that the path names. A path with a channel but no server has cluster scope.
 pub async fn scope(parts: &mut Parts) -> Result<Scope, IdError> {
     let params = RawPathParams::from_request_parts(parts, &())
         .await
@@ -155,7 +155,7 @@ fn id_in(params: &RawPathParams, what: &str) -> Result<Option<Uuid>, IdError> {
         .transpose()
 }
 
-/// The channel that a path is about, if it names one.
+/// Returns the channel id in a path, if it has one.
 pub fn channel_in(path: &str) -> Option<Uuid> {
     let mut parts = path.split('/').skip_while(|part| *part != "channels");
     parts.nth(1).and_then(parse_id)

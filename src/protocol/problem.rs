@@ -1,5 +1,5 @@
-//! Every error that a client can meet, and how it is told: RFC 9457 over HTTP, the same text in an
-//! error frame on a socket, a close code where the socket cannot go on.
+//! The errors that clients see. A problem is sent as an RFC 9457 document over HTTP, as an error frame on a
+//! socket, or as a close code if the socket cannot continue.
 //!
 //! Each mapping from an error enum is exhaustive, so that a new variant cannot be forgotten.
 
@@ -36,20 +36,20 @@ use crate::access::token::TokenError;
 use crate::delivery::Gap;
 use crate::parse::query::QueryError;
 
-/// What a client is asked to wait before it tries again: elections take about as long.
+/// The `Retry-After` delay: about the duration of an election.
 const RETRY_AFTER_S: u32 = 1;
 
-/// What went wrong, as a client sees it.
+/// An error as it is reported to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     kind: Kind,
-    /// A sentence about this case.
+    /// A human-readable explanation of this occurrence.
     detail: Cow<'static, str>,
-    /// The channel's head, where a condition on it failed.
+    /// The channel's head, if a condition on it failed.
     head: Option<u64>,
-    /// It comes of other nodes that did not answer: [`Problem::explained`] says why.
+    /// Whether an unresponsive peer may be the cause. If so, [`Problem::explained`] adds a diagnosis.
     has_cause: bool,
-    /// Why a token is refused: for the audit log alone.
+    /// The reason why a token was rejected. Only the audit log shows it.
     token_error: Option<TokenError>,
 }
 
@@ -100,19 +100,19 @@ impl Kind {
     }
 }
 
-/// How to repeat a write whose outcome is not known.
+/// The retry advice for a write whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
-    /// It has an idempotency key, which is called this where it came from.
+    /// The write has an idempotency key. The value is the name of the header or field that carried it.
     Keyed(&'static str),
-    /// A second one would be done again.
+    /// A retry could apply the write twice.
     Blind,
-    /// Done twice is done once.
+    /// The write is idempotent.
     Harmless,
 }
 
 impl Repeat {
-    /// Of a request over HTTP.
+    /// Returns the advice for an HTTP request.
     pub fn of_key(key: Option<&IdempotencyKey>) -> Repeat {
         match key {
             Some(_) => Repeat::Keyed("Idempotency-Key"),
@@ -120,7 +120,7 @@ impl Repeat {
         }
     }
 
-    /// Of what was sent on a socket.
+    /// Returns the advice for a frame sent on a socket.
     pub fn of_nonce(nonce: Option<&str>) -> Repeat {
         match nonce {
             Some(_) => Repeat::Keyed("nonce"),
@@ -129,7 +129,7 @@ impl Repeat {
     }
 }
 
-/// What a read was about, for telling which of the two is unknown.
+/// The resource that a read looked up. It selects the problem type for "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     Server,
@@ -147,7 +147,7 @@ impl Problem {
         }
     }
 
-    /// One that is the cluster's.
+    /// Creates a problem that the state of the cluster may explain.
     fn of_cluster(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Problem {
         Problem {
             has_cause: true,
@@ -155,7 +155,8 @@ impl Problem {
         }
     }
 
-    /// Begins with what keeps the cluster from serving this channel, or anything at all, if this node knows.
+    /// Prefixes the detail with the reason why the cluster or `channel` is unavailable, if this node knows
+    /// it.
     pub fn explained(mut self, node: &Node, channel: Option<Uuid>) -> Problem {
         if std::mem::take(&mut self.has_cause)
             && let Some(cause) = node.obstacle(channel)
@@ -165,7 +166,7 @@ impl Problem {
         self
     }
 
-    /// With another sentence.
+    /// Appends a sentence to the detail.
     pub fn and(mut self, sentence: &str) -> Problem {
         self.detail = format!("{} {sentence}", self.detail).into();
         self
@@ -175,7 +176,7 @@ impl Problem {
         Problem::new(Kind::BAD_REQUEST, detail)
     }
 
-    /// Adds the channel's head, for a condition on it that failed.
+    /// Adds the channel's head after a condition on it has failed.
     pub fn with_head(mut self, head: u64) -> Problem {
         self.head = Some(head);
         self
@@ -199,7 +200,7 @@ impl Problem {
         self
     }
 
-    /// A read that failed.
+    /// Converts the error of a read.
     pub fn of_read(error: ReadError, subject: Subject) -> Problem {
         match error {
             ReadError::NotFound => match subject {
@@ -220,10 +221,10 @@ impl Problem {
             ReadError::Stopping => Problem::stopping(),
             ReadError::Recovering => Problem::new(
                 Kind::UNAVAILABLE,
-                "This node is recovering after the loss of its disk. Try again, best on another node.",
+                "This node is recovering after the loss of its disk. Try again, preferably on another node.",
             ),
             ReadError::Storage(reason) => {
-                // What exactly is for the operator; a client cannot do anything with it.
+                // Only the operator can act on the reason, so it is logged and not returned.
                 tracing::error!(%reason, "stored data could not be read");
                 Problem::new(Kind::STORAGE_FAILED, "The stored data could not be read.")
             }
@@ -238,7 +239,7 @@ impl Problem {
         }
     }
 
-    /// A write that did not give an answer.
+    /// Converts the error of a write that has no result.
     pub fn of_write(error: WriteError, repeat: Repeat) -> Problem {
         match error {
             WriteError::LevelTooLow { needed } => Problem::new(
@@ -276,7 +277,7 @@ impl Problem {
             ),
             WriteError::Stopping => Problem::new(
                 Kind::UNAVAILABLE,
-                "This node is stopping; nothing was written. Try again, best on another node.",
+                "This node is stopping; nothing was written. Try again, preferably on another node.",
             ),
         }
     }
@@ -284,11 +285,11 @@ impl Problem {
     pub fn stopping() -> Problem {
         Problem::new(
             Kind::UNAVAILABLE,
-            "This node is stopping. Try again, best on another node.",
+            "This node is stopping. Try again, preferably on another node.",
         )
     }
 
-    /// The body of the answer.
+    /// Encodes the HTTP response body.
     pub fn to_json(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
         let kind = self.type_uri();
@@ -302,7 +303,8 @@ impl Problem {
         out
     }
 
-    /// The same for an error frame, whose own `type` is "error": there the problem's is `problem`.
+    /// Returns the fields for an error frame. The frame's own `type` is "error", so the problem type is sent
+    /// as `problem`.
     pub fn frame_fields(&self) -> FrameFields<'_> {
         FrameFields {
             problem: self.type_uri(),
@@ -314,18 +316,18 @@ impl Problem {
         self.kind.status
     }
 
-    /// Whether it is about who asks, or how fast.
+    /// Whether authentication, authorization or a limit rejected the request.
     pub fn is_refusal(&self) -> bool {
         REFUSALS.contains(&self.status().as_u16())
     }
 
-    /// For the audit log, which may know more than the client.
+    /// Returns the reason for the audit log, which can be more specific than the detail that the client sees.
     pub fn reason(&self) -> String {
         self.token_error
             .map_or_else(|| self.detail.to_string(), |error| error.to_string())
     }
 
-    /// How a socket ends that cannot go on because of it.
+    /// Returns the close code and reason for a socket that this problem ends.
     pub fn close(&self) -> Close {
         let code = match self.is_refusal() || self.status() == StatusCode::GONE {
             true => 4_000 + self.status().as_u16(),
@@ -351,7 +353,7 @@ impl Problem {
         }
     }
 
-    /// Whether the same request may well succeed a little later.
+    /// Whether the problem is transient, so that a retry may succeed.
     pub fn passes(&self) -> bool {
         matches!(
             self.status(),
@@ -360,7 +362,7 @@ impl Problem {
     }
 }
 
-/// Field order of a problem. The front end shows `message`.
+/// The JSON fields of a problem, in wire order. `message` repeats `detail`, because front ends display it.
 #[derive(Debug, Serialize)]
 struct Shown<'a> {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
@@ -383,7 +385,7 @@ pub struct FrameFields<'a> {
     shown: Shown<'a>,
 }
 
-/// The first letter of a sentence that was made to stand behind a colon.
+/// Capitalises the first letter, to turn an error fragment into a sentence.
 fn capitalised(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
@@ -422,7 +424,7 @@ impl IntoResponse for Problem {
             headers.insert(name, HeaderValue::from_static(value));
         }
         if self.is_refusal() || self.status().is_server_error() {
-            // For the layers that know the cluster and what was asked for, on the answer's way out.
+            // Attach the problem so that middleware can add a diagnosis and write the audit log.
             response.extensions_mut().insert(self);
         }
         response
@@ -532,7 +534,7 @@ impl From<QueryError> for Problem {
 }
 
 impl From<Gap> for Problem {
-    /// The texts fit into a close frame.
+    /// Reports that a client cannot resume from its cursor. Each detail must fit in a close frame.
     fn from(gap: Gap) -> Problem {
         match gap {
             Gap::Removed { oldest } => {
@@ -560,7 +562,7 @@ impl From<FrameError> for Problem {
 }
 
 impl From<ReadError> for Close {
-    /// Why a socket that was reading history cannot go on.
+    /// Returns the close code for a socket whose history read failed.
     fn from(error: ReadError) -> Close {
         match error {
             ReadError::NotFound => Close::NO_SUCH_CHANNEL,
@@ -575,7 +577,7 @@ impl From<ReadError> for Close {
     }
 }
 
-/// "The disk of node 2 is", "The disks of nodes 1, 2 and 3 are".
+/// Formats the start of a sentence: "The disk of node 2 is" or "The disks of nodes 1, 2 and 3 are".
 fn disks_of(nodes: &[NodeId]) -> String {
     match nodes {
         [] => "The disks of other nodes are".to_owned(),

@@ -1,4 +1,4 @@
-//! The frames of the subprotocol `accord.v1` that clients send.
+//! Parses the frames that clients send in the `accord.v1` subprotocol.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -7,10 +7,10 @@ use uuid::Uuid;
 use crate::parse::object;
 use crate::parse::parse_id;
 
-/// A join keeps its era in memory while it waits. No real one is this long.
+/// The maximum length of an era, which a pending join keeps in memory. Valid eras are much shorter.
 const ERA_BYTES_MAX: usize = 128;
 
-/// What a client asks for.
+/// The request in a client's frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     Send {
@@ -22,7 +22,7 @@ pub enum Request {
     Auth {
         token: String,
     },
-    /// These two only on a socket of many channels.
+    /// `Join` and `Leave` are valid only on a multiplexed socket.
     Join {
         server: Uuid,
         after: Option<u64>,
@@ -31,7 +31,7 @@ pub enum Request {
     Leave,
 }
 
-/// Why a frame cannot be used; each is a sentence for the client.
+/// An invalid frame. The client sees the error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("{0}")]
@@ -46,15 +46,15 @@ pub enum FrameError {
     UnknownMultiplexType,
     #[error("The field \"{0}\" must be the id of a {0}.")]
     BadId(&'static str),
-    #[error("Binary frames are not understood here; send text.")]
+    #[error("Binary frames are not supported; send text.")]
     Binary,
 }
 
-/// A frame and the nonce that its answer goes back with.
+/// A parsed frame, and the nonce to echo in its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parsed {
     pub nonce: Option<String>,
-    /// Only on a socket of many channels, and only if it is an id.
+    /// The frame's channel. Set only on a multiplexed socket, and only if the field is a valid id.
     pub channel: Option<Uuid>,
     pub request: Result<Request, FrameError>,
 }
@@ -65,7 +65,7 @@ struct ClientFrame {
     nonce: Option<String>,
     message: Option<String>,
     reply_to: Option<String>,
-    /// Of any type: in other frames than `auth` it is a field that is not known.
+    /// Accepts any JSON type, because frames other than `auth` must ignore this field.
     token: Option<Value>,
 }
 
@@ -74,7 +74,7 @@ struct OnlyNonce {
     nonce: Option<String>,
 }
 
-/// Reads a frame of the subprotocol `accord.v1`. Fields that are not known are ignored.
+/// Parses a frame of the `accord.v1` subprotocol. Unknown fields are ignored.
 pub fn parse(text: &str) -> Parsed {
     match object::<ClientFrame>(text.as_bytes()) {
         Ok(frame) => Parsed {
@@ -83,7 +83,7 @@ pub fn parse(text: &str) -> Parsed {
             channel: None,
         },
         Err(reason) => Parsed {
-            // The client can match the error to its frame if that much of it makes sense.
+            // Recover the nonce if possible, so that the client can match the error to its frame.
             nonce: object::<OnlyNonce>(text.as_bytes())
                 .ok()
                 .and_then(|only| only.nonce),
@@ -93,7 +93,8 @@ pub fn parse(text: &str) -> Parsed {
     }
 }
 
-/// What a socket of many channels reads besides. Of any type, so that an error still names its channel.
+/// The additional fields of a frame on a multiplexed socket. They accept any JSON type, so that the error for
+/// an invalid frame can still name its channel.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Address {
@@ -104,7 +105,7 @@ struct Address {
     era: Value,
 }
 
-/// Reads a frame of a socket of many channels.
+/// Parses a frame on a multiplexed socket.
 pub fn parse_multiplexed(text: &str) -> Parsed {
     let parsed = parse(text);
     let address = object::<Address>(text.as_bytes()).unwrap_or_default();
@@ -134,7 +135,7 @@ fn join(address: &Address) -> Result<Request, FrameError> {
     }
     let era = address.era.as_str();
     if era.map_or(!address.era.is_null(), |era| era.len() > ERA_BYTES_MAX) {
-        let reason = "The field \"era\" must be a string, as \"joined\" gave it.";
+        let reason = "The field \"era\" must be a string from a \"joined\" frame.";
         return Err(FrameError::Malformed(reason.to_owned()));
     }
     Ok(Request::Join {

@@ -1,4 +1,5 @@
-//! What a session needs of its channels, be they [one](super::single) or [many](super::multiplex).
+//! The interface between a socket's session and its channels. It has a [single-channel](super::single) and a
+//! [multiplexed](super::multiplex) implementation.
 
 use std::sync::Arc;
 
@@ -15,34 +16,36 @@ use crate::protocol::request::Parsed;
 /// Frames for the next flush.
 pub type Out = Vec<Bytes>;
 
-/// In the order in which a turn of the session calls them.
+/// The channels of one socket. The methods are listed in the order in which the session's loop calls them.
 pub trait Channels: Send + 'static {
     const FRAMING: Framing;
-    /// What [`Channels::changed`] has waited for.
+    /// The event that [`Channels::changed`] returns.
     type Change: Send;
 
-    /// Before the first turn, and only without TLS: messages may be written past the session.
+    /// Registers the outlet through which fan-out tasks write directly to the socket. Called before the loop
+    /// starts, and only without TLS.
     fn seat(&mut self, outlet: &Arc<Outlet>);
 
-    /// Gathers what the client has not got yet, up to about one flush. True if there is more at once.
+    /// Appends unsent frames to `out`, up to about one flush. Returns true if more are ready.
     fn gather(&mut self, app: &App, out: &mut Out) -> bool;
 
-    /// All of `out` is written.
+    /// Resets `out` after all of it has been written.
     fn flushed(&mut self, out: &mut Out);
 
-    /// Whether no send waits for its answer.
+    /// Whether every send has received its response.
     fn is_answered(&self) -> bool;
 
-    /// Whether the next frame of the client is read.
+    /// Whether the session may read the client's next frame.
     fn may_send(&self, app: &App) -> bool;
 
-    /// Has others write messages while the session sleeps, unless an answer is to come: that leaves with them.
+    /// Lets fan-out tasks write messages while the session sleeps. Does nothing if a response is pending, so
+    /// that the response and the messages share one write.
     fn delegate(&self);
 
-    /// May be dropped and called again at will.
+    /// Waits for the next event. This method is cancel safe.
     fn changed(&mut self, out: &mut Out) -> impl Future<Output = Self::Change> + Send;
 
-    /// The reverse of delegating. True if others have left something that must be flushed.
+    /// Ends the delegation. Returns true if a partial direct write still needs to be flushed.
     fn take_back(&mut self) -> bool;
 
     fn apply(
@@ -52,18 +55,18 @@ pub trait Channels: Send + 'static {
         out: &mut Out,
     ) -> Result<(), Close>;
 
-    /// The sender's rights or token may have changed.
+    /// Rechecks access after a possible change to the client's rights or token.
     fn review(&mut self, sender: &Sender, out: &mut Out);
 
-    /// Whether the client understands more than messages, acks and errors.
+    /// Whether the client accepts frames other than messages, acks and errors.
     fn is_rich(&self) -> bool;
 
     fn parse(&self, text: &str) -> Parsed;
 
-    /// Any frame but `ping` and `auth`, which are the session's.
+    /// Handles a frame. The session handles `ping` and `auth` itself.
     fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out);
 
-    /// Answers a frame that concerns no channel with an error.
+    /// Responds with an error to a frame that belongs to no channel.
     fn refuse(
         &mut self,
         sender: &mut Sender,
@@ -72,6 +75,6 @@ pub trait Channels: Send + 'static {
         out: &mut Out,
     );
 
-    /// Takes the answers that are there already into the same turn.
+    /// Appends the responses that are already available, so that they share the next flush.
     fn drain(&mut self, sender: &mut Sender, out: &mut Out);
 }

@@ -1,8 +1,8 @@
-//! A connection whose large frames are read on when there is memory for them.
+//! Applies the memory budget to large incoming frames.
 //!
-//! The beginning of a frame goes into the buffer that a socket has in any case. Before the rest of a longer one
-//! is read, memory for the longest is taken, all at once: so a frame that was begun never waits for others
-//! that were begun too, and until then its bytes wait in the client's TCP connection.
+//! The start of a frame fits in the read buffer that every socket has. Before reading the rest of a longer
+//! frame, the socket reserves memory for the maximum frame size in one step. Partly read frames therefore
+//! cannot deadlock on memory. Until the reservation succeeds, the remaining bytes stay in the TCP buffers.
 
 use std::fmt;
 use std::io;
@@ -20,17 +20,17 @@ use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
 use tokio::io::ReadBuf;
 
-/// See the module.
+/// A connection that pauses reading while a large frame waits for memory.
 pub struct Intake<S> {
     io: S,
     budget: Arc<Budget>,
-    /// What the longest frame takes. (Small numbers: each idle socket has them.)
+    /// The size of a reservation. These fields are narrow because every idle socket stores them.
     frame_bytes_max: u32,
-    /// What is read without asking.
+    /// The number of bytes that can be read without a reservation.
     buffer_bytes: u16,
-    /// Bytes that came since the last whole frame, as far as they matter.
+    /// The number of bytes read since the last complete frame. The count saturates.
     unframed: u16,
-    /// For the frame that is being read; `None` if it needs none.
+    /// The reservation for the current frame, or `None` if it needs none.
     memory: Option<Box<Memory>>,
 }
 
@@ -51,13 +51,13 @@ impl<S> Intake<S> {
         }
     }
 
-    /// A frame came whole, and is no longer here.
+    /// Releases the reservation after a complete frame has been consumed.
     pub fn framed(&mut self) {
         self.unframed = 0;
         self.memory = None;
     }
 
-    /// The connection, for a caller that keeps nothing of what it reads.
+    /// Returns the underlying connection. Reads on it bypass the budget, so the caller must discard the data.
     pub fn connection(&mut self) -> &mut S {
         &mut self.io
     }

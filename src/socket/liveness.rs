@@ -1,22 +1,22 @@
-//! Whether the client at the other end is still there. Time is an argument.
+//! Detects dead clients with pings. The caller passes in the time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A socket from which nothing was heard for this long is pinged.
+/// The idle time after which a socket is pinged.
 pub const IDLE_MAX: Duration = Duration::from_secs(30);
-/// A socket that is then still silent after this long is closed.
+/// The time after a ping at which a silent socket is closed.
 pub const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The keepalive state of one socket.
 #[derive(Debug)]
 pub struct Liveness {
     heard_at: Instant,
     pinged_at: Option<Instant>,
 }
 
-/// What to do now.
+/// The result of a liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     Fine,
@@ -32,7 +32,7 @@ impl Liveness {
         }
     }
 
-    /// Anything came from the client.
+    /// Records that a frame arrived from the client.
     pub fn heard(&mut self, now: Instant) {
         self.heard_at = now;
         self.pinged_at = None;
@@ -49,7 +49,7 @@ impl Liveness {
         Check::Ping
     }
 
-    /// When to check next.
+    /// Returns the time of the next check.
     pub fn due(&self) -> Instant {
         match self.pinged_at {
             Some(pinged_at) => pinged_at + ANSWER_MAX,

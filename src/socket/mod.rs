@@ -1,8 +1,8 @@
-//! WebSockets: the checks before the upgrade, and the life of each connection.
+//! WebSockets: the checks before the upgrade, and the session that serves each connection.
 //!
-//! What is wrong with a request is said over HTTP, with a problem. Who may not connect is told by a close code,
-//! since a browser cannot read the status of a refused upgrade. After that a socket ends because its client or this
-//! node ends, or with a code that says what cannot go on.
+//! An invalid request gets an HTTP problem response. An access denial gets a close code instead, because a
+//! browser cannot read the status of a failed upgrade. An open socket lasts until the client leaves, the node
+//! stops, or an error closes it with a specific code.
 
 mod channels;
 mod intake;
@@ -62,13 +62,14 @@ use upgrade::Upgrade;
 use upgrade::UpgradeError;
 use wire::Wire;
 
-/// How long the answer 101 may take to be written.
+/// The timeout for writing the 101 response.
 const UPGRADE_MAX: Duration = Duration::from_secs(10);
 
-/// Refused sockets that wait for their client to read why, a second each. More are refused over HTTP.
+/// Limits the rejected sockets that wait, up to a second each, for their client to read the close code.
+/// Further rejections use HTTP.
 static REFUSING: Semaphore = Semaphore::const_new(512);
 
-/// `GET …/connect?username=&after=&era=&receive=`.
+/// Handles `GET …/connect?username=&after=&era=&receive=`.
 pub async fn connect(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -95,13 +96,13 @@ pub async fn connect(
     let (mut subscription, head) = match (asked.receive, upgrade.rich) {
         (true, _) => match subscribe(&app, &channel, asked.after, asked.era.as_deref()).await {
             Ok((subscription, head)) => (Some(subscription), head),
-            // A browser could not read the status.
+            // Use a close code, because a browser cannot read the HTTP status.
             Err(problem) if problem.status() == StatusCode::GONE => {
                 return refuse(&app, upgrade, problem.close()).ok_or(problem);
             }
             Err(problem) => return Err(problem),
         },
-        // Only for its hello: this socket receives nothing.
+        // This socket receives no messages. It needs the head only for its `hello` frame.
         (false, true) => {
             let head = app.node.head(&channel, Consistency::Stale).await;
             (None, head.map_err(of_read)?)
@@ -124,12 +125,13 @@ pub async fn connect(
     }
     let single = Single::new(channel, upgrade.rich, subscription);
     let mut response = accept(upgrade, Session::new(sender, single, out, slot));
-    // A plain socket has no hello.
+    // A plain socket has no `hello` frame, so it gets the era from this header.
     era::add_header(&mut response, era);
     Ok(response)
 }
 
-/// `GET /api/connect?username=`. It speaks `accord.v1` also to a client that has not named the subprotocol.
+/// Handles `GET /api/connect?username=`. The socket uses `accord.v1` even if the client did not request that
+/// subprotocol.
 pub async fn connect_many(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -164,7 +166,7 @@ fn slot(app: &Arc<App>) -> Result<Slot, UpgradeError> {
     })
 }
 
-/// The answer 101, after which the session runs.
+/// Spawns the session and returns the 101 response.
 fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
     let (on_upgrade, response) = upgrade.accept();
     tokio::spawn(async move {
@@ -178,7 +180,7 @@ fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
                 let mut wire = session.wire(Connection(outlet), read).await;
                 session.run(&mut wire).await;
             }
-            // Each has bytes of its own, so nobody can write past its session.
+            // TLS encrypts separately for each socket, so fan-out tasks cannot write to it directly.
             Stream::Encrypted(tls) => {
                 let mut wire = session.wire(tls, read).await;
                 session.run(&mut wire).await;
@@ -188,12 +190,13 @@ fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
     response
 }
 
-/// The right without which a socket cannot be open.
+/// Returns the right that a socket needs to stay open.
 pub fn needs(receives: bool) -> Right {
     if receives { Right::Read } else { Right::Write }
 }
 
-/// The answer 101 for a socket that is closed at once; `None` if there are too many of those.
+/// Accepts the upgrade and immediately closes the socket with `close`. Returns `None` if too many such
+/// sockets are open.
 pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
     let place = REFUSING.try_acquire().ok()?;
     let (frame_bytes_max, budget) = (
@@ -213,7 +216,7 @@ pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
     Some(response)
 }
 
-/// What the query of a connect says.
+/// The query parameters of a connect request.
 #[derive(Debug)]
 struct Asked {
     username: Username,
@@ -234,7 +237,7 @@ impl Asked {
     }
 }
 
-/// A caller with a name of its `own` need not repeat it.
+/// Parses the `username` parameter, which defaults to the caller's `own` name.
 fn username(query: &Query, own: Option<&Username>) -> Result<Username, Problem> {
     Ok(match (query.text("username")?, own) {
         (None, Some(own)) => own.clone(),
@@ -242,15 +245,15 @@ fn username(query: &Query, own: Option<&Username>) -> Result<Username, Problem> 
     })
 }
 
-/// The connection once its answer 101 is written, and what was read beyond the request; `None` if the client has
-/// gone before it saw the answer.
+/// Waits for the upgrade. Returns the connection and any bytes read after the request, or `None` if the
+/// client disconnected first.
 ///
-/// A future of its own, so that nothing of HTTP lives as long as the socket: what hyper hands over keeps
-/// its read buffer of 8 KiB, also where nothing is left in it.
+/// This is a separate future so that no HTTP state lives as long as the socket. Hyper's upgraded connection
+/// would keep its 8 KiB read buffer even when that buffer is empty.
 async fn upgraded(on_upgrade: OnUpgrade) -> Option<(Stream, Vec<u8>)> {
     let upgraded = tokio::time::timeout(UPGRADE_MAX, on_upgrade).await;
     let Ok(parts) = upgraded.ok()?.ok()?.downcast::<TokioIo<Accepted>>() else {
-        tracing::error!("an upgraded connection is not what was accepted");
+        tracing::error!("an upgraded connection has an unexpected stream type");
         return None;
     };
     let stream = parts.io.into_inner().into_inner();

@@ -1,18 +1,18 @@
-//! Bugs planted on purpose, to show that the fault tests catch them. Compiled only with the feature
-//! `planted-bugs`, which no build for use has; without it `ACCORD_PLANTED` means nothing.
+//! Deliberate bugs, which show that the fault tests can fail. They are compiled only with the `planted-bugs`
+//! feature. Production builds lack that feature and ignore `ACCORD_PLANTED`.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-/// The environment variable that names the bug; empty means none.
+/// The environment variable that names the bug. An empty value plants none.
 const VARIABLE: &str = "ACCORD_PLANTED";
 const STREAM_OFF_BY_ONE: &str = "stream_off_by_one";
 
 static STREAMS_OFF_BY_ONE: AtomicBool = AtomicBool::new(false);
 
-/// There is no such bug.
+/// The error for an unknown bug name.
 #[derive(Debug, thiserror::Error)]
 #[error("{VARIABLE} is \"{name}\", which is not one of: {known}")]
 pub struct UnknownBug {
@@ -20,10 +20,10 @@ pub struct UnknownBug {
     known: String,
 }
 
-/// Plants the bug that the environment names, and says so.
+/// Enables the bug that the environment names, and logs it.
 ///
 /// # Errors
-/// When there is no bug of that name.
+/// Fails if there is no bug of that name.
 pub fn plant() -> Result<(), UnknownBug> {
     let name = std::env::var(VARIABLE).unwrap_or_default();
     match name.as_str() {
@@ -46,7 +46,7 @@ pub fn plant() -> Result<(), UnknownBug> {
     Ok(())
 }
 
-/// What a socket sends of a page read from storage: all but its first message.
+/// Drops the first message of a history page if `stream_off_by_one` is planted.
 pub fn shifted(mut frames: Vec<Bytes>) -> Vec<Bytes> {
     if STREAMS_OFF_BY_ONE.load(Ordering::Relaxed) {
         frames.remove(0);

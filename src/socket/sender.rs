@@ -1,4 +1,4 @@
-//! Whose socket it is: what they may send, and what they are answered.
+//! Checks a socket client's frames against its rights and rate limits, and builds the responses.
 
 use std::sync::Arc;
 
@@ -25,29 +25,30 @@ use crate::ops::post::NewMessage;
 use crate::protocol::frames;
 use crate::protocol::problem::Problem;
 
-/// Typing events a second of one socket that are passed on.
+/// The maximum number of typing events per second that one socket can broadcast.
 const TYPING_PER_SECOND_MAX: u32 = 10;
-/// Where there are rates: frames of one socket that bring no message, in a second and at once. They are pings,
-/// typing and whatever is refused; a client that sends more does not listen to errors, and is closed.
+/// The rate limit for a socket's frames that post no message: pings, typing events and rejected frames. It
+/// applies only if rate limits are enabled. A client that exceeds it is ignoring errors, so its socket is
+/// closed.
 const IDLE_FRAMES_PER_SECOND: u32 = 50;
 const IDLE_FRAMES_BURST: u32 = 200;
 
-/// See the module.
+/// The identity, rights and rate limits of a socket's client.
 pub struct Sender {
     pub app: Arc<App>,
     pub username: Username,
     pub permit: Permit,
-    /// It has sent too many frames that bring no message.
+    /// Whether the client has exceeded the limit on frames that post no message.
     pub is_too_fast: bool,
     typing: Bucket,
     idle_frames: Bucket,
 }
 
-/// A channel that a frame is for.
+/// The channel that a frame addresses.
 #[derive(Clone, Copy)]
 pub struct Target<'a> {
     pub channel: &'a Arc<Channel>,
-    /// As of the permit's last review.
+    /// Whether the client had write access at the permit's last review.
     pub may_write: bool,
 }
 
@@ -68,7 +69,7 @@ impl Sender {
         }
     }
 
-    /// Counts a message, unless it is not allowed or not valid.
+    /// Checks the write right and the rate limit, and validates the message.
     pub fn draft(
         &self,
         target: Target<'_>,
@@ -98,7 +99,7 @@ impl Sender {
         (sent, self.app.node.submit(channel, draft))
     }
 
-    /// The frame `ack` or `error`. Only a rich socket `takes_hints`.
+    /// Encodes the `ack` or `error` frame for a send. `takes_hints` is true only for rich sockets.
     pub fn answer(&self, channel: Uuid, receipt: Receipt, takes_hints: bool) -> Bytes {
         let nonce = receipt.nonce.as_deref();
         let (position, sent) = match receipt.outcome {
@@ -137,7 +138,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Makes the user present in the channel, if the name can be trusted.
+    /// Marks the user as present in the channel, if the name can be trusted.
     pub fn show(&self, subscription: &mut Subscription) {
         if self.permit.is_visible() {
             subscription.show(&self.username);

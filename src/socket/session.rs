@@ -1,14 +1,16 @@
-//! The life of one socket: one task, one loop, no queue that can grow.
+//! Serves one socket with one task and no unbounded queue.
 //!
-//! Each turn of the loop takes what has come, gathers what is to go out (answers in the order of
-//! sends, messages in the order of the channel, events) and writes it in one flush. While as many
-//! sends are unanswered as may be, or as the node has memory for, nothing is read: the client's TCP
-//! connection fills up and it waits. While the client does not read, nothing is gathered: its cursor
-//! stays where it is. While nothing is owed the loop sleeps, and messages are written past it
-//! ([`Channels::delegate`]).
+//! Each loop iteration handles the input, gathers the output and writes it in one flush. The output consists
+//! of responses in send order, messages in channel order, and events.
 //!
-//! Invariants: sends are submitted in the order in which they came; a message goes out only if it
-//! follows the cursor.
+//! - When the unacknowledged sends reach their limit or memory is low, the session stops reading. TCP
+//!   backpressure then blocks the client.
+//! - When the client stops reading, the session gathers no output and its cursor does not advance.
+//! - When no output is pending, the session sleeps and fan-out tasks write messages directly
+//!   ([`Channels::delegate`]).
+//!
+//! Invariants: sends are submitted in arrival order, and a message is sent only if it directly follows the
+//! cursor.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -41,32 +43,34 @@ use crate::protocol::frames;
 use crate::protocol::request::FrameError;
 use crate::protocol::request::Request;
 
-/// How long a flush may take before the client counts as not reading: about a kilobyte a second is put up with.
+/// The timeout for one flush. It tolerates clients that read about one kilobyte per second.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
-/// How long a socket that is to end waits for the answers to what it has sent.
+/// The maximum time that a closing socket waits for the responses to its pending sends.
 const FINISH_MAX: Duration = Duration::from_millis(1_000);
 
-/// See the module.
+/// The state of one socket's task.
 pub struct Session<C> {
-    /// These two are apart: without them the task of a socket fits 2 KiB, and the next size is a quarter more.
+    /// This field and `channels` are boxed so that the socket's task fits in 2 KiB. The allocator's next size
+    /// class is a quarter larger.
     sender: Box<Sender>,
     pub channels: Box<C>,
     out: Out,
-    /// The connection has something to write that is not in `out`.
+    /// Whether the connection needs a flush even if `out` is empty.
     must_flush: bool,
     liveness: Liveness,
-    /// Nothing more is read; it ends so when all sends are answered, or at that time.
+    /// A pending close and its deadline. The session stops reading, and closes when all sends have their
+    /// responses or the deadline passes.
     finish: Option<Box<(Close, Instant)>>,
     _slot: Slot,
     _open: OpenGuard,
 }
 
-/// Why the loop ended.
+/// The reason why the loop ended.
 #[derive(Debug)]
 enum End {
-    /// The client began to close.
+    /// The client started the closing handshake.
     Closed,
-    /// The connection is no more.
+    /// The connection was lost.
     Gone,
     Close(Close),
 }
@@ -77,7 +81,7 @@ impl From<Fault> for End {
     }
 }
 
-/// What woke the loop.
+/// An event that wakes the loop.
 enum Event<Change> {
     Stopping,
     Late,
@@ -88,7 +92,7 @@ enum Event<Change> {
 }
 
 impl<C: Channels> Session<C> {
-    /// A session that has yet to run. It begins by sending `out`.
+    /// Creates a session that sends `out` first when it runs.
     pub fn new(sender: Sender, channels: C, out: Out, slot: Slot) -> Session<C> {
         Session {
             out,
@@ -102,8 +106,9 @@ impl<C: Channels> Session<C> {
         }
     }
 
-    /// The socket over a connection of which `read` is read already. Its frames may be longer than message
-    /// bodies, so that a message that is a little too long gets an error and not the end of its socket.
+    /// Wraps a connection in a WebSocket. `read` holds the bytes already read from it. The frame limit
+    /// exceeds the message limit, so a slightly oversized message gets an error instead of closing the
+    /// socket.
     pub fn wire<S>(&self, io: S, read: Vec<u8>) -> impl Future<Output = Wire<S>> + use<S, C>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -112,8 +117,8 @@ impl<C: Channels> Session<C> {
         Wire::new(io, read, self.sender.app.limits.request_bytes_max, budget)
     }
 
-    /// Serves the socket until its end, to be called once. It borrows: what is handed to a future by
-    /// value takes up its size twice there.
+    /// Serves the socket until it closes. Call this once. It borrows its arguments, because a future stores
+    /// an owned argument twice.
     pub async fn run<S: AsyncRead + AsyncWrite + Unpin>(&mut self, wire: &mut Wire<S>) {
         self.sender.app.counters.sockets_opened.one();
         let end = match self.serve(wire).await {
@@ -132,7 +137,8 @@ impl<C: Channels> Session<C> {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let mut phase = self.sender.app.phase.clone();
-        // Registered once, not at each turn. If the sender has gone the process is ending too.
+        // Register the waiter once, not in each iteration. A dropped sender also means that the process is
+        // exiting.
         let stopping = phase.wait_for(|phase| *phase >= Phase::Closing).map(drop);
         let mut stopping = pin!(stopping.fuse());
         let mut timer = pin!(tokio::time::sleep_until(self.liveness.due()));
@@ -149,8 +155,8 @@ impl<C: Channels> Session<C> {
                 self.channels.delegate();
             }
             let event = {
-                // Pinned here and lent from here on: a future that is moved into another one takes up its
-                // size twice, and all of this is kept for every idle socket.
+                // Pin these futures here and borrow them. A future that is moved into another is stored
+                // twice, and every idle socket would pay for that.
                 let changed = pin!(self.channels.changed(&mut self.out));
                 let late = pin!(async {
                     match self.finish.as_deref() {
@@ -169,13 +175,13 @@ impl<C: Channels> Session<C> {
                         () = &mut timer => Event::Timer,
                     }
                 });
-                // With more to send there is nothing to wait for.
+                // Do not block if more output is ready.
                 match more {
                     true => event.now_or_never(),
                     false => Some(event.await),
                 }
             };
-            // What comes now may have to write, and to wait for it.
+            // End the delegation, because handling the event may need to write and block.
             self.must_flush |= self.channels.take_back();
             match event {
                 Some(Event::Stopping) => self.finish(Close::GOING_AWAY),
@@ -191,7 +197,7 @@ impl<C: Channels> Session<C> {
                     timer.as_mut().reset(self.liveness.due());
                 }
             }
-            // Whatever else is there already goes into the same turn.
+            // Handle all frames that have already arrived in the same iteration.
             while !self.must_flush && self.is_reading() {
                 match wire.try_recv() {
                     Some(incoming) => self.take(wire, incoming?).await?,
@@ -210,7 +216,8 @@ impl<C: Channels> Session<C> {
             .get_or_insert(Box::new((close, Instant::now() + FINISH_MAX)));
     }
 
-    /// Ends a socket that is no longer allowed, at once: it must get no more messages.
+    /// Rechecks the permit. A socket that has lost access closes immediately, so that it receives no more
+    /// messages.
     fn review(&mut self) -> Result<(), End> {
         let sender = &mut *self.sender;
         let warning = sender
@@ -261,7 +268,7 @@ impl<C: Channels> Session<C> {
             return Ok(());
         }
         self.must_flush = false;
-        // Once at least: what is not in `out` needs a flush, too.
+        // Run at least once, because data buffered outside `out` also needs a flush.
         let mut from = 0;
         loop {
             let to = flush_end(&self.out, from);
@@ -269,15 +276,17 @@ impl<C: Channels> Session<C> {
                 Framing::Bare => Either::Left(wire.send_all(&self.out[from..to])),
                 Framing::Named => Either::Right(wire.send_all_unbuffered(&self.out[from..to])),
             });
-            // Most often the kernel takes it at once, and no clock is needed.
+            // The kernel usually accepts the data immediately, which avoids creating a timer.
             let result = match flushed.as_mut().now_or_never() {
                 Some(result) => Some(result),
                 None => {
-                    // What is not read takes memory, of which there may be none for those who do not read.
+                    // Charge the blocked output to the memory budget. If the budget is exhausted, close the
+                    // slow reader.
                     let bytes = self.out[from..to].iter().map(Bytes::len).sum();
                     match self.sender.app.answers.try_hold(bytes) {
                         Some(_memory) => {
-                            // Beside the loop, which each idle socket has in memory.
+                            // Box the future to keep it out of the loop's state, which every idle socket
+                            // stores.
                             let flushed = tokio::time::timeout(FLUSH_MAX, flushed);
                             Box::pin(flushed).await.ok()
                         }
@@ -320,7 +329,8 @@ impl<C: Channels> Session<C> {
                 Err(End::Close(Close::BINARY))
             }
             Incoming::Sign => {
-                // A ping is answered already, and a client that does not read must not send more of them.
+                // The pong is already buffered. Flush it before reading on, so that a client cannot pile up
+                // pongs by not reading.
                 self.must_flush = true;
                 self.sender.count_idle_frame();
                 Ok(())
@@ -329,7 +339,8 @@ impl<C: Channels> Session<C> {
         }
     }
 
-    /// Only a new token has to be waited for: beside the loop, which each idle socket has in memory.
+    /// Handles a text frame. Only token renewal is asynchronous; its future is boxed to keep it out of the
+    /// loop's state, which every idle socket stores.
     fn take_text(&mut self, text: &str) -> Option<BoxFuture<'_, ()>> {
         let (frame, before) = (self.channels.parse(text), self.out.len());
         match frame.request {
@@ -343,7 +354,7 @@ impl<C: Channels> Session<C> {
             }
             _ => self.channels.take(&mut self.sender, frame, &mut self.out),
         }
-        // What is answered at once is written before more is read, so that it cannot pile up.
+        // Flush immediate responses before reading more, so that they cannot accumulate.
         self.must_flush |= self.out.len() > before;
         None
     }
@@ -366,7 +377,8 @@ impl<C: Channels> Session<C> {
     }
 }
 
-/// Where to end the flush that begins at `from`: at least one frame, then up to the bound.
+/// Returns the end index of the flush that starts at `from`. A flush has at least one frame, and otherwise at
+/// most `FLUSH_BYTES_MAX` bytes.
 fn flush_end(frames: &[Bytes], from: usize) -> usize {
     let mut bytes = 0;
     for (index, frame) in frames.iter().enumerate().skip(from) {

@@ -1,7 +1,10 @@
-//! The socket of one channel, plain or rich.
+//! The single-channel socket. A rich socket uses the `accord.v1` subprotocol; a plain one sends bare message
+//! bodies.
 //!
-//! Invariants: answers leave in the order of sends, refusals too; at most `socket_unacked_max` sends are unanswered,
-//! and more wait in the client's TCP connection; what ends the subscription ends the socket.
+//! Invariants:
+//! - Responses, including rejections, are sent in the order of the sends.
+//! - At most `socket_unacked_max` sends are unacknowledged. Further sends wait in the TCP buffers.
+//! - The socket closes when its subscription ends.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,12 +36,12 @@ use crate::protocol::request::FrameError;
 use crate::protocol::request::Parsed;
 use crate::protocol::request::Request;
 
-/// See the module.
+/// The channel of a single-channel socket.
 pub struct Single {
     channel: Arc<Channel>,
-    /// It speaks `accord.v1`. Otherwise each text is a message body.
+    /// Whether the socket uses `accord.v1`. If not, each text frame is a message body.
     is_rich: bool,
-    /// What it receives; nothing on a socket that only publishes.
+    /// The subscription, or `None` on a publish-only socket.
     subscription: Option<Subscription>,
     catch_up: CatchUp,
     unacked: Unacked<Pending>,
@@ -108,7 +111,7 @@ impl Channels for Single {
         self.unacked.is_empty()
     }
 
-    /// While memory is short there is one send at a time, so that all clients get on.
+    /// Allows only one send at a time while memory is low, so that every client makes progress.
     fn may_send(&self, app: &App) -> bool {
         let unacked = self.unacked.len();
         unacked == 0 || unacked < app.limits.socket_unacked_max && !app.node.commands().is_tight()
@@ -125,8 +128,8 @@ impl Channels for Single {
 
     async fn changed(&mut self, out: &mut Out) -> Change {
         let subscription = &mut self.subscription;
-        // Pinned here and lent from here on: a future that is moved into another one takes up its size twice, and
-        // all of this is kept for every idle socket.
+        // Pin the future here and borrow it. A future that is moved into another is stored twice, and every
+        // idle socket would pay for that.
         let news = pin!(async move {
             match subscription {
                 Some(subscription) => subscription.changed(out).await,
@@ -163,7 +166,8 @@ impl Channels for Single {
         Ok(())
     }
 
-    /// The permit is that of the channel. A reader may have shown a token meanwhile.
+    /// Updates presence only, since an anonymous reader may have authenticated. The session's permit already
+    /// covers this channel.
     fn review(&mut self, sender: &Sender, _: &mut Out) {
         if let (Some(subscription), true) = (&mut self.subscription, self.is_rich) {
             sender.show(subscription);

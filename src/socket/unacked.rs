@@ -1,7 +1,7 @@
-//! What a client has sent on one socket and was not answered yet.
+//! Tracks the unacknowledged sends of one socket.
 //!
-//! Invariant: answers leave in the order in which the sends came, refusals included. A plain socket
-//! has no nonces, so the order is the only thing by which a client can tell which answer is whose.
+//! Invariant: responses, including rejections, are returned in the order of the sends. A plain socket has no
+//! nonces, so its client relies on that order to match responses to sends.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -19,11 +19,11 @@ use uuid::Uuid;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Repeat;
 
-/// The queue; `P` is what the store answers through.
+/// A queue of unacknowledged sends. `P` is the future for a post's result.
 #[derive(Debug)]
 pub struct Unacked<P> {
     sends: VecDeque<Unanswered<P>>,
-    /// Of their texts.
+    /// The total size of the pending message bodies.
     bytes: usize,
 }
 
@@ -39,14 +39,14 @@ enum Progress<P> {
     Waiting { sent: Sent, pending: P },
 }
 
-/// A message on its way, as far as the acknowledgement repeats it.
+/// The fields of a pending message that its acknowledgement echoes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sent {
     pub message: MessageBody,
     pub reply_to: Option<Uuid>,
 }
 
-/// The answer to one send.
+/// The result of one send.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Receipt {
     pub nonce: Option<String>,
@@ -91,13 +91,13 @@ where
         });
     }
 
-    /// The next answer in order; pending for ever while nothing was sent. May be dropped and called
-    /// again at will.
+    /// Waits for the result of the oldest send. Never completes if the queue is empty. This method is cancel
+    /// safe.
     pub async fn next(&mut self) -> Receipt {
         std::future::poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// The next answer if it is there. Wakes nobody later.
+    /// Returns the result of the oldest send if it is ready. Does not register the task for a wakeup.
     pub fn try_next(&mut self) -> Option<Receipt> {
         match self.poll_next(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Some(answer),

@@ -1,4 +1,4 @@
-//! From a request to a WebSocket: what the headers must say, and the answer 101.
+//! The WebSocket handshake: validates the request headers and builds the 101 response.
 
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
@@ -18,23 +18,23 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 /// The subprotocol of rich sockets.
 pub const RICH: &str = "accord.v1";
 
-/// Bytes of a `Sec-WebSocket-Key`: 16 bytes in base64.
+/// The length of a `Sec-WebSocket-Key`: 16 bytes encoded in base64.
 const KEY_BYTES: usize = 24;
 
-/// Why a request does not become a socket.
+/// The reason why an upgrade is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeError {
-    #[error("This path takes WebSockets: send the headers of an upgrade.")]
+    #[error("This path takes WebSockets only: send an upgrade request.")]
     NotAsked,
-    #[error("Only version 13 of the WebSocket protocol is understood.")]
+    #[error("Only version 13 of the WebSocket protocol is supported.")]
     Version,
-    #[error("The WebSocket handshake is not right: {0}.")]
+    #[error("The WebSocket handshake is invalid: {0}.")]
     Malformed(&'static str),
-    #[error("This node has as many sockets as it may. Try again, best on another node.")]
+    #[error("This node has reached its socket limit. Try again, preferably on another node.")]
     TooManySockets,
 }
 
-/// A request that may become a socket.
+/// A valid upgrade request.
 #[derive(Debug)]
 pub struct Upgrade {
     pub rich: bool,
@@ -65,7 +65,8 @@ impl Upgrade {
         let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()))
             .expect("base64 is visible ASCII");
         let rich = lists(headers, &header::SEC_WEBSOCKET_PROTOCOL, RICH);
-        // A copy, since the guard keeps one in case the handler refuses; only one of them is ever accepted.
+        // Clone the upgrade, because the route guard also keeps one in case the handler rejects the request.
+        // Only one of the two is ever accepted.
         let mut copy = Request::new(());
         if let Some(on_upgrade) = request.extensions().get::<OnUpgrade>() {
             copy.extensions_mut().insert(on_upgrade.clone());
@@ -77,7 +78,7 @@ impl Upgrade {
         })
     }
 
-    /// The answer after which the connection is a socket.
+    /// Returns the future for the upgraded connection, and the 101 response.
     pub fn accept(self) -> (OnUpgrade, Response) {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -93,7 +94,7 @@ impl Upgrade {
     }
 }
 
-/// Whether a comma-separated header holds a word, in any case.
+/// Whether a comma-separated header contains `word`, ignoring case.
 fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     let values = headers.get_all(name).iter();
     values

@@ -1,10 +1,10 @@
-//! A WebSocket as the session sees it: text in, encoded frames out, and an end that the client gets
-//! to see. The only place that names tungstenite.
+//! Wraps tungstenite for the session: receives text, sends encoded frames and closes gracefully.
 //!
-//! Invariants: everything handed to [`Wire::send_all`] goes out in one flush; what is read and
-//! written is bounded by the sizes below and those of the configuration; a closed socket's client
-//! always has the chance to read the close code, since what it still sends is read and thrown away
-//! for a moment instead of resetting the connection.
+//! Invariants:
+//! - All frames passed to [`Wire::send_all`] are written in one flush.
+//! - The constants below and the configured limits bound all buffers.
+//! - A client can read the close code. The socket briefly reads and discards further input, because closing
+//!   with unread data would reset the connection.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -37,37 +37,36 @@ use crate::delivery::websocket::bytes_of;
 use crate::delivery::websocket::text;
 use crate::protocol::close::Close;
 
-/// Bytes read at a time. Each idle socket keeps a buffer of this size, and it is zeroed before each read.
+/// The size of the read buffer. Every idle socket keeps one, and it is zeroed before each read.
 const READ_BUFFER_BYTES: u16 = 2 << 10;
-/// Bytes of frames gathered before they are written without being flushed: above what a session
-/// hands over at once, so that one hand-over is one write.
+/// The size of the write buffer. It exceeds a session's batch of frames, so each batch takes one write.
 const WRITE_BUFFER_BYTES: usize = 2 * FLUSH_BYTES_MAX;
-/// How long closing may take, the client's part included.
+/// The timeout for the closing handshake.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
-/// Bytes that are read at a time while closing.
+/// The size of the read buffer while closing.
 const CLOSE_BUFFER_BYTES: usize = 4 << 10;
-/// Bytes of a client that are still read and thrown away while closing.
+/// The maximum amount of input to discard while closing.
 const CLOSE_DISCARD_BYTES_MAX: usize = 4 << 20;
 
-/// See the module.
+/// A server-side WebSocket.
 #[derive(Debug)]
 pub struct Wire<S> {
     stream: WebSocketStream<Intake<S>>,
-    /// A frame was written in part: nothing may follow it.
+    /// Whether a frame was partly written. No other frame may follow it.
     is_torn: bool,
 }
 
-/// What came from the client.
+/// A frame received from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Incoming {
     Text(Text),
     Binary,
-    /// A ping, which is answered already, or a pong.
+    /// A pong, or a ping whose pong is already queued.
     Sign,
     Closed,
 }
 
-/// Valid UTF-8, in the buffer that it arrived in.
+/// Valid UTF-8 text that still uses its receive buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text(Utf8Bytes);
 
@@ -77,20 +76,20 @@ impl Text {
     }
 }
 
-/// Why nothing more can be read or written.
+/// A fatal socket error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The connection has ended.
+    /// The connection was lost.
     Gone,
-    /// What came is not the WebSocket protocol.
+    /// The client violated the WebSocket protocol.
     Protocol,
     NotUtf8,
     TooBig,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
-    /// Takes over a connection on which the upgrade is done and `read` was read beyond it. Long frames take
-    /// their memory from `budget`.
+    /// Wraps an upgraded connection. `read` holds the bytes already read after the handshake. Large frames
+    /// reserve their memory from `budget`.
     pub async fn new(io: S, read: Vec<u8>, frame_bytes_max: usize, budget: Arc<Budget>) -> Wire<S> {
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES.into())
@@ -105,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         }
     }
 
-    /// The next thing that comes. May be dropped and called again at will.
+    /// Receives the next frame. This method is cancel safe.
     pub async fn recv(&mut self) -> Result<Incoming, Fault> {
         let next = self.stream.next().await;
         self.stream.get_mut().framed();
@@ -118,12 +117,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         }
     }
 
-    /// The next thing if it has come already. Wakes nobody later.
+    /// Returns the next frame if it has already arrived. Does not register the task for a wakeup.
     pub fn try_recv(&mut self) -> Option<Result<Incoming, Fault>> {
         self.recv().now_or_never()
     }
 
-    /// Writes text frames, all in one flush, with whatever else there is to write.
+    /// Writes text frames and any other buffered data in one flush.
     pub async fn send_all(&mut self, frames: &[Bytes]) -> Result<(), Fault> {
         for frame in frames {
             self.feed(Message::Frame(text(frame))).await?;
@@ -131,8 +130,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.stream.flush().await.map_err(fault)
     }
 
-    /// The same through a buffer that is freed afterwards. The usual one keeps the size of its largest flush, which
-    /// for a socket of many channels is the first.
+    /// Like [`Wire::send_all`], but uses a temporary buffer. The regular buffer never shrinks, and the first
+    /// flush of a multiplexed socket is much larger than later ones.
     pub async fn send_all_unbuffered(&mut self, frames: &[Bytes]) -> Result<(), Fault> {
         self.stream.flush().await.map_err(fault)?;
         self.is_torn = true;
@@ -144,23 +143,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         io.flush().await.map_err(|_| Fault::Gone)
     }
 
-    /// Asks the client for a sign of life, with the next flush.
+    /// Queues a ping for the next flush.
     pub async fn ping(&mut self) -> Result<(), Fault> {
         self.feed(Message::Ping(Bytes::new())).await
     }
 
-    /// Finishes a handshake that the client began. Nothing can be sent after it.
+    /// Completes a closing handshake that the client started. Nothing can be sent afterwards.
     pub async fn closed(&mut self) {
         let goodbye = async {
             let _ = self.stream.flush().await;
-            // TLS has a goodbye of its own.
+            // For TLS, this also sends `close_notify`.
             self.stream.get_mut().connection().shutdown().await
         };
-        // Either way the connection is over.
+        // Ignore errors, because the connection is closing anyway.
         let _ = tokio::time::timeout(CLOSE_MAX, goodbye).await;
     }
 
-    /// Tells the client why, and waits a moment for it to go. Nothing can be sent after it.
+    /// Sends a close frame and waits briefly for the client to disconnect. Nothing can be sent afterwards.
     pub async fn close(&mut self, close: &Close) {
         if self.is_torn {
             return;
@@ -172,9 +171,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         let goodbye = async {
             self.stream.send(Message::Close(Some(frame))).await.ok()?;
             let io = self.stream.get_mut().connection();
-            // With the end of our direction the client knows that it has everything.
+            // The half-close signals to the client that it has received all data.
             io.shutdown().await.ok()?;
-            // Not in this future: it would be a part of the session's, for as long as that lives.
+            // Allocate on the heap. An array would enlarge the session's future for its whole lifetime.
             let mut buffer = vec![0; CLOSE_BUFFER_BYTES];
             let mut discarded = 0;
             while discarded < CLOSE_DISCARD_BYTES_MAX {
@@ -185,7 +184,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
             }
             Some(())
         };
-        // Either way the connection is over.
+        // Ignore errors, because the connection is closing anyway.
         let _ = tokio::time::timeout(CLOSE_MAX, goodbye).await;
     }
 
@@ -210,8 +209,7 @@ fn fault(error: Error) -> Fault {
 }
 
 impl From<Fault> for Option<Close> {
-    /// How a socket ends after what came, or did not come, from its client. `None`: there is nobody
-    /// left to tell.
+    /// Returns the close code for a fault, or `None` if the connection is already lost.
     fn from(fault: Fault) -> Option<Close> {
         match fault {
             Fault::Gone => None,

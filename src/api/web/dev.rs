@@ -1,4 +1,4 @@
-//! `/api/dev`: the page's buttons that kill and start nodes. They work under `accord dev` only.
+//! `/api/dev`: kills and starts nodes for the page's buttons. Available only under `accord dev`.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::protocol::problem::Problem;
 
 type NodeInPath = Result<Path<u64>, PathRejection>;
 
-/// A node that is asked to kill itself may die before its answer has left.
+/// Kills a node. If the target is this node, it may exit before the response is sent.
 pub async fn kill(State(app): State<Arc<App>>, node: NodeInPath, request: HeaderMap) -> Answer {
     let (supervisor, node) = admit(&app, node, &request)?;
     let members = app.node.status().members;
@@ -41,8 +41,9 @@ pub async fn start(State(app): State<Arc<App>>, node: NodeInPath, request: Heade
     send(supervisor, Order::Start(node))
 }
 
-/// Whether a page of this cluster asks, or no page at all. `allowed_origins` does not count here. `Host` does,
-/// because a foreign site can have its own name resolve to 127.0.0.1.
+/// Whether the request comes from this cluster's own page or from a client that is not a browser. Ignores
+/// `allowed_origins`. Checks `Host` to prevent DNS rebinding, in which another site resolves its name to
+/// 127.0.0.1.
 pub fn is_own_page(app: &App, request: &HeaderMap) -> bool {
     let is_known_host =
         !app.siblings.known_to(request).is_empty() || origin::is_for_loopback(request);
@@ -74,7 +75,7 @@ fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor
 }
 
 fn send(supervisor: Supervisor, order: Order) -> Answer {
-    // The pipe breaks only with the supervisor's end, on which this node stops.
+    // The pipe breaks only when the supervisor exits, which also stops this node.
     supervisor.send(order).map_err(|_| Problem::stopping())?;
     Ok(StatusCode::ACCEPTED.into_response())
 }

@@ -1,6 +1,6 @@
-//! The files that the program embeds, and how one is answered.
+//! Serves the static files that are embedded in the binary.
 //!
-//! Invariant: only names in the table are served, so no request chooses a path on the disk.
+//! Invariant: only paths in the embedded table are served, so a request cannot read an arbitrary file.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use data_encoding::HEXLOWER;
 use sha2::Digest as _;
 use sha2::Sha256;
 
-/// Made by `build.rs`: each file's path in the repository, a hash of its content, and the content.
+/// The table that `build.rs` generates: each file's path in the repository, content hash and content.
 static EMBEDDED: &[(&str, &str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/embedded.rs"));
 
 pub struct File {
@@ -24,7 +24,8 @@ pub struct File {
 }
 
 impl File {
-    /// By its path in the repository. A file in `web_dir` replaces the one of the same name in `web/`.
+    /// Looks up a file by its path in the repository. A file in `web_dir` overrides the one of the same name
+    /// in `web/`.
     pub async fn find(path: &str, web_dir: Option<&Path>) -> Option<File> {
         let &(path, hash, content) = EMBEDDED.iter().find(|(known, ..)| *known == path)?;
         if let Some((dir, name)) = web_dir.zip(path.strip_prefix("web/")) {
@@ -47,7 +48,8 @@ impl File {
         })
     }
 
-    /// Names stay the same from one version to the next, so a browser must validate its copy each time.
+    /// Builds the response. File names do not change between versions, so a browser must revalidate its copy
+    /// each time.
     pub fn answer(self, request: &HeaderMap) -> Response {
         let etag = format!("\"{}\"", self.hash);
         let caching = [
@@ -72,7 +74,7 @@ fn is_cached(request: &HeaderMap, etag: &str) -> bool {
         .iter()
         .filter_map(|list| list.to_str().ok())
         .flat_map(|list| list.split(','))
-        // A proxy that compresses makes the tag a weak one.
+        // A compressing proxy turns strong tags into weak ones.
         .map(|tag| tag.trim().trim_start_matches("W/"))
         .any(|tag| tag == etag || tag == "*")
 }

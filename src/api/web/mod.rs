@@ -1,6 +1,6 @@
-//! What a node serves to browsers: the page, `/docs`, the description of the API, and the JavaScript client.
+//! Serves the page, `/docs`, the OpenAPI document and the JavaScript client.
 //!
-//! None of it needs a token, and none of it holds data of users.
+//! These routes need no token and expose no user data.
 
 pub mod dev;
 mod files;
@@ -20,14 +20,15 @@ use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use files::File;
 
-/// No inline script or style, and no text becomes markup but the templates of lit-html.
+/// The Content Security Policy. It forbids inline scripts and styles, and lets only lit-html templates create
+/// markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types lit-html; connect-src 'self'";
 
 type Answer = Result<Response, Problem>;
 
-/// The page may connect to the other nodes, so that it outlives this one.
+/// Serves the page. Its policy allows connections to the other nodes, so that it can fail over.
 pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
     let mut response = file(&app, app.web.page, "web/index.html", &request).await?;
     let mut policy = POLICY.to_owned();
@@ -55,7 +56,7 @@ pub async fn docs(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
     Ok(response)
 }
 
-/// Scripts, styles and pictures of both pages.
+/// Serves the scripts, styles and images of the page and of `/docs`.
 pub async fn asset(State(app): State<Arc<App>>, uri: Uri, request: HeaderMap) -> Answer {
     let is_on = app.web.page || app.web.docs;
     file(&app, is_on, uri.path().trim_start_matches('/'), &request).await
@@ -67,7 +68,7 @@ pub async fn openapi(State(app): State<Arc<App>>, request: HeaderMap) -> Answer 
 
 pub async fn client(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
     let mut response = public_file(&app, app.web.client, "clients/js/accord.js", &request).await?;
-    // Deno finds the types of a module by this header.
+    // Deno uses this header to find a module's type declarations.
     let types = HeaderValue::from_static("./accord.d.ts");
     response.headers_mut().insert("x-typescript-types", types);
     Ok(response)
@@ -77,7 +78,7 @@ pub async fn client_types(State(app): State<Arc<App>>, request: HeaderMap) -> An
     public_file(&app, app.web.client, "clients/js/accord.d.ts", &request).await
 }
 
-/// A file that is the same in every cluster, which a page of any origin may therefore load.
+/// Serves a file that is identical in every cluster, so any origin may load it.
 async fn public_file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer {
     let mut response = file(app, is_on, path, request).await?;
     let any = HeaderValue::from_static("*");
@@ -100,6 +101,6 @@ async fn file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer
 fn switched_off() -> Problem {
     Problem::new(
         Kind::UNKNOWN_PATH,
-        "This path is switched off in the section [web] of the configuration.",
+        "This path is disabled in the [web] section of the configuration.",
     )
 }

@@ -1,4 +1,4 @@
-//! `/api/web`: what the page must know before its user has signed in.
+//! `/api/web`: the settings that the page needs before the user signs in.
 
 use std::sync::Arc;
 
@@ -23,13 +23,14 @@ struct Site<'a> {
     cluster: &'a str,
     node: u64,
     nodes: &'a [Sibling],
-    /// What this caller may do without a token.
+    /// The access level of this caller without a token.
     anonymous: Level,
-    /// Whether there are tokens or keys to sign in with, and whether this request has one, as a page's has in a cookie.
+    /// Whether tokens or API keys are configured. `cookie` is true if the request carries a credential, which
+    /// the page sends as a cookie.
     tokens: bool,
     cookie: bool,
     docs: bool,
-    /// Whether nodes can be killed and started from the page.
+    /// Whether the page can kill and start nodes.
     dev: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Which of a socket's channels read their next page of history.
+//! Schedules history reads for the channels of a socket that are catching up.
 
 use std::collections::VecDeque;
 
@@ -6,14 +6,16 @@ use uuid::Uuid;
 
 use crate::delivery::CatchUp;
 
-/// Pages that one socket reads at once. A client that stops reading holds their memory.
+/// The maximum number of concurrent page reads per socket, not counting one retry. A client that stops
+/// reading keeps these pages in memory.
 const PAGES_MAX: usize = 4;
 
-/// The channels that are behind, in the order of their turns.
+/// The channels that are catching up, in round-robin order.
 #[derive(Default)]
 pub struct Behind {
     moving: VecDeque<(Uuid, CatchUp)>,
-    /// Their last page could not be read. They try again one at a time, beside the others.
+    /// The channels whose last read returned no messages. They retry one at a time, in parallel with the
+    /// rest.
     stalled: VecDeque<(Uuid, CatchUp)>,
 }
 

@@ -1,7 +1,7 @@
-//! The channels that one socket has joined, and what each of them has for the client.
+//! The channels that a socket has joined, and their pending output.
 //!
-//! A channel is live or behind. A live one has lent its cursor to the outlet, which says when it is due; one that is
-//! behind reads pages of history, in turns with others that are.
+//! A channel is either live or behind. A live channel lends its cursor to the outlet, which marks the channel
+//! as due when the session must read it. Channels that are behind take turns reading pages of history.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::socket::sender::scope_of;
 
 pub type Page = Result<Vec<Message>, ReadError>;
 
-/// See the module.
+/// The subscriptions of one multiplexed socket.
 pub struct Joined {
     pub outlet: Arc<Outlet>,
     /// Sorted by id.
@@ -73,7 +73,7 @@ impl Joined {
         })
     }
 
-    /// Adds a channel that is not joined yet, and answers `joined`.
+    /// Adds a channel that is not joined yet, and queues its `joined` frame.
     pub fn add(
         &mut self,
         sender: &Sender,
@@ -82,11 +82,11 @@ impl Joined {
         out: &mut Out,
     ) -> Result<(), Problem> {
         let (id, scope) = (subscription.id(), scope_of(subscription.channel()));
-        // Once more: a review may have passed while the join was under way.
+        // Check again, because the rights may have changed while the join was in flight.
         let may_write = sender.permit.channel_judge(&sender.app.access)(scope);
         let may_write = may_write.map_err(|refusal| sender.refuse("join", scope, refusal))?;
         subscription.seat(Arc::clone(&self.outlet));
-        // Before the users are listed, so that no change falls between.
+        // Enable events before listing the users, so that no presence change is missed.
         let deltas = sender.app.hub.with_events(&mut subscription);
         sender.show(&mut subscription);
         let era = sender.app.node.era(subscription.channel());
@@ -110,7 +110,7 @@ impl Joined {
         Ok(())
     }
 
-    /// Removes a channel, and answers `left`.
+    /// Removes a channel and queues its `left` frame.
     pub fn remove(&mut self, channel: Uuid, problem: Option<&Problem>, out: &mut Out) {
         if let Some(index) = index(&self.channels, channel) {
             self.channels.remove(index);
@@ -120,7 +120,7 @@ impl Joined {
         }
     }
 
-    /// Removes the channels that are no longer allowed.
+    /// Rechecks the rights for each channel, and removes those that the client may no longer read.
     pub fn review(&mut self, sender: &Sender, out: &mut Out) {
         let judge = sender.permit.channel_judge(&sender.app.access);
         let mut refused = Vec::new();
@@ -142,7 +142,7 @@ impl Joined {
         }
     }
 
-    /// Reads the channels that are due, up to about one flush. True if there may be more at once.
+    /// Reads the channels that are due, up to about one flush. Returns true if more may be ready.
     pub fn gather(&mut self, app: &App, out: &mut Out) -> bool {
         let mut bytes = 0;
         while bytes < FLUSH_BYTES_MAX
@@ -175,7 +175,7 @@ impl Joined {
         )
     }
 
-    /// The channel goes to the end of those that are behind, or becomes live.
+    /// Queues a page of history. The channel then becomes live or moves to the back of the catch-up queue.
     pub fn take_page(&mut self, app: &App, channel: Uuid, page: Page, out: &mut Out) {
         let reading = self.behind.remove(channel);
         let (Some(mut catch_up), Some(index)) = (reading, index(&self.channels, channel)) else {
@@ -231,7 +231,7 @@ impl Joined {
             Reading::Advanced(_) | Reading::CaughtUp => {}
         }
         app.counters.messages_out.add((out.len() - before) as u64);
-        // What precedes the cursor is written before the outlet is delegated again.
+        // Lending is safe, because the session writes `out` before it delegates the outlet again.
         subscription.lend();
     }
 }

@@ -1,7 +1,7 @@
-//! The joins of one socket that are under way.
+//! The joins that are in flight on one socket.
 //!
-//! Each is a task: it may wait for a leader, and other sockets may wait for the tail that it attaches, so it must go
-//! on while its own session waits for a client that does not read.
+//! Each join runs in its own task. It may wait for a leader, and other sockets may wait for the tail that it
+//! attaches. It must therefore make progress even while its session is blocked on a slow client.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -38,23 +38,25 @@ use crate::protocol::request::Parsed;
 use crate::protocol::request::Request;
 use crate::socket::sender::Sender;
 
-/// Joins of all sockets that ask other nodes at once. Each takes some kilobytes meanwhile, and one that waits far less.
+/// Limits concurrent joins across all sockets. A running join uses several kilobytes, a queued one far less.
 static RUNNING: Semaphore = Semaphore::const_new(1_024);
-/// A join that takes longer waits for a leader: it goes on, but no longer in the way of others.
+/// The time after which a join releases its concurrency permit. Such a join is probably waiting for a leader,
+/// and continues without blocking other joins.
 const TURN_MAX: Duration = Duration::from_millis(500);
 const JOIN_MAX: Duration = Duration::from_secs(15);
-/// Memory for the deferred frames of one socket.
+/// The memory limit for the deferred frames of one socket.
 const DEFERRED_BYTES_MAX: usize = 2 << 20;
-/// Where there are rates, so many channels of a socket count as one more connection of its user and its address.
+/// With rate limits enabled, this many channels count as one more connection of the socket's user and
+/// address.
 const CHANNELS_PER_CONNECTION: usize = 50;
 
-/// See the module.
+/// The join tasks of one socket, and the frames that wait for them.
 pub struct Joining {
     tasks: JoinSet<Attempt>,
-    /// For each of their channels, the frames that came meanwhile.
+    /// The frames that arrived for each channel while its join was in flight.
     deferred: BTreeMap<Uuid, Vec<Deferred>>,
     deferred_bytes: usize,
-    /// For the most channels that the socket has had.
+    /// The extra connections charged to this socket, based on its peak number of channels.
     connections: Vec<Vec<Counted>>,
 }
 
@@ -64,7 +66,7 @@ struct Deferred {
     _memory: Hold,
 }
 
-/// What a client asked for.
+/// A client's request to join a channel.
 pub struct Join {
     pub server: Uuid,
     pub channel: Uuid,
@@ -73,16 +75,16 @@ pub struct Join {
     pub nonce: Option<String>,
 }
 
-/// What came of it.
+/// A finished join and its result.
 pub struct Attempt {
     pub join: Join,
-    /// With the channel's head.
+    /// The subscription and the channel's head, if the join succeeded.
     pub outcome: Result<(Subscription, u64), Failure>,
     pub place: OwnedSemaphorePermit,
 }
 
 pub enum Failure {
-    /// For the audit log, too.
+    /// An access denial, which is also written to the audit log.
     Refused(Refusal),
     Other(Problem),
 }
@@ -105,9 +107,9 @@ impl Joining {
         self.deferred.contains_key(&channel)
     }
 
-    /// The socket has `channels` already.
+    /// Starts a join. `channels` is the number of channels that the socket already has.
     pub fn begin(&mut self, sender: &Sender, join: Join, channels: usize) -> Result<(), Problem> {
-        // It is kept until the join ends, so it has the bound of any other nonce.
+        // The nonce stays in memory until the join ends, so apply the usual length limit.
         join.nonce
             .as_deref()
             .map(IdempotencyKey::parse)
@@ -122,7 +124,7 @@ impl Joining {
         }
         let place = Arc::clone(&app.joins).try_acquire_owned().map_err(|_| {
             let detail =
-                "This node's sockets have as many channels as its memory holds. Try another node.";
+                "This node has reached its memory limit for joined channels. Try another node.";
             Problem::new(Kind::OVERLOADED, detail)
         })?;
         let username = sender.username.clone();
@@ -139,7 +141,7 @@ impl Joining {
         Ok(())
     }
 
-    /// Keeps a frame until the join of its channel has ended.
+    /// Queues a frame until the join of its channel has finished.
     pub fn defer(
         &mut self,
         app: &App,
@@ -178,11 +180,11 @@ impl Joining {
         Ok(())
     }
 
-    /// The next join that has ended; [`Joining::end`] must follow.
+    /// Polls for the next finished join. The caller must then call [`Joining::end`].
     pub fn poll(&mut self, context: &mut Context<'_>) -> Option<Attempt> {
         match self.tasks.poll_join_next(context) {
             Poll::Ready(Some(Ok(attempt))) => Some(attempt),
-            // Ends the socket, whose client would otherwise wait for ever.
+            // Propagate the panic to close the socket. The client would otherwise wait forever.
             Poll::Ready(Some(Err(error))) if error.is_panic() => {
                 std::panic::resume_unwind(error.into_panic())
             }
@@ -190,11 +192,11 @@ impl Joining {
         }
     }
 
-    /// The frames that have waited for it.
+    /// Completes a channel's join and returns its deferred frames.
     pub fn end(&mut self, channel: Uuid) -> impl Iterator<Item = Parsed> + use<> {
         let frames = self.deferred.remove(&channel).unwrap_or_default();
         if self.deferred.is_empty() {
-            // An empty map keeps a node, which is more than three channels take.
+            // An emptied `BTreeMap` keeps its root node, which uses more memory than three joined channels.
             self.deferred.clear();
         }
         self.deferred_bytes -= frames.iter().map(|it| it.bytes).sum::<usize>();
@@ -207,7 +209,8 @@ impl Join {
         Scope::Channel(self.server.into_bytes(), self.channel.into_bytes())
     }
 
-    /// Rights come first: a caller without them learns nothing of what exists.
+    /// Checks rights and then subscribes. That order hides from an unauthorized caller whether the channel
+    /// exists.
     async fn run(
         &self,
         app: &Arc<App>,

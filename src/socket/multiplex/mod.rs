@@ -1,7 +1,8 @@
-//! The socket of many channels, `/api/connect` (docs/adr/0032).
+//! The multiplexed socket, `/api/connect`, which carries many channels (docs/adr/0032).
 //!
-//! Invariants: the frames of one channel are carried out in the order in which they came, and its acks leave in that
-//! order; what one channel waits for or is refused neither ends the socket nor stops its reading.
+//! Invariants:
+//! - The frames of one channel are handled and acknowledged in the order in which they arrived.
+//! - A delay or rejection in one channel neither closes the socket nor stops it from reading.
 
 mod behind;
 mod joined;
@@ -42,20 +43,20 @@ use joining::Failure;
 use joining::Join;
 use joining::Joining;
 
-/// Most channels of one socket, as the contract has it.
+/// The maximum number of channels per socket. This limit is part of the protocol.
 const CHANNELS_MAX: usize = 1_000;
-/// Joins that are answered in one turn: each may list a hundred users.
+/// The maximum number of joins completed per loop iteration. Each response can list a hundred users.
 const TURN_JOINS_MAX: usize = 16;
-/// With so many unanswered sends in all, or so much text in them, the socket is not read on. That is several times
-/// what one channel can have by default.
+/// The socket stops reading when its unacknowledged sends reach this count or `UNACKED_BYTES_MAX` of text.
+/// Both limits are several times the default for one channel.
 const UNACKED_MAX: usize = 10_000;
 const UNACKED_BYTES_MAX: usize = 6 << 20;
 
-/// See the module.
+/// The channels of a multiplexed socket.
 pub struct Multiplex {
     joining: Joining,
     joined: Joined,
-    /// Only channels with unanswered sends, which may have been left meanwhile.
+    /// One queue for each channel with unacknowledged sends, even if the socket has since left that channel.
     unacked: Vec<(Uuid, Unacked<Pending>)>,
 }
 
@@ -92,7 +93,7 @@ impl Multiplex {
         match (request, self.joined.target(channel)) {
             (Request::Join { .. }, Some(_)) => Err(Problem::new(
                 Kind::ALREADY_JOINED,
-                "This socket has joined the channel already.",
+                "This socket has already joined the channel.",
             )),
             (Request::Join { .. }, None) if channels >= CHANNELS_MAX => {
                 let detail = format!(
@@ -155,12 +156,12 @@ impl Multiplex {
             out.push(named(&error, join.channel));
         }
         for frame in self.joining.end(join.channel) {
-            // No refusal counts against the client, which could not know how the join would end.
+            // These rejections do not count against the client, which could not know the result of the join.
             self.answer(sender, frame, out);
         }
     }
 
-    /// Carries a frame out or refuses it. True if that was the client's fault.
+    /// Executes a frame or queues an error. Returns true if the frame was rejected with a client error.
     fn answer(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) -> bool {
         let Parsed {
             mut nonce,
@@ -204,7 +205,7 @@ impl Multiplex {
         }
     }
 
-    /// Pages first: joins and answers are drained at the end of each turn anyway.
+    /// Polls pages first, because each loop iteration drains joins and responses anyway.
     fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Change> {
         if let Some((channel, page)) = self.joined.poll_page(context) {
             return Poll::Ready(Change::Page(channel, page));
@@ -307,7 +308,8 @@ impl Channels for Multiplex {
     }
 
     fn drain(&mut self, sender: &mut Sender, out: &mut Out) {
-        // Reading may have used up the task's budget, and tokio would then hide what is ready.
+        // Reading may have exhausted the task's cooperative budget, and Tokio would then report ready
+        // futures as pending.
         unconstrained(async { self.take_ready(sender, out) }).now_or_never();
     }
 }
@@ -315,6 +317,6 @@ impl Channels for Multiplex {
 fn too_many_sends(app: &App) -> Problem {
     let most = app.limits.socket_unacked_max;
     let detail =
-        format!("{most} frames for this channel wait for their answers; nothing was done.");
+        format!("{most} frames for this channel are awaiting a response; nothing was done.");
     Problem::new(Kind::TOO_MANY_SENDS, detail)
 }
