@@ -1,36 +1,38 @@
-//! Batches: the payload of one log entry, made of parts.
+//! Batches. A batch is the payload of one log entry and consists of parts.
 //!
-//! The leader of a group joins encoded parts by copying their bytes once; the
-//! machines read them borrowed, so that a body is never copied again.
+//! The leader joins encoded parts by copying their bytes once. The state machines borrow from the payload, so
+//! a message body is never copied again.
 //!
 //! ```text
 //! batch  version u8 | timestamp_ms u64 LE | part count u16 LE | (length u32 LE | part)*
 //! ```
 //!
-//! Invariants: every length and count has a bound, checked when writing and
-//! again when reading. The outcomes of a batch, and the bitmap in an index row,
-//! count the same slots. Nothing here panics on any bytes.
+//! A slot is the position of a command in its batch, counted over all parts. The batch's responses and the
+//! bitmap in its index row are both indexed by slot.
+//!
+//! Invariants: every length and count has a limit, which is checked when writing and again when reading. No
+//! input causes a panic.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::part::{BatchError, Part, PartRef, split};
 
-/// Most parts in a batch.
+/// The maximum number of parts in a batch.
 pub const PARTS_MAX: usize = 4096;
-/// Most bytes in a batch with its header: one append and one frame to each
-/// follower, so it also bounds how long others wait behind it.
+/// The maximum size of a batch, including its header. A batch is one append and one frame to each follower,
+/// so this also limits how long it delays other traffic.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Most commands in a batch, over all its parts. Bounds the outcomes that one
-/// entry can produce, also when a part lies about its count.
+/// The maximum number of commands in a batch, over all parts. This limits the responses that one entry can
+/// produce, even if a part's header has a false count.
 pub const COMMANDS_PER_BATCH_MAX: usize = 65_536;
-/// Bytes in front of a batch's first part.
+/// The size of a batch's header.
 pub const BATCH_HEADER_BYTES: usize = 1 + 8 + 2;
-/// Bytes in front of each part of a batch.
+/// The size of the length prefix of each part.
 pub const PART_LENGTH_BYTES: usize = 4;
 
 const BATCH_VERSION: u8 = 1;
 
-/// Gathers encoded parts into a batch, within all bounds.
+/// Builds a batch from encoded parts and enforces the limits.
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
     parts: Vec<Bytes>,
@@ -39,18 +41,17 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// Begins a batch.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a part. Any part that [`Part::peek`] accepts fits into an empty
-    /// batch.
+    /// Adds a part. Any part that [`Part::peek`] accepts fits into an empty batch.
     ///
     /// # Errors
-    /// [`BatchError::Full`] when it belongs into the next batch, otherwise what
-    /// [`Part::peek`] says about it. Either way this batch stays as it was.
+    /// [`BatchError::Full`] if the part must go into the next batch, or the error from [`Part::peek`]. On
+    /// error the batch is unchanged.
     pub fn push(&mut self, part: Bytes) -> Result<(), BatchError> {
         let commands = usize::from(Part::peek(&part)?.count);
         let bytes = PART_LENGTH_BYTES + part.len();
@@ -66,34 +67,34 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// How many parts it holds.
+    /// Returns the number of parts.
     #[must_use]
     pub fn len(&self) -> usize {
         self.parts.len()
     }
 
-    /// Whether it holds no part.
+    /// Returns whether the batch has no parts.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// How many commands its parts hold.
+    /// Returns the number of commands in all parts.
     #[must_use]
     pub fn commands(&self) -> usize {
         self.commands
     }
 
-    /// Encoded size so far, with the header.
+    /// Returns the encoded size so far, including the header.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
         BATCH_HEADER_BYTES + self.parts_bytes
     }
 
-    /// The payload of a log entry, stamped with the leader's time.
+    /// Encodes the batch as the payload of a log entry, with the leader's current time.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] without a part.
+    /// [`BatchError::Empty`] if the batch has no parts.
     pub fn finish(self, timestamp_ms: u64) -> Result<Bytes, BatchError> {
         if self.parts.is_empty() {
             return Err(BatchError::Empty);
@@ -111,7 +112,7 @@ impl BatchBuilder {
     }
 }
 
-/// A batch being read: where its parts are, without their commands.
+/// A parsed batch whose commands are not decoded yet.
 #[derive(Debug)]
 pub struct Batch<'a> {
     timestamp_ms: u64,
@@ -123,8 +124,8 @@ impl Batch<'_> {
     /// Joins encoded parts into the payload of a log entry.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] for none, [`BatchError::Full`] for more than a
-    /// batch may hold, or what [`Part::peek`] says about one of them.
+    /// [`BatchError::Empty`] if `parts` is empty, [`BatchError::Full`] if the parts exceed a limit, or the
+    /// error from [`Part::peek`].
     pub fn concat(timestamp_ms: u64, parts: &[Bytes]) -> Result<Bytes, BatchError> {
         let mut batch = BatchBuilder::new();
         for part in parts {
@@ -135,32 +136,31 @@ impl Batch<'_> {
 }
 
 impl<'a> Batch<'a> {
-    /// Reads the frame of a batch: all of its lengths, none of its commands.
+    /// Parses the batch's header and splits the payload into parts, without decoding commands.
     ///
-    /// A part inside whose header is not readable does not spoil the others; it
-    /// stands for one slot.
+    /// A part with an invalid header takes one slot and does not affect the other parts.
     ///
     /// # Errors
-    /// [`BatchError::Malformed`] for anything that [`Batch::concat`] could not
-    /// have written, other than such a part.
+    /// [`BatchError::Malformed`] if the batch's header or a length prefix is invalid, or the batch exceeds a
+    /// limit.
     pub fn read(payload: &'a [u8]) -> Result<Self, BatchError> {
         Self::read_frame(payload).ok_or(BatchError::Malformed)
     }
 
-    /// When the leader made it, Unix milliseconds by the leader's clock, which
-    /// may have gone back.
+    /// Returns the time at which the leader built the batch, in Unix milliseconds. The leader's clock can go
+    /// backwards, so this may be earlier than the previous batch's time.
     #[must_use]
     pub fn timestamp_ms(&self) -> u64 {
         self.timestamp_ms
     }
 
-    /// Its parts, in order.
+    /// Returns the parts in order.
     #[must_use]
     pub fn parts(&self) -> &[PartRef<'a>] {
         &self.parts
     }
 
-    /// How many outcomes it will have: the slots of all parts.
+    /// Returns the total number of slots, which is also the number of responses.
     #[must_use]
     pub fn slots(&self) -> usize {
         self.slots

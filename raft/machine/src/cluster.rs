@@ -1,11 +1,10 @@
-//! What holds in every cluster.
+//! Constants that are the same in every cluster.
 
 use accord_types::GroupId;
 
-/// The group of servers, channels and nodes. Every other one is a channel's.
+/// The id of the directory's group. Every other group is a channel.
 pub const DIRECTORY: GroupId = GroupId(0);
 
-/// Most nodes that the directory ever takes in, with those that are gone, for a
-/// number is not used twice: more than any cluster of ours sees, few enough to
-/// be looked through for each new channel.
+/// The maximum number of nodes in the directory. Removed nodes count, because node ids are never reused. The
+/// limit exceeds any expected cluster, and is low enough to scan all nodes for each new channel.
 pub const NODES_MAX: usize = 1024;

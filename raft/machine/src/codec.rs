@@ -1,36 +1,33 @@
-//! The one place that calls bincode, always with a limit.
+//! The only module of this crate that calls bincode's encoders and decoders, always with a size limit.
 //!
-//! Everything that is stored or sent as bincode goes through here, so that
-//! a byte-compatible successor can replace the crate in one file. Integers are
-//! little-endian and variable in length, strings and lists carry their length.
+//! A byte-compatible library can therefore replace bincode here. Integers are little-endian varints, and
+//! strings and lists have a length prefix.
 //!
-//! Invariants: a decoder never allocates more than its limit for lengths that
-//! the bytes merely claim, never panics, and refuses trailing bytes. A record
-//! (a row, a list of outcomes) begins with a version byte.
+//! Invariants: a decoder never allocates more than its limit for a length prefix, never panics, and rejects
+//! trailing bytes. A record (a row, or a list of responses) starts with a version byte.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::enc::write::Writer;
 use thiserror::Error;
 
-/// Most bytes in a part with its header: a frame on the peer link, and what
-/// a leader must be able to take in at once from every node.
+/// The maximum size of a part, including its header. A part is one frame on a peer link, and a leader must be
+/// able to buffer one from every node at once.
 pub const PART_BYTES_MAX: usize = 1 << 20;
 
-/// Most bytes that a value may claim. More than a part, so that whatever came in
-/// with a command can be stored and read again; eight times as much, so that
-/// the outcomes of a full part fit even if each is a channel with a long name
-/// (at most about 1 KiB each for 4,096 of them).
+/// The decoder's size limit. It exceeds the size of a part, so any data from a command can be stored and read
+/// back. The factor of 8 fits the largest list of responses to a part: 4,096 channels with long names, at
+/// about 1 KiB each.
 const CLAIM_BYTES_MAX: usize = 8 * PART_BYTES_MAX;
 
 const CONFIG: Configuration<LittleEndian, Varint, Limit<CLAIM_BYTES_MAX>> =
     bincode::config::standard().with_limit::<CLAIM_BYTES_MAX>();
 
-/// Enough for the rows that change with every entry, so that they are not moved while they grow.
+/// The initial capacity of a record's buffer. The rows that change with every entry fit without reallocation.
 const RECORD_BYTES_USUAL: usize = 64;
 
-/// Bytes that are not what they should be.
+/// The error for bytes that are not a valid encoding of the expected type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("these bytes cannot be decoded")]
+#[error("invalid encoding")]
 pub struct DecodeError;
 
 /// Encodes a value without a version byte.
@@ -53,8 +50,7 @@ pub(super) fn decode<T: bincode::Decode<()>>(bytes: &[u8]) -> Result<T, DecodeEr
     Ok(decoded)
 }
 
-/// Decodes the value at the beginning of `bytes`, borrowing from them, and says
-/// how many bytes it took.
+/// Decodes the value at the start of `bytes`, borrowing from them. Also returns the number of bytes consumed.
 pub(super) fn decode_first<'a, T: bincode::BorrowDecode<'a, ()>>(
     bytes: &'a [u8],
 ) -> Result<(T, usize), DecodeError> {

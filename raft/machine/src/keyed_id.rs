@@ -1,8 +1,9 @@
-//! The ids of servers and channels that are made with an idempotency key.
+//! Derives the id of a server or channel from the idempotency key of the request that creates it.
 //!
-//! The directory answers a command for an id that exists with what has it. So an id that follows from the key
-//! is all that a repeated request needs to find what the first one made: through any node, after any
-//! failover, for ever. Invariant: the same key gives the same id in all versions of this program.
+//! Creating an id that exists returns the existing record. A retry derives the same id, so it finds the
+//! original through any node, after any failover, with no time limit.
+//!
+//! Invariant: a key yields the same id in all versions of this program.
 
 use sha2::Digest as _;
 use sha2::Sha256;
@@ -15,7 +16,8 @@ pub fn of_server(key: &IdempotencyKey) -> Uuid {
     id(&[b"accord server ", key.as_str().as_bytes()])
 }
 
-/// A key counts under one server: another server has channels of its own.
+/// Derives a channel id. Keys are scoped to a server, so the same key yields different ids in different
+/// servers.
 pub fn of_channel(server: Uuid, key: &IdempotencyKey) -> Uuid {
     id(&[
         b"accord channel ",
@@ -24,13 +26,15 @@ pub fn of_channel(server: Uuid, key: &IdempotencyKey) -> Uuid {
     ])
 }
 
-/// Version 8 is for ids that are made by a rule of one's own. Only the last part may vary in length, so that
-/// different parts never make the same text.
+/// Hashes `parts` into a version 8 (custom) UUID. Only the last part may vary in length, so that the
+/// concatenation is unambiguous.
 fn id(parts: &[&[u8]]) -> Uuid {
     let mut hash = Sha256::new();
     parts.iter().for_each(|part| hash.update(part));
     let hash: [u8; 32] = hash.finalize().into();
-    let (bytes, _) = hash.split_first_chunk().expect("32 bytes have 16");
+    let (bytes, _) = hash
+        .split_first_chunk()
+        .expect("a SHA-256 hash has at least 16 bytes");
     Builder::from_custom_bytes(*bytes).into_uuid()
 }
 

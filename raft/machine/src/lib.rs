@@ -1,20 +1,18 @@
-//! The state machines of the two kinds of group, as pure functions.
+//! The deterministic state machines of the directory and of channels.
 //!
-//! A machine takes the batches of its group in log order and turns each into row changes and outcomes:
-//! `(rows, batch) -> (writes, outcomes)`. Time and ids come inside the commands; there is no clock, no dice and no
-//! I/O here. The shell hands it entries, gives the changes to storage as one atomic write with the applied mark, and
-//! sends the outcomes to the callers that wait for them. An entry that is blank or changes the membership is not
-//! given to a machine.
+//! A state machine applies its group's batches in log order: `(rows, batch) -> (writes, responses)`. It uses
+//! no clock, randomness or I/O; timestamps and ids come from the log entries. The caller passes in each
+//! entry, stores the writes atomically with the applied index, and sends the responses to the proposers.
+//! Blank entries and membership changes never reach a state machine.
 //!
 //! Invariants:
-//! - The same batches in the same order give byte-equal rows and equal
-//!   outcomes on every replica, whether it applied them one by one, all at
-//!   once, or began from a copy of the rows. Everything that decides an outcome
-//!   is in the rows; what a machine keeps in memory is a copy of some of them,
-//!   and [`Machine::load`] may be called again after any batch.
-//! - Bytes that cannot be understood are answered [`Response::Malformed`], the
-//!   same everywhere. A [`MachineError`] means that this replica's own rows
-//!   cannot be read: the node must stop, for going on would make it diverge.
+//! - The same batches in the same order produce identical rows and responses on every replica, whether it
+//!   applies them one at a time, all together, or starting from a snapshot.
+//! - The rows hold all state that affects a response. Memory holds only copies of rows, so [`Machine::load`]
+//!   may be called again after any batch.
+//! - Undecodable input gets the response [`Response::Malformed`] on every replica.
+//! - A [`MachineError`] means that this replica cannot read its own rows. The node must stop, or the replica
+//!   would diverge.
 
 mod batch;
 pub mod channel;
@@ -63,25 +61,25 @@ pub use part::{
 pub use response::{EncodedResult, Response, decode_outcomes, encode_outcomes};
 pub use text::Text;
 
-/// Rows read by [`digest`] at a time.
+/// The number of rows that [`digest`] reads in one scan.
 const DIGEST_PAGE_ROWS: usize = 1024;
 
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// Reading the rows of one group. Storage provides it over its own rows,
-/// [`Overlay`] over those and the changes not yet written.
+/// Read access to the rows of one group. Storage implements it for stored rows, and [`Overlay`] adds pending
+/// writes on top.
 pub trait View {
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
     /// # Errors
-    /// When the rows cannot be read.
+    /// If the rows cannot be read.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError>;
 
-    /// At most `limit` rows between two keys, in the order asked for.
+    /// Returns up to `limit` rows in a key range, in the given order.
     ///
     /// # Errors
-    /// When the rows cannot be read.
+    /// If the rows cannot be read.
     fn scan(
         &self,
         table: Table,
@@ -92,67 +90,64 @@ pub trait View {
     ) -> Result<Vec<Row>, ViewError>;
 }
 
-/// The rows below could not be read, for the reason that storage gives.
+/// A storage error that occurred while reading rows.
 #[derive(Debug, Error)]
-#[error("the rows of the group cannot be read")]
+#[error("cannot read the group's rows")]
 pub struct ViewError(#[source] Box<dyn StdError + Send + Sync>);
 
 impl ViewError {
-    /// Wraps the error of whatever holds the rows.
+    /// Wraps an error from the underlying store.
     pub fn new(source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self(source.into())
     }
 }
 
-/// This replica's own rows or entries are unreadable: the node must stop.
+/// A fatal error: this replica cannot read its own rows or log entries, and the node must stop.
 #[derive(Debug, Error)]
 pub enum MachineError {
-    /// Storage could not answer.
+    /// A read from storage failed.
     #[error(transparent)]
     View(#[from] ViewError),
-    /// A row does not hold what its key promises.
+    /// A row cannot be decoded, or is inconsistent with other rows.
     #[error("a row of the group is damaged: {0}")]
     Row(&'static str),
-    /// An entry does not hold the messages that its index row promises.
-    #[error("log entry {log_index} does not hold the messages that its index row promises")]
-    Entry {
-        /// Which entry of the group's log.
-        log_index: u64,
-    },
+    /// A log entry does not contain the messages that its index row refers to.
+    #[error("log entry {log_index} does not contain the messages that its index row refers to")]
+    Entry { log_index: u64 },
 }
 
-/// What applying one batch gave.
+/// The result of applying one batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// One outcome for each command slot, in order over all parts.
+    /// One response for each slot of the batch, in order.
     pub outcomes: Vec<Response>,
-    /// One for each part of the batch, in order, splitting the outcomes. A batch
-    /// whose frame cannot be read counts as a single part without a header.
+    /// The range of responses for each part, in order. A batch that cannot be parsed counts as one part
+    /// without a header.
     pub parts: Vec<PartOutcomes>,
-    /// The messages that became part of the channel, if any.
+    /// The messages that the batch added, if any.
     pub committed: Option<Committed>,
-    /// The jobs that were cancelled, if any: the executor that runs them is to stop.
+    /// The ids of the jobs that the batch cancelled. Their executor must stop running them.
     pub cancelled: Vec<[u8; 16]>,
 }
 
-/// Which outcomes belong to a part.
+/// The location of one part's responses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartOutcomes {
-    /// The part's header, unless it could not be read.
+    /// The part's header, or `None` if it is invalid.
     pub header: Option<PartHeader>,
-    /// Where in [`Applied::outcomes`] its outcomes are; never empty.
+    /// The part's range in [`Applied::outcomes`]. Never empty.
     pub slots: Range<usize>,
 }
 
 impl Applied {
-    /// The parts in order, each with its outcomes.
+    /// Returns each part's header and responses, in order.
     pub fn by_part(&self) -> impl Iterator<Item = (Option<PartHeader>, &[Response])> {
         self.parts
             .iter()
             .map(|part| (part.header, &self.outcomes[part.slots.clone()]))
     }
 
-    /// What every replica answers to a payload that is no batch.
+    /// Returns the result for a payload that is not a valid batch.
     fn malformed() -> Self {
         Self {
             outcomes: vec![Response::Malformed],
@@ -166,29 +161,27 @@ impl Applied {
     }
 }
 
-/// Which machine a group runs.
+/// The kind of state machine that a group runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Servers, channels and where their replicas are: group 0.
+    /// Group 0: servers, channels and replica placement.
     Directory,
-    /// The messages of one channel: every other group.
+    /// Any other group: the messages of one channel.
     Channel,
 }
 
-/// The machine of one group, for a shell that treats all groups alike.
+/// A state machine of either kind, for callers that treat all groups alike.
 #[derive(Debug)]
 pub enum Machine {
-    /// Group 0.
     Directory(DirectoryMachine),
-    /// Every other group.
     Channel(ChannelMachine),
 }
 
 impl Machine {
-    /// Begins from the rows of a group, also from none.
+    /// Loads the state machine from a group's rows. A new group has no rows.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// If the rows cannot be read.
     pub fn load(kind: Kind, view: &dyn View) -> Result<Self, MachineError> {
         Ok(match kind {
             Kind::Directory => Self::Directory(DirectoryMachine::load(view)?),
@@ -196,12 +189,11 @@ impl Machine {
         })
     }
 
-    /// Applies the next entry. The changes are in `overlay` afterwards; several
-    /// entries may be applied over one overlay and written together.
+    /// Applies the next entry and records its writes in `overlay`. Several entries may share one overlay and
+    /// be written together.
     ///
     /// # Errors
-    /// When this replica's rows cannot be read. The machine and the overlay are
-    /// then of no use any more.
+    /// If this replica cannot read its rows. The caller must then discard the state machine and the overlay.
     pub fn apply(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -214,7 +206,7 @@ impl Machine {
         }
     }
 
-    /// What the group has yet to do.
+    /// Returns a summary of the group's agenda. The directory's agenda is always empty.
     #[must_use]
     pub fn outlook(&self) -> Outlook {
         match self {
@@ -224,11 +216,11 @@ impl Machine {
     }
 }
 
-/// SHA-256 over all rows of a group, the same on all replicas that have applied
-/// the same entries. Reads everything: for tests and for an operator's check.
+/// Computes a SHA-256 hash of all rows of a group. Replicas that have applied the same entries have the same
+/// hash. This reads every row, so use it only in tests and operator checks.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn digest(view: &dyn View) -> Result<[u8; 32], MachineError> {
     let mut hash = Sha256::new();
     for (tag, table) in [(0_u8, Table::State), (1, Table::Index)] {
@@ -238,7 +230,7 @@ pub fn digest(view: &dyn View) -> Result<[u8; 32], MachineError> {
             let to = Bound::Unbounded;
             let mut rows = view.scan(table, from, to, Order::Ascending, DIGEST_PAGE_ROWS)?;
             for (key, value) in &rows {
-                // Lengths keep a key from running into its value.
+                // Length prefixes keep the boundary between key and value unambiguous.
                 hash.update([tag]);
                 for bytes in [key, value] {
                     hash.update((bytes.len() as u64).to_le_bytes());

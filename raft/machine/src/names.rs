@@ -1,15 +1,12 @@
-//! What people call things, as types that cannot hold a bad value.
+//! Validated string types for names, message bodies and idempotency keys.
 //!
-//! A text from outside becomes one of these through `parse` and is never
-//! checked again. Names of servers and channels, by which people tell them
-//! apart, lose the white space around them and are put into Unicode's
-//! composed form (NFC). Everything else is stored and shown as it was sent;
-//! idempotency keys belong to a username to the byte. Lengths of names are
-//! counted in Unicode code points, as the contract does, lengths of bodies and
-//! keys in bytes.
+//! Input is validated once, by `parse`. Server and channel names are trimmed and normalized to Unicode NFC,
+//! because users tell servers and channels apart by name. All other strings are stored and shown as sent, and
+//! idempotency keys are scoped to the exact bytes of a username. Names are measured in Unicode code points,
+//! as the API specifies; bodies and keys are measured in bytes.
 //!
-//! Invariant: every value of these types obeys the bounds named here. Each
-//! error is a sentence that tells the sender what to change.
+//! Invariant: every value of these types is within the limits below. Each error message is a sentence that
+//! tells the client what to change.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,64 +14,50 @@ use std::sync::Arc;
 use thiserror::Error;
 use unicode_normalization::UnicodeNormalization as _;
 
-/// Fewest code points in the name of a server or a channel.
+/// The minimum number of code points in a server or channel name.
 pub const NAME_CHARS_MIN: usize = 3;
-/// Most code points in the name of a server or a channel.
+/// The maximum number of code points in a server or channel name.
 pub const NAME_CHARS_MAX: usize = 100;
-/// Most code points in a username.
+/// The maximum number of code points in a username.
 pub const USERNAME_CHARS_MAX: usize = 64;
-/// Most bytes in an idempotency key: it is hashed for each post that has one.
+/// The maximum size of an idempotency key. Every post with a key hashes it.
 pub const KEY_BYTES_MAX: usize = 255;
-/// Most bytes in an agent's name.
+/// The maximum size of an agent name.
 pub const AGENT_BYTES_MAX: usize = 32;
-/// Most bytes in a message body, unless the cluster is configured otherwise.
+/// The default for the maximum size of a message body.
 pub const BODY_BYTES_MAX_DEFAULT: usize = 16_384;
 
-/// Why a text is not what it was meant to be.
+/// A validation error. In each variant, `what` is the subject of the error message, such as "A username".
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
-    /// Fewer or more code points than allowed.
+    /// The string has too few or too many code points.
     #[error("{what} must have {min} to {max} characters, but this one has {found}.")]
     Characters {
-        /// What was being read, as the beginning of a sentence.
         what: &'static str,
-        /// Fewest code points allowed.
         min: usize,
-        /// Most code points allowed.
         max: usize,
-        /// Code points found.
         found: usize,
     },
-    /// Fewer or more bytes than allowed.
+    /// The string has too few or too many bytes.
     #[error("{what} must have {min} to {max} bytes, but this one has {found}.")]
     Bytes {
-        /// What was being read, as the beginning of a sentence.
         what: &'static str,
-        /// Fewest bytes allowed.
         min: usize,
-        /// Most bytes allowed.
         max: usize,
-        /// Bytes found.
         found: usize,
     },
-    /// A line break, tab, NUL or another control character.
+    /// The string contains a control character, such as a line break, tab or NUL.
     #[error("{what} must not contain control characters such as line breaks, tabs or NUL.")]
-    Control {
-        /// What was being read, as the beginning of a sentence.
-        what: &'static str,
-    },
-    /// Something other than what an agent may be called.
+    Control { what: &'static str },
+    /// The string is not a valid agent name.
     #[error(
         "An agent's name must have 1 to {AGENT_BYTES_MAX} characters, lower-case letters of a to z, digits, \
          \"-\" and \"_\", the first of them a letter."
     )]
     Agent,
-    /// Nothing that could be seen.
+    /// The string has no visible character.
     #[error("{what} must not be blank: write at least one visible character.")]
-    Blank {
-        /// What was being read, as the beginning of a sentence.
-        what: &'static str,
-    },
+    Blank { what: &'static str },
 }
 
 /// The name of a server: 3 to 100 code points without control characters.
@@ -85,27 +68,26 @@ pub struct ServerName(String);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelName(String);
 
-/// Who wrote a message: 1 to 64 code points of any kind. Control characters
-/// are allowed, since the front end lets people choose freely and every output
-/// of ours escapes them.
+/// A username: 1 to 64 code points of any kind. Control characters are allowed, because the front end accepts
+/// any name and all our outputs escape them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Username(Box<str>);
 
-/// What an agent is called, and called by: 1 to 32 lower-case letters, digits, `-` and `_`, the first
-/// a letter.
+/// The name by which users invoke an agent: 1 to 32 lower-case letters, digits, `-` and `_`, starting with a
+/// letter.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AgentName(String);
 
-/// The text of a message: not blank, and no longer than the cluster's limit.
+/// A message body: not blank, and within the cluster's size limit.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageBody(Arc<str>);
 
-/// The key under which a post is done once: 1 to 255 bytes of UTF-8 without control characters.
+/// An idempotency key: 1 to 255 bytes of UTF-8 without control characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IdempotencyKey(String);
 
 impl ServerName {
-    /// Takes a text as the name of a server.
+    /// Normalizes and validates a server name.
     ///
     /// # Errors
     /// [`NameError::Characters`], [`NameError::Control`] or [`NameError::Blank`].
@@ -115,7 +97,7 @@ impl ServerName {
 }
 
 impl ChannelName {
-    /// Takes a text as the name of a channel.
+    /// Normalizes and validates a channel name.
     ///
     /// # Errors
     /// [`NameError::Characters`], [`NameError::Control`] or [`NameError::Blank`].
@@ -125,7 +107,7 @@ impl ChannelName {
 }
 
 impl Username {
-    /// Takes a text as a username.
+    /// Validates a username.
     ///
     /// # Errors
     /// [`NameError::Characters`].
@@ -137,7 +119,7 @@ impl Username {
 }
 
 impl AgentName {
-    /// Takes a text as the name of an agent.
+    /// Validates an agent name.
     ///
     /// # Errors
     /// [`NameError::Agent`].
@@ -156,11 +138,11 @@ impl AgentName {
 }
 
 impl MessageBody {
-    /// Takes a text as a message of at most `bytes_max` bytes.
+    /// Validates a message body of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// [`NameError::Bytes`] when it is empty or too long, [`NameError::Blank`]
-    /// when it is nothing but white space.
+    /// [`NameError::Bytes`] if the body is empty or too long, or [`NameError::Blank`] if it is only white
+    /// space.
     pub fn parse(
         text: impl AsRef<str> + Into<Arc<str>>,
         bytes_max: usize,
@@ -174,7 +156,7 @@ impl MessageBody {
 }
 
 impl IdempotencyKey {
-    /// Takes a text as an idempotency key (a header) or a nonce (a frame).
+    /// Validates an idempotency key from an HTTP header, or a nonce from a WebSocket frame.
     ///
     /// # Errors
     /// [`NameError::Bytes`] or [`NameError::Control`].
@@ -186,11 +168,11 @@ impl IdempotencyKey {
     }
 }
 
-/// What all of them can do: be read, be shown, and give their text away.
+/// Implements `as_str`, `AsRef<str>`, `Display` and `Debug` for the string types.
 macro_rules! readable {
     ($($name:ident),+) => {$(
         impl $name {
-            /// The text as it is stored and shown.
+            /// Returns the validated string.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -209,7 +191,7 @@ macro_rules! readable {
             }
         }
 
-        // Escaped, so that a name cannot forge a line in a log.
+        // Escapes the string, so that a name cannot forge a log line.
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Debug::fmt(&self.0, f)
@@ -237,7 +219,8 @@ fn plain_name(what: &'static str, text: &str) -> Result<String, NameError> {
     Ok(text)
 }
 
-/// White space, the empty pattern of Braille, and what Unicode lists as `Default_Ignorable_Code_Point`: joiners, marks of direction, fillers.
+/// Returns whether a character is white space, the blank Braille pattern, or a Unicode
+/// `Default_Ignorable_Code_Point`, such as a joiner, direction mark or filler.
 fn is_invisible(char: char) -> bool {
     char.is_whitespace()
         || matches!(

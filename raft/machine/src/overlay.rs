@@ -1,8 +1,7 @@
-//! The rows of a group together with changes that are not written yet.
+//! A write buffer on top of a group's rows.
 //!
-//! Invariants: reading through an overlay gives what reading the rows below
-//! would give after the changes were written. Changes come out in key order,
-//! one for each key, so that equal histories give equal writes.
+//! Invariants: a read through an overlay returns the same result as it would after the buffered writes were
+//! stored. The overlay emits one write per key, in key order, so equal histories produce equal writes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -12,10 +11,10 @@ use accord_types::{Order, Table, Write};
 
 use super::{Row, View, ViewError};
 
-/// Changes to one table: the new value, or `None` for a deleted row.
+/// The buffered writes to one table. `None` marks a deleted row.
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// A view over another view, with changes on top.
+/// A view that adds buffered writes to an underlying view.
 pub struct Overlay<'a> {
     below: &'a dyn View,
     state: Changes,
@@ -23,7 +22,7 @@ pub struct Overlay<'a> {
 }
 
 impl<'a> Overlay<'a> {
-    /// No changes yet.
+    /// Creates an overlay with no writes.
     #[must_use]
     pub fn new(below: &'a dyn View) -> Self {
         Self {
@@ -43,14 +42,13 @@ impl<'a> Overlay<'a> {
         self.changes_mut(table).insert(key, None);
     }
 
-    /// Whether nothing was changed.
+    /// Returns whether the overlay has no writes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.state.is_empty() && self.index.is_empty()
     }
 
-    /// The changes for storage: one for each key, State before Index, each in
-    /// key order.
+    /// Returns one write for each changed key: first `Table::State`, then `Table::Index`, each in key order.
     #[must_use]
     pub fn into_writes(self) -> Vec<Write> {
         let mut writes = Vec::with_capacity(self.state.len() + self.index.len());
@@ -102,15 +100,15 @@ impl View for Overlay<'_> {
             Order::Ascending => changes.collect(),
             Order::Descending => changes.rev().collect(),
         };
-        // Each change hides at most one row below, so this many rows below are
-        // enough to find `limit` that are not hidden.
+        // Each buffered write hides at most one underlying row, so this many rows include `limit` visible
+        // ones.
         let below = limit.saturating_add(changes.len());
         let below = self.below.scan(table, from, to, order, below)?;
         Ok(merge(below, changes, order, limit))
     }
 }
 
-/// Merges two sorted runs; on an equal key the change wins.
+/// Merges sorted rows with sorted writes. A write overrides the row with the same key.
 fn merge(
     below: Vec<Row>,
     changes: Vec<(&Vec<u8>, &Option<Vec<u8>>)>,
@@ -144,8 +142,7 @@ fn merge(
     rows
 }
 
-/// Whether no key can be in the range. `BTreeMap::range` panics on some of
-/// these.
+/// Returns whether the range can contain no key. `BTreeMap::range` panics on some such ranges.
 pub(super) fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
     match (from, to) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

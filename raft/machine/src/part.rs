@@ -1,17 +1,15 @@
-//! Parts: what one session sends at once.
+//! Parts. A part holds consecutive commands that one session sends together.
 //!
-//! A part is a header of fixed size and commands behind it, so that a leader
-//! can judge and join parts without decoding a command.
+//! The header has a fixed size, so a leader can validate and join parts without decoding their commands.
 //!
 //! ```text
-//! part   version u8 | session | first u64 LE | command count u16 LE | command*
+//! part     version u8 | session | first u64 LE | command count u16 LE | command*
 //! session  node u64 LE | sequence u128 LE
 //! ```
 //!
-//! Invariants: every part that can be built can be read, and the other way
-//! round only parts within the bounds. How many commands ("slots") a part
-//! stands for follows from its header alone, whether or not its commands can
-//! be decoded. Nothing here panics on any bytes.
+//! Invariants: every part that can be built can be read, and a part that exceeds a limit cannot be read. The
+//! header alone determines how many slots a part takes in a batch, even if its commands cannot be decoded. No
+//! input causes a panic.
 
 use std::ops::Range;
 
@@ -21,80 +19,79 @@ use thiserror::Error;
 use super::codec;
 use super::codec::PART_BYTES_MAX;
 
-/// Most commands in a part.
+/// The maximum number of commands in a part.
 pub const COMMANDS_PER_PART_MAX: usize = 4096;
-/// Bytes in front of a part's commands.
+/// The size of a part's header.
 pub const PART_HEADER_BYTES: usize = 1 + 8 + 16 + 8 + 2;
 
-/// 2 names a session by node and sequence.
+/// Version 2 identifies a session by node and sequence number.
 const PART_VERSION: u8 = 2;
 
-/// Why a part or a batch could not be written or read.
+/// An error in building or parsing a part or batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum BatchError {
-    /// Nothing was put in.
-    #[error("there is nothing in it")]
+    /// The part has no commands, or the batch has no parts.
+    #[error("the part or batch is empty")]
     Empty,
-    /// One more would pass a bound on counts or bytes; it fits into the next.
-    #[error("it is full")]
+    /// The item would exceed a count or size limit. It fits into the next part or batch.
+    #[error("the part or batch is full")]
     Full,
-    /// This single command or part is larger than any part may be.
+    /// The command or part exceeds the maximum size of a part.
     #[error("a single command or part is too large")]
     TooLarge,
-    /// The bytes are not a part or a batch of a version that we know.
-    #[error("these bytes are not a part or batch of commands")]
+    /// The bytes are not a valid part or batch of a supported version.
+    #[error("malformed part or batch")]
     Malformed,
 }
 
-/// A command on its own, encoded once and ready to be put into parts, again
-/// and again if it has to be sent again.
+/// An encoded command. It is encoded once, and copied into a new part for each retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedCommand(Bytes);
 
 impl EncodedCommand {
-    /// Encodes a command of one of the machines.
+    /// Encodes a channel or directory command.
     #[must_use]
     pub fn new(command: &impl bincode::Encode) -> Self {
         Self(codec::encode(command).into())
     }
 
-    /// The command at this place of a part, whose memory it shares.
+    /// Returns the command at the given byte range of a part, without copying it.
     pub fn within(part: &Bytes, place: Range<usize>) -> Self {
         Self(part.slice(place))
     }
 
-    /// Bytes that it adds to a part.
+    /// Returns the encoded size.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
         self.0.len()
     }
 }
 
-/// Names a session of the whole cluster.
+/// A session id that is unique in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionId {
-    /// The node whose outbox it is.
+    /// The node that owns the session.
     pub node: u64,
-    /// Which of that node's sessions, from 1: a later one has a higher number.
+    /// The session's sequence number on that node, at least 1. A later session has a higher number.
     pub sequence: u128,
 }
 
-/// What a part says about itself without its commands being decoded.
+/// The header of a part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartHeader {
-    /// The session that it comes from.
+    /// The session that sent the part.
     pub session: SessionId,
-    /// Counter of its first command in that session, from 1.
+    /// The counter of the part's first command. A session counts its commands from 1.
     pub first: u64,
-    /// How many commands follow, 1 to [`COMMANDS_PER_PART_MAX`].
+    /// The number of commands, from 1 to [`COMMANDS_PER_PART_MAX`].
     pub count: u16,
 }
 
 impl PartHeader {
-    /// Counter of the last command.
+    /// Returns the counter of the last command.
     #[must_use]
     pub fn last(&self) -> u64 {
-        // Reading a header made sure that this does not overflow.
+        // `read` has checked that this does not overflow.
         self.first + u64::from(self.count) - 1
     }
 
@@ -126,12 +123,12 @@ impl PartHeader {
     }
 }
 
-/// Reading encoded parts.
+/// A namespace for functions on encoded parts.
 #[derive(Debug)]
 pub struct Part;
 
 impl Part {
-    /// Reads the header only: a few loads, whatever the part holds.
+    /// Parses only the header, in constant time.
     ///
     /// # Errors
     /// [`BatchError::TooLarge`] or [`BatchError::Malformed`].
@@ -140,22 +137,22 @@ impl Part {
     }
 }
 
-/// Gathers commands of one session into a part.
+/// Builds a part from one session's commands.
 #[derive(Debug)]
 pub struct PartBuilder {
     header: PartHeader,
-    /// Space for the header, then the commands.
+    /// Space for the header, followed by the encoded commands.
     part: BytesMut,
 }
 
 impl PartBuilder {
-    /// Begins a part whose first command is number `first` of `session`.
+    /// Creates an empty part whose first command will have the counter `first`.
     #[must_use]
     pub fn new(session: SessionId, first: u64) -> Self {
         Self::with_capacity(session, first, 0)
     }
 
-    /// The same, with memory for so many bytes of commands.
+    /// Like [`new`](Self::new), but preallocates `commands_bytes` bytes for the commands.
     #[must_use]
     pub fn with_capacity(session: SessionId, first: u64, commands_bytes: usize) -> Self {
         let bytes = PART_HEADER_BYTES + commands_bytes;
@@ -174,9 +171,8 @@ impl PartBuilder {
     /// Adds the next command.
     ///
     /// # Errors
-    /// [`BatchError::Full`] when it belongs into the next part, and
-    /// [`BatchError::TooLarge`] when no part can hold it. Either way this part
-    /// stays as it was.
+    /// [`BatchError::Full`] if the command must go into the next part, or [`BatchError::TooLarge`] if it fits
+    /// into no part. On error the part is unchanged.
     pub fn push(&mut self, command: &EncodedCommand) -> Result<(), BatchError> {
         if command.0.len() > PART_BYTES_MAX - PART_HEADER_BYTES {
             return Err(BatchError::TooLarge);
@@ -191,30 +187,30 @@ impl PartBuilder {
         Ok(())
     }
 
-    /// How many commands it holds.
+    /// Returns the number of commands.
     #[must_use]
     pub fn len(&self) -> usize {
         self.header.count.into()
     }
 
-    /// Whether it holds no command.
+    /// Returns whether the part has no commands.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.header.count == 0
     }
 
-    /// Encoded size so far, with the header.
+    /// Returns the encoded size so far, including the header.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
         self.part.len()
     }
 
-    /// The encoded part.
+    /// Writes the header and returns the encoded part.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] without a command, [`BatchError::Malformed`] when
-    /// `first` or the sequence was 0 or the counters would overflow: all of them
-    /// are refused by every replica, so they are refused here already.
+    /// [`BatchError::Empty`] if the part has no commands. [`BatchError::Malformed`] if `first` or the
+    /// session's sequence number is 0, or the counters would overflow; every replica would reject such a
+    /// part.
     pub fn finish(mut self) -> Result<Bytes, BatchError> {
         if self.is_empty() {
             return Err(BatchError::Empty);
@@ -230,10 +226,10 @@ impl PartBuilder {
     }
 }
 
-/// Encodes commands as one part; see [`PartBuilder`] for adding one by one.
+/// Encodes commands as one part. Use [`PartBuilder`] to add them one at a time.
 ///
 /// # Errors
-/// As [`PartBuilder::push`] and [`PartBuilder::finish`].
+/// The errors of [`PartBuilder::push`] and [`PartBuilder::finish`].
 pub fn encode_part<C: bincode::Encode>(
     session: SessionId,
     first: u64,
@@ -246,7 +242,7 @@ pub fn encode_part<C: bincode::Encode>(
     part.finish()
 }
 
-/// One part of a batch being read.
+/// A part borrowed from a parsed batch.
 #[derive(Debug, Clone, Copy)]
 pub struct PartRef<'a> {
     header: Option<PartHeader>,
@@ -254,26 +250,26 @@ pub struct PartRef<'a> {
 }
 
 impl<'a> PartRef<'a> {
-    /// The header, unless it cannot be read.
+    /// Returns the header, or `None` if it is invalid.
     #[must_use]
     pub fn header(&self) -> Option<PartHeader> {
         self.header
     }
 
-    /// How many outcomes it will have: what its header says, or one.
+    /// Returns the number of slots that the part takes: its command count, or 1 if its header is invalid.
     #[must_use]
     pub fn slots(&self) -> usize {
         self.header.map_or(1, |header| header.count.into())
     }
 
-    /// All its commands, borrowed from the entry, or nothing at all: a part is
-    /// taken whole or not.
+    /// Decodes all commands, borrowing from the log entry. Returns `None` if any command is invalid, so a
+    /// malformed part is discarded as a whole.
     #[must_use]
     pub fn commands<C: bincode::BorrowDecode<'a, ()>>(&self) -> Option<Vec<C>> {
         let header = self.header?;
         let mut rest = self.commands;
-        // An honest command has at least one byte, so what is reserved here
-        // cannot exceed what was received by more than a constant factor.
+        // A valid command takes at least one byte, so a false count cannot inflate this allocation beyond a
+        // constant multiple of the input.
         let mut commands = Vec::with_capacity(usize::from(header.count).min(rest.len()));
         for _ in 0..header.count {
             let (command, used) = codec::decode_first(rest).ok()?;
@@ -297,7 +293,7 @@ impl<'a> PartRef<'a> {
     }
 }
 
-/// The first `N` bytes and the rest, if there are as many.
+/// Splits off the first `N` bytes. Returns `None` if there are fewer.
 pub(super) fn split<const N: usize>(bytes: &[u8]) -> Option<([u8; N], &[u8])> {
     bytes
         .split_first_chunk::<N>()

@@ -69,8 +69,8 @@ pub enum Response {
         newest: u128,
     },
     /// Not applied: the command's part cannot be decoded, or the command exceeds a limit. The command still
-    /// uses up its counter, so that one bad part cannot block the session. The exception is a session of one
-    /// node too many, which is never opened.
+    /// consumes its counter, so that one bad part cannot block the session. A part is also rejected, without
+    /// opening its session, if `NODES_MAX` other nodes already have sessions.
     Malformed,
 }
 

@@ -1,23 +1,20 @@
-//! Each session's commands exactly once and in order.
+//! Applies each session's commands exactly once and in order.
 //!
-//! A session is one node's outbox for one group, from its opening until the
-//! node opens the next: the group's next waking there, or the next start of the
-//! process. It counts its commands from 1 and sends them again until it is
-//! answered, so the same command may be in the log twice, or after one that was
-//! lost. The machine remembers, in one row for each node, which session is that
-//! node's newest and how far it is (Raft dissertation 6.3): what was taken
-//! before is not taken again, what comes too early is not taken yet.
+//! A session numbers one node's commands to one group, starting from 1. The node opens a new session when it
+//! wakes the group or restarts. It resends each command until it gets a response, so the log can contain
+//! duplicates and gaps.
+//!
+//! The state machine stores one row per node, with the node's newest session and the last counter processed
+//! (Raft dissertation, section 6.3). It skips duplicates and rejects commands that follow a gap.
 //!
 //! Invariants:
-//! - A command acts at most once, and only if all before it in the session had
-//!   their turn. No row is ever forgotten, so this holds however late a part
-//!   comes and whatever other nodes do meanwhile.
-//! - Once a session of a node has acted, no older one of that node acts any
-//!   more. So a node that opens a new session settles what the old one left.
-//! - There is at most one row for each node, and for [`NODES_MAX`] nodes at
-//!   most: a part that comes from one more is refused, for there is no such
-//!   node.
-//! - The sessions in memory are those in the rows after each batch.
+//! - A command is applied at most once, and only after all earlier commands of its session. Session rows
+//!   never expire, so this holds however late a part arrives and whatever other nodes do.
+//! - Once a session has processed a command, all older sessions of that node are rejected. Opening a new
+//!   session therefore fences off the old session's pending commands.
+//! - Each node has at most one row, and at most [`NODES_MAX`] nodes have one. A part from a further node is
+//!   rejected, because no cluster has that many nodes.
+//! - After each batch, the sessions in memory match the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -30,56 +27,56 @@ use super::cluster::NODES_MAX;
 use super::part::{PartHeader, PartRef};
 use super::{Applied, MachineError, Overlay, PartOutcomes, Response, View, codec};
 
-/// First byte of a session's key in `Table::State`, of both machines.
+/// The first byte of a session's key in `Table::State`, in both state machines.
 pub(super) const SESSION_TAG: u8 = 0x02;
-/// 2 has one row for each node.
+/// Version 2 has one row for each node.
 const SESSION_VERSION: u8 = 2;
 
-/// How far a node's newest session is.
+/// The progress of a node's newest session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct Session {
-    /// Which of the node's sessions, from 1.
+    /// The session's sequence number, at least 1.
     sequence: u128,
-    /// Counter of the last command that had its turn, from 1.
+    /// The counter of the last processed command, at least 1.
     last: u64,
 }
 
 impl Session {
-    /// Whether a part can have led to it.
+    /// Returns whether valid parts could have produced this row.
     fn is_possible(&self) -> bool {
-        // One after the last can be counted.
+        // `last + 1` must not overflow.
         self.sequence > 0 && (1..u64::MAX).contains(&self.last)
     }
 }
 
-/// The newest session of each node, by its number.
+/// The newest session of each node, keyed by node id.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(BTreeMap<u64, Session>);
 
-/// What a part may do.
+/// The result of checking a part's counters against its session.
 enum Sequencing {
-    /// The first `repeated` commands had their turn, the others have it now.
+    /// The first `repeated` commands are duplicates, and the rest are applied now.
     Due {
         repeated: usize,
     },
     Early {
         next: u64,
     },
-    /// Older than the node's newest session, or not open yet.
+    /// The part's session is older than the node's newest, or is not open yet.
     Unknown {
         newest: u128,
     },
-    /// There are more nodes than there can be.
+    /// The part is from a new node, and `NODES_MAX` nodes already have sessions.
     Refused,
 }
 
 impl Sessions {
-    /// Reads them from the rows.
+    /// Loads the sessions from the rows.
     pub(super) fn load(view: &dyn View) -> Result<Self, MachineError> {
         let damaged = |_| MachineError::Row("session");
         let from = [SESSION_TAG];
         let to = [SESSION_TAG + 1];
-        // One more than there can be, so that too many are noticed.
+        // Read one extra row to detect a count above the limit.
         let rows = view.scan(
             Table::State,
             Bound::Included(&from),
@@ -103,8 +100,8 @@ impl Sessions {
         Ok(Self(sessions))
     }
 
-    /// Takes all parts of a batch, each as far as its session allows, and lets
-    /// `act` apply each command that is due, given its slot in the batch.
+    /// Processes the parts of a batch in order. Calls `act` with the slot of each command that is next in its
+    /// session, and responds to the other commands itself.
     pub(super) fn take<'a, C: BorrowDecode<'a, ()>>(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -131,7 +128,7 @@ impl Sessions {
                     for command in due_commands(part, repeated) {
                         outcomes.push(act(overlay, outcomes.len(), command)?);
                     }
-                    // Only if the part could not be decoded.
+                    // This adds responses only if the part could not be decoded.
                     outcomes.resize(to, Response::Malformed);
                 }
             }
@@ -149,12 +146,11 @@ impl Sessions {
         })
     }
 
-    /// Decides about a part and moves its session forward, which is noted in
-    /// `moved`.
+    /// Checks a part against its session. If the session advances, adds its node to `moved`.
     fn turn(&mut self, moved: &mut BTreeSet<u64>, part: PartHeader) -> Sequencing {
         let (node, sequence) = (part.session.node, part.session.sequence);
         let known = self.0.get(&node).copied();
-        // No session has the sequence 0.
+        // 0 is not a valid sequence number, so it means "no session".
         let newest = known.map_or(0, |known| known.sequence);
         if sequence < newest || (sequence > newest && part.first != 1) {
             return Sequencing::Unknown { newest };
@@ -181,18 +177,18 @@ impl Sessions {
         }
     }
 
-    /// Writes the sessions that a batch moved, each once.
+    /// Writes the row of each session that the batch advanced.
     fn write(&self, overlay: &mut Overlay<'_>, moved: &BTreeSet<u64>) {
         for node in moved {
-            let session = self.0.get(node).expect("what moved is there");
+            let session = self.0.get(node).expect("an advanced session is in the map");
             let value = codec::encode_record(SESSION_VERSION, session);
             overlay.put(Table::State, key(*node), value);
         }
     }
 }
 
-/// The commands of a part after those that had their turn. None at all if one
-/// of them cannot be decoded; none are decoded if none is due.
+/// Returns a part's commands after the first `repeated` duplicates, or none if any command is invalid. Skips
+/// decoding if all commands are duplicates.
 fn due_commands<'a, C: BorrowDecode<'a, ()>>(
     part: &PartRef<'a>,
     repeated: usize,

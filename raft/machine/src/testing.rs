@@ -1,4 +1,4 @@
-//! Rows in memory and replicas that must agree, for tests of the machines.
+//! Test support: in-memory rows, and a set of replicas that are checked for equality.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,7 +11,7 @@ use super::Outlook;
 use super::overlay::is_empty_range;
 use super::{Applied, Kind, Machine, Overlay, Row, View, ViewError, digest};
 
-/// Both tables of a group.
+/// The two tables of a group, in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rows {
     pub state: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -72,23 +72,23 @@ impl View for Rows {
     }
 }
 
-/// Several replicas of a group that live differently and must agree: after
-/// each batch on rows and outcomes, so on everything.
+/// Replicas of one group that restart and write on different schedules. All must produce the same rows and
+/// responses for each batch.
 pub struct Replicas {
     kind: Kind,
     applied: u64,
-    /// Never restarts, writes after each batch.
+    /// Never restarts, and writes after each batch.
     continuous: (Machine, Rows),
     /// Restarts after each batch.
     forgetful: Rows,
-    /// Begins from a copy of the rows taken somewhere in between.
+    /// Starts from a snapshot taken during the test.
     joined: Option<(Machine, Rows)>,
     /// Applies several batches before it writes.
     lazy: (Machine, Rows),
     waiting: Vec<(u64, Bytes, Applied)>,
 }
 
-/// Batches that the lazy replica applies before it writes.
+/// The number of batches that the lazy replica applies before it writes.
 const LAZY_BATCHES: usize = 3;
 
 impl Replicas {
@@ -113,7 +113,7 @@ impl Replicas {
         &self.continuous.1
     }
 
-    /// The log index of the last batch.
+    /// Returns the log index of the last batch.
     #[cfg(test)]
     pub fn applied(&self) -> u64 {
         self.applied
@@ -124,14 +124,14 @@ impl Replicas {
         self.continuous.0.outlook()
     }
 
-    /// A replica begins now, from a snapshot.
+    /// Starts a replica from a snapshot of the current rows.
     pub fn join(&mut self) {
         let rows = self.continuous.1.clone();
         self.joined = Some((Machine::load(self.kind, &rows).unwrap(), rows));
     }
 
     pub fn apply(&mut self, payload: &Bytes) -> Applied {
-        // Membership changes take log indexes in between.
+        // Skip some log indexes, as membership changes would.
         self.applied += 1 + self.applied % 2;
         let index = self.applied;
         let applied = apply(&mut self.continuous, index, payload);
@@ -162,7 +162,7 @@ impl Replicas {
         applied
     }
 
-    /// Lets the lazy replica write.
+    /// Applies the lazy replica's pending batches and writes the result.
     pub fn catch_up(&mut self) {
         let (machine, rows) = &mut self.lazy;
         let below = rows.clone();
@@ -187,7 +187,7 @@ fn apply((machine, rows): &mut (Machine, Rows), index: u64, payload: &Bytes) -> 
     applied
 }
 
-/// The parts split the outcomes without gaps.
+/// Asserts that the parts' ranges cover all responses without gaps.
 fn check_split(applied: &Applied) {
     let mut next = 0;
     for part in &applied.parts {

@@ -1,43 +1,41 @@
-//! The texts of a message, without copying them.
+//! Zero-copy strings for the fields of a message.
 //!
-//! Invariant: what a [`Text`] holds is UTF-8; it was checked when the text was
-//! made and nothing can change it.
+//! Invariant: a [`Text`] is valid UTF-8. It is validated on creation and is immutable.
 
 use std::fmt;
 use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// UTF-8 text that shares the memory of the log entry it came in. Cloning it
-/// counts a reference; the whole entry stays in memory as long as any text of
-/// it does.
+/// A UTF-8 string that shares the memory of its log entry. Cloning increments a reference count. The whole
+/// entry stays in memory until its last `Text` is dropped.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text(Bytes);
 
 impl Text {
-    /// `text`, which must lie inside `entry`, as a slice of it.
+    /// Wraps `text`, which must be a subslice of `entry`, without copying it.
     pub(super) fn within(entry: &Bytes, text: &str) -> Self {
         Self(entry.slice_ref(text.as_bytes()))
     }
 
-    /// Takes bytes as text, without copying.
+    /// Converts bytes to text without copying them.
     ///
     /// # Errors
-    /// When they are not UTF-8.
+    /// If the bytes are not valid UTF-8.
     pub fn from_utf8(bytes: Bytes) -> Result<Self, std::str::Utf8Error> {
         std::str::from_utf8(&bytes)?;
         Ok(Self(bytes))
     }
 
-    /// The text.
+    /// Returns the text as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        // Looked through again on each call because the workspace forbids
-        // `unsafe`; it is a few nanoseconds for a message.
-        std::str::from_utf8(&self.0).expect("checked when this text was made")
+        // The workspace forbids `unsafe`, so each call validates again. That takes a few nanoseconds per
+        // message.
+        std::str::from_utf8(&self.0).expect("validated on creation")
     }
 
-    /// The text as shared bytes, for writing it out without a copy.
+    /// Returns the shared bytes, which can be written out without a copy.
     #[must_use]
     pub fn as_bytes(&self) -> &Bytes {
         &self.0

@@ -1,6 +1,5 @@
-//! How often memory is asked for on a message's way from a node's part to the rows of a replica. Counted, not timed:
-//! the same on every machine, so a change in either direction comes from a change of the code and is written down
-//! here.
+//! Counts the allocations needed to encode, decode and apply messages. The counts are the same on every
+//! machine, so any difference comes from a code change. Update the expected counts when they rise or fall.
 
 // Tests may unwrap: a panic is how they fail.
 #![allow(clippy::unwrap_used)]
@@ -12,7 +11,7 @@ use allocation_counter::measure;
 
 use rows::{Channel, POSTS};
 
-/// Batches that are counted, after as many that are not.
+/// The number of measured batches, and of warm-up batches before them.
 const BATCHES: u64 = 100;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -21,7 +20,7 @@ struct Allocations {
     apply: u64,
 }
 
-/// For 100 batches of 64 messages.
+/// The expected counts for 100 batches of 64 messages.
 const EXPECTED: Allocations = Allocations {
     encode: 7_500,
     apply: 1_600,

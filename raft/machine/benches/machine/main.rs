@@ -1,5 +1,5 @@
-//! What a batch of 64 messages costs between the lane and the rows, without disk and network: encode,
-//! decode, apply. `make bench-micro` runs it; beside another build its figures mean nothing.
+//! Measures encoding, decoding and applying a batch of 64 messages, without disk or network. Run it with
+//! `make bench-micro` on an idle machine: a concurrent build makes the results meaningless.
 
 mod rows;
 
@@ -26,13 +26,13 @@ fn codecs(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Over the rows of a channel that has had many batches, each applied once.
+/// Applies each batch once, to a channel that already has many batches.
 fn apply(criterion: &mut Criterion) {
     let mut channel = Channel::new();
     let mut group = criterion.benchmark_group("batch_of_64");
     group.throughput(Throughput::Elements(POSTS));
     group.bench_function("apply", |bench| {
-        // One after the other, since each batch begins where the last one ended.
+        // Run sequentially, because each batch continues the previous batch's counters.
         let channel = std::cell::RefCell::new(&mut channel);
         bench.iter_batched(
             || {

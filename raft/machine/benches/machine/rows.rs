@@ -1,4 +1,4 @@
-//! A group's rows in memory, as a machine reads and writes them: also for the test that counts.
+//! An in-memory channel for the benchmarks and the allocation test.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use accord_machine::{
 use accord_types::{Order, Table, Write};
 use bytes::Bytes;
 
-/// What one node sends for one channel under load, more or less.
+/// The typical number of posts that one node sends to one channel in a part under load.
 pub const POSTS: u64 = 64;
 pub const BODY_BYTES: usize = 128;
 
@@ -63,7 +63,7 @@ impl View for Rows {
     }
 }
 
-/// A channel that one session posts to, batch after batch.
+/// A channel that receives consecutive batches from one session.
 pub struct Channel {
     machine: Machine,
     rows: Rows,
@@ -98,7 +98,7 @@ impl Channel {
             .collect()
     }
 
-    /// As a node encodes its part and the leader its batch.
+    /// Encodes the commands as a part, and the part as a batch.
     pub fn encode(&self, commands: &[Command<'_>]) -> Bytes {
         let session = SessionId {
             node: 1,
@@ -108,7 +108,7 @@ impl Channel {
         Batch::concat(1_700_000_000_000, &[part]).expect("it is within bounds")
     }
 
-    /// As each replica applies it; what is to be written is handed back to [`Channel::keep`].
+    /// Applies a batch. Pass the returned writes to [`Channel::keep`].
     pub fn apply(&mut self, payload: &Bytes) -> (Applied, Vec<Write>) {
         self.log_index += 1;
         let mut overlay = Overlay::new(&self.rows);

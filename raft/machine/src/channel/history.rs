@@ -1,8 +1,7 @@
-//! Finding messages again: from a seq to its index row, from an index row and
-//! its log entry to the messages.
+//! Reads message history. A `seq` leads to an index row, which points to the log entry with the message.
 //!
-//! Invariant: [`committed`] gives exactly what applying the entry gave. What
-//! was accepted is a matter of the state at that time, so the row records it.
+//! Invariant: [`committed`] returns exactly the messages that applying the entry added. Whether a command was
+//! accepted depends on the state at that time, so the index row records it.
 
 use std::ops::Bound;
 
@@ -17,25 +16,24 @@ use crate::{DecodeError, MachineError, Row, View, codec};
 
 const INDEX_VERSION: u8 = 1;
 
-/// Where the messages of one batch are. Its key is the seq of the first.
+/// The location of one batch's messages in the log. The row's key is the `seq` of the first message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct IndexRow {
-    /// Index of the log entry that holds them.
+    /// The index of the log entry that contains the messages.
     pub log_index: u64,
-    /// When, for all of them, Unix milliseconds of the channel's clock.
+    /// The timestamp of all the messages, in Unix milliseconds by the channel's clock.
     pub timestamp_ms: u64,
-    /// How many there are, at least 1.
+    /// The number of messages, at least 1.
     pub count: u32,
-    /// Which of the entry's commands they are.
     pub accepted: Accepted,
 }
 
-/// Which command slots of a batch became messages.
+/// The slots of a batch whose commands added a message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Accepted {
-    /// All, as nearly always.
+    /// Every slot. This is the common case.
     All,
-    /// Those whose bit is set; slot 0 is the lowest bit of the first byte.
+    /// A bitmap of slots. Slot 0 is the lowest bit of the first byte.
     Some(Vec<u8>),
 }
 
@@ -94,7 +92,7 @@ impl IndexRow {
         }
     }
 
-    /// Seq of the last message, if `first_seq` is that of the first.
+    /// Returns the `seq` of the row's last message, given that of its first.
     #[must_use]
     pub fn last_seq(&self, first_seq: u64) -> u64 {
         first_seq.saturating_add(u64::from(self.count).saturating_sub(1))
@@ -109,37 +107,37 @@ impl IndexRow {
     }
 }
 
-/// The index row whose batch holds the message `seq`, with the seq of its first
-/// message. None if there is no such message.
+/// Returns the index row that covers `seq`, with the `seq` of its first message. Returns `None` if there is
+/// no such message.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn index_at(view: &dyn View, seq: u64) -> Result<Option<(u64, IndexRow)>, MachineError> {
     let found = index_up_to(view, seq, 1)?.pop();
     Ok(found.filter(|(first_seq, row)| row.last_seq(*first_seq) >= seq))
 }
 
-/// At most `limit` index rows, the one that holds `seq` first, then later ones.
+/// Returns up to `limit` index rows in ascending order, starting with the row that covers `seq`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn index_from(
     view: &dyn View,
     seq: u64,
     limit: usize,
 ) -> Result<Vec<(u64, IndexRow)>, MachineError> {
-    // One seek back, for `seq` may be in the middle of a batch.
+    // Seek backwards first, because `seq` may be in the middle of a batch.
     let first = index_at(view, seq)?.map_or(seq, |(first_seq, _)| first_seq);
     let from = keys::index(first);
     let (from, to) = (Bound::Included(&*from), Bound::Unbounded);
     decode_rows(view.scan(Table::Index, from, to, Order::Ascending, limit)?)
 }
 
-/// At most `limit` index rows, newest first, beginning with the one that holds
-/// `seq` or, past the head, with the last one.
+/// Returns up to `limit` index rows in descending order, starting with the row that covers `seq`, or with the
+/// last row if `seq` is beyond the head.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn index_up_to(
     view: &dyn View,
     seq: u64,
@@ -150,11 +148,10 @@ pub fn index_up_to(
     decode_rows(view.scan(Table::Index, from, to, Order::Descending, limit)?)
 }
 
-/// The messages of a batch again, from its index row and the payload of the
-/// log entry that the row names.
+/// Reconstructs a batch's messages from its index row and the payload of its log entry.
 ///
 /// # Errors
-/// When the payload does not hold them: the log or the row is damaged.
+/// If the payload does not contain the messages, which means that the log or the row is damaged.
 pub fn committed(
     first_seq: u64,
     row: &IndexRow,
@@ -183,7 +180,7 @@ fn read_messages(first_seq: u64, row: &IndexRow, payload: &Bytes) -> Option<Vec<
     for part in batch.parts() {
         let slots = first_slot..first_slot + part.slots();
         first_slot = slots.end;
-        // A part may be a repetition or undecodable as a whole.
+        // Skip parts without messages: they may be duplicates, or impossible to decode.
         if !slots.clone().any(|slot| row.accepted.has(slot)) {
             continue;
         }
@@ -202,7 +199,7 @@ fn next_message(payload: &Bytes, head: &mut Head, content: &Content<'_>) -> Opti
 }
 
 fn decode_rows(rows: Vec<Row>) -> Result<Vec<(u64, IndexRow)>, MachineError> {
-    let damaged = MachineError::Row("index of messages");
+    let damaged = MachineError::Row("message index");
     let decoded: Option<Vec<_>> = rows
         .into_iter()
         .map(|(key, value)| Some((keys::parse_index(&key)?, IndexRow::decode(&value).ok()?)))

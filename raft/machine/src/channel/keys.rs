@@ -1,22 +1,22 @@
-//! Every key of a channel's rows.
+//! The keys of a channel's rows.
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | State | `01` | head |
-//! | State | `02` node u64 BE | its newest session, see `session.rs` |
-//! | State | `03` scope (16 bytes) | remembered idempotency key |
-//! | State | `04` seq u64 BE | its scope and timestamp: keys in order of age |
-//! | State | `04` seq u64 BE, id (16 bytes) | the same, of a message scheduled when the head was at seq |
-//! | State | `05` due_ms u64 BE, id (16 bytes) | a version: scheduled messages in order of time |
+//! | State | `02` node u64 BE | the node's newest session, see `session.rs` |
+//! | State | `03` key hash (16 bytes) | stored result for an idempotency key |
+//! | State | `04` seq u64 BE | expiry index: key hash and timestamp, in order of age |
+//! | State | `04` seq u64 BE, id (16 bytes) | expiry index, for a message scheduled when the head was at seq |
+//! | State | `05` due_ms u64 BE, id (16 bytes) | due-time index of scheduled messages: only a version byte |
 //! | State | `06` id (16 bytes) | scheduled message |
-//! | State | `07` seq u64 BE | job of the command with that seq |
-//! | State | `08` user | a version: that user is banned |
+//! | State | `07` seq u64 BE | job of the agent command with that seq |
+//! | State | `08` user | ban: only a version byte |
 //! | Index | first seq u64 BE | index row |
 //!
-//! Keys in `Table::State` that begin with `00` are left to the shell. Rows up to `02` are written again with
-//! every change of the channel (`accord_storage::FRONT_TAG_MAX`).
+//! Keys in `Table::State` that start with `00` are reserved for the Raft layer. Storage rewrites the rows
+//! with tags up to `02` on every change to the channel (`accord_storage::FRONT_TAG_MAX`).
 //!
-//! Invariant: big-endian numbers, so that key order is the order of seq.
+//! Invariant: numbers are big-endian, so keys sort in numeric order.
 
 use std::ops::Bound;
 
@@ -30,7 +30,7 @@ const SCHEDULED_TAG: u8 = 0x06;
 const JOB_TAG: u8 = 0x07;
 const BAN_TAG: u8 = 0x08;
 
-/// A user's idempotency key, hashed.
+/// The hash of a username and an idempotency key.
 pub(super) type Scope = [u8; 16];
 
 /// Whether a key belongs to the Raft layer, the head, a session or the expiry index. These rows depend on how
@@ -55,12 +55,12 @@ pub(super) fn expiry(seq: u64) -> Vec<u8> {
     tagged(EXPIRY_TAG, &seq.to_be_bytes())
 }
 
-/// The same for the key of a scheduled message, which has no seq of its own yet.
+/// Returns the expiry key for a scheduled message. The message has no `seq` yet, so `seq` is the head's.
 pub(super) fn expiry_of_scheduled(seq: u64, id: &[u8; 16]) -> Vec<u8> {
     numbered(EXPIRY_TAG, seq, id)
 }
 
-/// The seq of an expiry key of either kind.
+/// Returns the `seq` in the expiry key of a post or a scheduled message.
 pub(super) fn parse_expiry(key: &[u8]) -> Option<u64> {
     let (seq, id) = parse_number(EXPIRY_TAG, key)?;
     matches!(id.len(), 0 | 16).then_some(seq)
@@ -75,7 +75,7 @@ pub(super) fn parse_place(key: &[u8]) -> Option<(u64, [u8; 16])> {
     Some((due_ms, id.try_into().ok()?))
 }
 
-/// The range of all places.
+/// The key range of the due-time index.
 pub(super) const ALL_PLACES: (Bound<&[u8]>, Bound<&[u8]>) = (
     Bound::Included(&[PLACE_TAG]),
     Bound::Excluded(&[PLACE_TAG + 1]),
@@ -94,7 +94,7 @@ pub(super) fn parse_job(key: &[u8]) -> Option<u64> {
     rest.is_empty().then_some(seq)
 }
 
-/// The range of all jobs.
+/// The key range of all jobs.
 pub(super) const ALL_JOBS: (Bound<&[u8]>, Bound<&[u8]>) =
     (Bound::Included(&[JOB_TAG]), Bound::Excluded(&[JOB_TAG + 1]));
 
@@ -103,7 +103,7 @@ pub fn is_remembered_key(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(REMEMBERED_TAG | EXPIRY_TAG)))
 }
 
-/// The range of all expiry keys.
+/// The key range of the expiry index.
 pub(super) const ALL_EXPIRY: (Bound<&[u8]>, Bound<&[u8]>) = (
     Bound::Included(&[EXPIRY_TAG]),
     Bound::Excluded(&[EXPIRY_TAG + 1]),

@@ -4,6 +4,9 @@
 //! idempotency keys, scheduled messages, jobs and bans. New kinds of row are covered automatically. It ignores
 //! terms, log indexes, batch boundaries, sessions, membership, rejected and duplicate commands, and the node
 //! that runs a job. A moved or restored replica therefore has the same hash as the original.
+//!
+//! Any batch can delete expired idempotency keys and ended jobs, even if all its commands are rejected. Such
+//! a deletion changes the hash.
 
 use sha2::{Digest as _, Sha256};
 

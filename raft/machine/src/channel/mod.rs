@@ -1,17 +1,15 @@
-//! The machine of one channel: a gapless sequence of messages.
+//! The state machine of a channel: a sequence of messages without gaps.
 //!
-//! Bodies stay in the log, where the entry that brought them is; the rows say
-//! which entry holds which messages. `Table::Index` has one [`IndexRow`] for
-//! each batch that brought messages, `Table::State` the head, the sessions, the
-//! idempotency keys that are remembered, and the agenda: jobs and messages for
-//! later.
+//! Message bodies stay in the log. `Table::Index` has one [`IndexRow`] for each batch that added messages,
+//! which points to the batch's log entry. `Table::State` holds the head, sessions, idempotency keys, bans,
+//! jobs and scheduled messages.
 //!
 //! Invariants:
-//! - The messages of a channel have seq 1, 2, 3 … in log order, without gaps,
-//!   and timestamps that never decrease; all messages of a batch have the same.
-//! - A refusal uses no seq.
-//! - [`committed`] gives from an index row and its entry exactly the messages
-//!   that applying that entry gave.
+//! - Messages are numbered 1, 2, 3 … in log order, without gaps. Timestamps never decrease, and all messages
+//!   of a batch have the same timestamp.
+//! - A rejected command does not consume a `seq`.
+//! - Given an index row and its log entry, [`committed`] returns exactly the messages that applying the entry
+//!   added.
 
 mod agenda;
 mod history;
@@ -46,30 +44,30 @@ pub use ops::*;
 pub use window::{KEY_AGE_MS_MAX, KEY_MESSAGES_MAX, Keyed, recall};
 
 const HEAD_VERSION: u8 = 1;
-/// Counts jobs and scheduled messages as well.
+/// Adds the counts of jobs and scheduled messages.
 const BUSY_HEAD_VERSION: u8 = 2;
-/// Counts bans as well.
+/// Adds the count of bans to version 2.
 const BANS_HEAD_VERSION: u8 = 3;
 
-/// Where the channel stands.
+/// A channel's last `seq`, its clock, and its row counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Head {
-    /// Seq of the last message, 0 before the first.
+    /// The `seq` of the last message, or 0 in an empty channel.
     pub seq: u64,
-    /// Latest time stamped so far, Unix milliseconds.
+    /// The channel's clock: the highest batch timestamp so far, in Unix milliseconds.
     pub clock_ms: u64,
-    /// Not after the oldest key that has rows: seq and timestamp of its message.
-    /// Saves looking for keys to forget when there are none.
+    /// A lower bound on the `seq` and timestamp of the oldest stored idempotency key. It avoids a scan when
+    /// no key has expired.
     oldest_key: Option<(u64, u64)>,
-    /// Jobs that have rows, ended ones too.
+    /// The number of stored jobs, including ended ones.
     jobs: u32,
-    /// Messages that are scheduled.
+    /// The number of scheduled messages.
     scheduled: u32,
-    /// Users who are banned.
+    /// The number of banned users.
     bans: u64,
 }
 
-/// A head without jobs and scheduled messages, as the oldest rows have it.
+/// Version 1 of the head row, which has no counts. Later versions start with these fields.
 #[derive(Encode, Decode)]
 struct PlainHead {
     seq: u64,
@@ -110,33 +108,30 @@ impl Head {
     }
 }
 
-/// A message of the channel.
+/// A committed message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// Its place in the channel, from 1.
+    /// The position in the channel, from 1.
     pub seq: u64,
-    /// Its id.
     pub id: [u8; 16],
-    /// When, Unix milliseconds of the channel's clock.
+    /// Unix milliseconds by the channel's clock.
     pub timestamp_ms: u64,
-    /// Who wrote it.
     pub username: Text,
-    /// The message itself.
     pub body: Text,
-    /// Id of the message that this one answers.
+    /// The id of the message that this one replies to.
     pub reply_to: Option<[u8; 16]>,
-    /// Which agent wrote it, if one did.
+    /// The agent that wrote the message, if any.
     pub agent: Option<Text>,
 }
 
 /// The messages that one batch added.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Seq of the first one.
+    /// The `seq` of the first message.
     pub first_seq: u64,
-    /// When, for all of them, Unix milliseconds of the channel's clock.
+    /// The timestamp of all the messages, in Unix milliseconds by the channel's clock.
     pub timestamp_ms: u64,
-    /// At least one, in order of seq.
+    /// The messages in order of `seq`. Never empty.
     pub messages: Vec<Message>,
 }
 
@@ -149,10 +144,10 @@ pub struct ChannelMachine {
 }
 
 impl ChannelMachine {
-    /// Begins from the rows of a channel, also from none.
+    /// Loads the state machine from a channel's rows. A new channel has no rows.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// If the rows cannot be read.
     pub fn load(view: &dyn View) -> Result<Self, MachineError> {
         let head = head(view)?;
         Ok(Self {
@@ -162,13 +157,13 @@ impl ChannelMachine {
         })
     }
 
-    /// Where the channel stands after what was applied.
+    /// Returns the head as of the last applied batch.
     #[must_use]
     pub fn head(&self) -> Head {
         self.head
     }
 
-    /// What the channel has yet to do.
+    /// Returns a summary of the channel's agenda.
     #[must_use]
     pub fn outlook(&self) -> Outlook {
         self.agenda.outlook()
@@ -177,8 +172,7 @@ impl ChannelMachine {
     /// Applies the next entry; see [`super::Machine::apply`].
     ///
     /// # Errors
-    /// When this replica's rows cannot be read. The machine and the overlay are
-    /// then of no use any more.
+    /// If this replica cannot read its rows. The caller must then discard the state machine and the overlay.
     pub fn apply(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -208,7 +202,7 @@ impl ChannelMachine {
             if head.seq > seq_before {
                 let content = command
                     .content()
-                    .expect("an operation that adds a message has one");
+                    .expect("an operation that advances the head returns its message");
                 messages.push(message(payload, head, &content));
                 accepted.push(slot);
             }
@@ -232,24 +226,24 @@ impl ChannelMachine {
     }
 }
 
-/// Where the channel stands, read from its rows.
+/// Reads the channel's head from its rows.
 ///
 /// # Errors
-/// When they cannot be read.
+/// If the rows cannot be read.
 pub fn head(view: &dyn View) -> Result<Head, MachineError> {
     head_of(view.get(Table::State, &keys::head())?.as_deref())
 }
 
-/// The key in `Table::State` of the row that says where a channel stands.
+/// Returns the key of the head row in `Table::State`.
 #[must_use]
 pub fn head_key() -> Vec<u8> {
     keys::head()
 }
 
-/// What that row says, if there is one.
+/// Decodes a head row. A missing row means an empty channel.
 ///
 /// # Errors
-/// When it cannot be read.
+/// If the row is damaged.
 pub fn head_of(row: Option<&[u8]>) -> Result<Head, MachineError> {
     match row {
         Some(row) => Head::decode(row).map_err(|_| MachineError::Row("channel head")),
@@ -257,14 +251,14 @@ pub fn head_of(row: Option<&[u8]>) -> Result<Head, MachineError> {
     }
 }
 
-/// Whether a command comes with an idempotency key.
+/// Returns whether a command has an idempotency key.
 fn has_key(command: &Command<'_>) -> bool {
     command
         .keyed_post()
         .is_some_and(|(post, _)| post.key.is_some())
 }
 
-/// The message that `head` has just moved to.
+/// Builds the message at `head`. Its texts share the memory of `payload`.
 fn message(payload: &Bytes, head: &Head, content: &Content<'_>) -> Message {
     Message {
         seq: head.seq,

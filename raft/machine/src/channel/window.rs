@@ -1,17 +1,16 @@
-//! The idempotency keys that are remembered.
+//! The deduplication window for idempotency keys.
 //!
-//! A key is remembered while its message is younger than a day by the channel's
-//! clock *and* among the last 100,000 messages. Lookups decide by that rule and
-//! not by whether a row is there, so it does not matter when rows are deleted.
+//! A key is live while its message is less than a day old by the channel's clock *and* is among the last
+//! 100,000 messages. Lookups apply this rule to the row that they find, so results do not depend on when
+//! expired rows are deleted.
 //!
 //! Invariants:
-//! - Each remembered key has two rows: by scope, and by the seq of its message.
-//!   Seq order is also the order of age, because the clock never goes back, so
-//!   keys expire in the order of their expiry rows.
-//! - A scheduled message has no seq of its own yet. Its key is remembered from
-//!   when it was scheduled, with the seq of the head and its own id in the place.
-//! - A batch deletes a bounded number of expired keys, and at least as many as
-//!   it added, so that the rows stay as few as the window holds, or become so.
+//! - Each stored key has two rows: its result, keyed by the key's hash, and an expiry row, keyed by the `seq`
+//!   of its message. The clock never goes backwards, so keys expire in the order of their expiry rows.
+//! - A scheduled message has no `seq` yet. Its key ages from the time of scheduling, and its expiry row is
+//!   keyed by the head's `seq` and the message id.
+//! - A batch deletes a bounded number of expired keys. The bound exceeds the number of keys that the batch
+//!   added, so any backlog of expired rows shrinks.
 
 use std::ops::Bound;
 
@@ -25,37 +24,38 @@ use super::ops::{Command, Post};
 use super::ops::{PostRejection, Posted, Schedule, Scheduled};
 use crate::{MachineError, Overlay, Response, Row, View, codec};
 
-/// A key is forgotten when its message is this old by the channel's clock.
+/// An idempotency key expires when its message reaches this age by the channel's clock.
 pub const KEY_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-/// A key is forgotten when its message is not among the last so many.
+/// An idempotency key expires after this many further messages.
 pub const KEY_MESSAGES_MAX: u64 = 100_000;
 
-/// Expired keys that a batch may delete although it added none.
+/// The number of expired keys that any batch may delete, even if it added no keys.
 const FORGET_MIN: usize = 64;
-/// How many more for each key that it added: two, to catch up.
+/// The number of expired keys that a batch may delete for each key that it added. Above 1, so that deletion
+/// catches up.
 const FORGET_PER_ADDED: usize = 2;
 
 const REMEMBERED_VERSION: u8 = 1;
-/// Of a scheduled message: it has its time as well.
+/// The row version for the key of a scheduled message, which adds the due time.
 const SCHEDULED_VERSION: u8 = 2;
 const EXPIRY_VERSION: u8 = 1;
 
-/// What is remembered for a key: the answer, and what it was asked for.
+/// The stored record of an idempotency key: the first request's result and fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Remembered {
     pub(super) seq: u64,
     pub(super) timestamp_ms: u64,
     pub(super) id: [u8; 16],
     pub(super) fingerprint: Fingerprint,
-    /// When it is due, if it was scheduled.
+    /// The due time, if the request scheduled a message.
     pub(super) due_ms: Option<u64>,
 }
 
-/// What makes two commands with the same key the same, hashed.
+/// A hash of a request's content. It distinguishes a retry from another request with the same key.
 pub(super) type Fingerprint = [u8; 16];
 
 impl Remembered {
-    /// The key of the row by which it expires.
+    /// Returns the key of this record's expiry row.
     fn expiry_key(&self) -> Vec<u8> {
         match self.due_ms {
             None => keys::expiry(self.seq),
@@ -96,14 +96,14 @@ impl Remembered {
     }
 }
 
-/// What an expiry row says about the key of its message.
+/// The value of an expiry row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Expiry {
     pub(super) timestamp_ms: u64,
     pub(super) scope: Scope,
 }
 
-/// A user's key and what is asked with it, hashed, so that it is short whatever people choose.
+/// The hashes of an idempotency key and of its request. Their size is fixed, whatever the client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Keyed {
     scope: Scope,
@@ -111,7 +111,7 @@ pub struct Keyed {
 }
 
 impl Keyed {
-    /// `None` if the command comes without a key.
+    /// Hashes a command's idempotency key and content. Returns `None` if the command has no key.
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
         let (post, due_ms) = command.keyed_post()?;
@@ -126,11 +126,11 @@ impl Keyed {
     }
 }
 
-/// What a command with this key is answered, if the key is remembered. The command itself would be taken if
-/// it is not.
+/// Returns the response that a retry with this key would get. Returns `None` if the key is new or has
+/// expired, in which case the command would run normally.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn recall(view: &dyn View, keyed: Keyed) -> Result<Option<Response>, MachineError> {
     let head = super::head(view)?;
     Ok(Slot::find(view, &head, keyed)?
@@ -151,16 +151,16 @@ pub(super) enum Replay {
     Conflict,
 }
 
-/// The place of one user's key, and what the rows hold there.
+/// The result of looking up an idempotency key.
 pub(super) struct Slot {
     keyed: Keyed,
-    /// Also when it has expired: then its rows must go.
+    /// The stored record, even if it has expired: reusing the key must delete the old expiry row.
     found: Option<Remembered>,
     is_live: bool,
 }
 
 impl Slot {
-    /// That of a message's key, if it has one. `due_ms` says when, if the message is for later.
+    /// Looks up a post's idempotency key, if it has one. `due_ms` is set for a scheduled message.
     pub(super) fn of(
         view: &dyn View,
         head: &Head,
@@ -206,8 +206,7 @@ impl Slot {
         })
     }
 
-    /// Remembers the key for the post that the head has just moved to, or for the message that was just
-    /// scheduled for `due_ms`.
+    /// Stores the key for the message that was just posted, or just scheduled for `due_ms`.
     pub(super) fn remember(
         &self,
         overlay: &mut Overlay<'_>,
@@ -243,21 +242,21 @@ impl Slot {
     }
 }
 
-/// Deletes expired keys, oldest first, at the end of a batch with `added` keys.
+/// Deletes expired keys, oldest first. Runs at the end of each batch; `added` is the number of its commands
+/// that had a key.
 pub(super) fn forget(
     overlay: &mut Overlay<'_>,
     head: &mut Head,
     added: usize,
 ) -> Result<(), MachineError> {
-    // Reading begins at the oldest and not at the first possible key: storage
-    // would have to step over what was deleted there before.
+    // Start at the oldest stored key. A scan from the start of the range would have to skip tombstones.
     let mut next = match head.oldest_key {
         Some((seq, timestamp_ms)) if !is_live(head, seq, timestamp_ms) => keys::expiry(seq),
         _ => return Ok(()),
     };
     let mut left = FORGET_MIN.max(added * FORGET_PER_ADDED);
-    // In a constant stream of keys about as many expire as are added, so little is read in vain; more only when there
-    // is more to catch up with.
+    // In a steady state about as many keys expire as are added, so the first page wastes few reads. Pages
+    // grow only if there is a backlog.
     let mut page = added + 2;
     loop {
         let rows = expiries_from(overlay, &next, page)?;
@@ -268,7 +267,7 @@ pub(super) fn forget(
                 return Ok(());
             }
             overlay.delete(Table::State, keys::remembered(&expiry.scope));
-            // Nothing lies between a key and this one, and it is deleted itself.
+            // The next page starts at this key, which the scan skips because it is deleted.
             next.clone_from(&key);
             overlay.delete(Table::State, key);
             left -= 1;
@@ -296,13 +295,14 @@ fn expiries_from(
     rows.into_iter().map(decode).collect()
 }
 
-/// The rule: whether the key of this message is remembered.
+/// Returns whether the key of the message with this `seq` and timestamp is still in the window.
 fn is_live(head: &Head, seq: u64, timestamp_ms: u64) -> bool {
     head.clock_ms.saturating_sub(timestamp_ms) < KEY_AGE_MS_MAX
         && head.seq.saturating_sub(seq) < KEY_MESSAGES_MAX
 }
 
-/// A key belongs to its user. The length keeps a name from running into the key.
+/// Hashes a key together with its username, because each user has separate keys. The length prefix keeps the
+/// boundary between the two unambiguous.
 fn scope(username: &str, key: &str) -> Scope {
     let mut hash = Sha256::new();
     hash.update((username.len() as u64).to_le_bytes());
@@ -311,7 +311,8 @@ fn scope(username: &str, key: &str) -> Scope {
     truncated(hash)
 }
 
-/// No post has that of a scheduled one: they begin with other bytes.
+/// Hashes a request's content. The input starts with a different byte for scheduled messages, so they never
+/// match a post.
 fn fingerprint(post: &Post<'_>, due_ms: Option<u64>) -> Fingerprint {
     let mut hash = Sha256::new();
     if let Some(due_ms) = due_ms {

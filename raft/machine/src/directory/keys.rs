@@ -1,27 +1,28 @@
-//! Every key of the directory's rows, all in `Table::State`.
+//! The keys of the directory's rows, which are all in `Table::State`.
 //!
 //! | key | value |
 //! |---|---|
 //! | `01` | head |
-//! | `02` node u64 BE | its newest session, see `session.rs` |
+//! | `02` node u64 BE | the node's newest session, see `session.rs` |
 //! | `10` ordinal u64 BE | server |
-//! | `11` server (16 bytes) | its ordinal |
+//! | `11` server (16 bytes) | the server's ordinal |
 //! | `12` server (16 bytes), ordinal u64 BE | channel |
-//! | `13` channel (16 bytes) | its [`ChannelKey`] |
-//! | `14` group u64 BE | the [`ChannelKey`] of its channel |
+//! | `13` channel (16 bytes) | the channel's [`ChannelKey`] |
+//! | `14` group u64 BE | the [`ChannelKey`] of the group's channel |
 //! | `15` node u64 BE | node |
-//! | `16` | the feature level in force |
-//! | `17` user | all rules of that user |
-//! | `18` scope, user | what was granted; a scope is the number of its ids, and these |
+//! | `16` | the active feature level |
+//! | `17` user | all rules of the user |
+//! | `18` scope, user | the granted rights |
 //! | `19` scope, user | a ban |
-//! | `1a` | the number of the last change of rules |
-//! | `1b` that number u64 BE | the user whom it concerned |
+//! | `1a` | the revision of the last rule change |
+//! | `1b` revision u64 BE | the user whose rule changed |
 //!
-//! Keys that begin with `00` are left to the shell. Rows up to `02` are written again with every change of the
-//! directory (`accord_storage::FRONT_TAG_MAX`).
+//! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids.
 //!
-//! Invariant: big-endian numbers, so that lists are in order of creation and
-//! nodes in order of number.
+//! Keys that start with `00` are reserved for the Raft layer. Storage rewrites the rows with tags up to `02`
+//! on every change to the directory (`accord_storage::FRONT_TAG_MAX`).
+//!
+//! Invariant: numbers are big-endian, so servers and channels sort in order of creation, and nodes by id.
 
 use std::ops::Bound;
 
@@ -43,14 +44,14 @@ const BAN_TAG: u8 = 0x19;
 const REVISION_TAG: u8 = 0x1a;
 const CHANGE_TAG: u8 = 0x1b;
 
-/// Where the record of a channel is.
+/// The primary key of a channel's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ChannelKey {
     pub(super) server: [u8; 16],
     pub(super) ordinal: u64,
 }
 
-/// A range of keys that owns its ends.
+/// A key range with owned bounds.
 pub(super) struct KeyRange {
     from: Bound<Vec<u8>>,
     to: Bound<Vec<u8>>,
@@ -79,7 +80,7 @@ pub(super) fn parse_server(key: &[u8]) -> Option<u64> {
     number_after(&[SERVER_TAG], key)
 }
 
-/// The servers after an ordinal, or all.
+/// Returns the key range of the servers after an ordinal, or of all servers.
 pub(super) fn servers_after(after: Option<u64>) -> KeyRange {
     range_after(key(SERVER_TAG, &[]), after)
 }
@@ -92,12 +93,12 @@ pub(super) fn channel(place: &ChannelKey) -> Vec<u8> {
     key(CHANNEL_TAG, &[&place.server, &place.ordinal.to_be_bytes()])
 }
 
-/// The ordinal of a channel of this server.
+/// Parses the ordinal from the key of a channel in this server.
 pub(super) fn parse_channel(server: &[u8; 16], channel: &[u8]) -> Option<u64> {
     number_after(&key(CHANNEL_TAG, &[server]), channel)
 }
 
-/// The channels of a server after an ordinal, or all.
+/// Returns the key range of a server's channels after an ordinal, or of all its channels.
 pub(super) fn channels_after(server: &[u8; 16], after: Option<u64>) -> KeyRange {
     range_after(key(CHANNEL_TAG, &[server]), after)
 }
@@ -155,7 +156,7 @@ fn key(tag: u8, rest: &[&[u8]]) -> Vec<u8> {
     key
 }
 
-/// The keys of a prefix and a number greater than `after`.
+/// Returns the range of keys that consist of `prefix` and a number greater than `after`.
 fn range_after(prefix: Vec<u8>, after: Option<u64>) -> KeyRange {
     let with = |number: u64| [&prefix[..], &number.to_be_bytes()].concat();
     KeyRange {

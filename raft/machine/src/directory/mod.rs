@@ -1,12 +1,11 @@
-//! The machine of the directory: servers, channels, where the replicas of each
-//! channel are, the nodes, and the grants and bans of users.
+//! The state machine of the directory: servers, channels and their replica placement, nodes, grants and bans.
 //!
 //! Invariants:
-//! - Ordinals and group numbers are given once each, in log order; a list in
-//!   order of ordinal is in order of creation, and new things come at its end.
-//! - An id names one thing for ever: creating it again answers what is there.
-//! - How many channels a node holds, and how many it prefers to lead, is what
-//!   the channel records say, also for nodes that are gone.
+//! - Ordinals and group numbers are assigned in log order and never reused. A list sorted by ordinal is in
+//!   order of creation, and new items appear at its end.
+//! - An id always refers to the same server or channel. Creating it again returns the existing record.
+//! - Each node's counts of replicas and preferred leaderships match the channel records, even after the node
+//!   is removed.
 
 mod keys;
 mod ops;
@@ -31,12 +30,12 @@ pub use ops::*;
 pub use placement::Avoided;
 pub use rules::RuleRejection;
 
-/// Most replicas of a channel.
+/// The maximum replication factor.
 pub const REPLICATION_MAX: u32 = 31;
-/// Most bytes in the name of a server or channel: what the longest valid name
-/// can have. The edge checks names; this keeps rows and outcomes small anyhow.
+/// The maximum size of a server, channel or user name: the UTF-8 length of the longest valid name. The API
+/// validates names; this second check keeps rows and responses small.
 pub const NAME_BYTES_MAX: usize = 4 * crate::names::NAME_CHARS_MAX;
-/// Most bytes in the name of a zone.
+/// The maximum size of a zone name.
 pub const ZONE_BYTES_MAX: usize = 255;
 
 const HEAD_VERSION: u8 = 1;
@@ -46,61 +45,56 @@ const NODE_VERSION: u8 = 1;
 const POINTER_VERSION: u8 = 1;
 const LEVEL_VERSION: u8 = 1;
 
-/// The feature level of a directory in which it was never raised.
+/// The initial feature level of a directory.
 pub const FIRST_LEVEL: u32 = 1;
 /// The feature level that introduced grants and bans.
 pub const RULES_LEVEL: u32 = 3;
 /// The feature level that introduced [`CreateChannelAvoiding`].
 pub const PLACEMENT_LEVEL: u32 = 4;
-/// The last feature level whose programs open data without looking at its level.
+/// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 
-/// A server.
+/// A server: a named collection of channels.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Server {
-    /// Its id.
     pub id: [u8; 16],
-    /// Its name.
     pub name: String,
 }
 
-/// A channel.
+/// A channel's record in the directory.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Channel {
-    /// Its id.
     pub id: [u8; 16],
-    /// The server that it belongs to.
+    /// The id of the server that contains the channel.
     pub server: [u8; 16],
-    /// Its name.
     pub name: String,
-    /// Number of its Raft group, from 1.
+    /// The number of the channel's Raft group, from 1.
     pub group: u64,
-    /// Nodes that hold it at first, the preferred leader first.
+    /// The nodes with the initial replicas, starting with the preferred leader.
     pub replicas: Vec<u64>,
-    /// When, Unix milliseconds of the directory's clock.
+    /// The creation time, in Unix milliseconds by the directory's clock.
     pub created_ms: u64,
 }
 
-/// A node, and what was given to it.
+/// A cluster member and the number of channels assigned to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Its number.
     pub id: u64,
-    /// What may fail together with it.
+    /// The node's failure domain.
     pub zone: Option<String>,
-    /// How many channels have it among their replicas.
+    /// The number of channels with a replica on this node.
     pub channels: u64,
-    /// How many of those it should lead.
+    /// The number of channels whose preferred leader is this node.
     pub preferred: u64,
 }
 
-/// Where the directory stands.
+/// The directory's counters, clock and replication factor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct Head {
     next_ordinal: u64,
     next_group: u64,
     clock_ms: u64,
-    /// Replicas of a new channel, 0 before the first `SetNodes`.
+    /// The replication factor of new channels, or 0 before the first `SetNodes`.
     replication: u32,
 }
 
@@ -115,8 +109,7 @@ impl Default for Head {
     }
 }
 
-/// The row of a node. Rows of nodes that are gone stay, with `member` false, so
-/// that their counts are right if they return.
+/// A stored node. A removed node keeps its row, with `member` false, so its counts are correct if it returns.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 struct NodeRow {
     member: bool,
@@ -133,10 +126,10 @@ pub struct DirectoryMachine {
 }
 
 impl DirectoryMachine {
-    /// Begins from the rows of the directory, also from none.
+    /// Loads the state machine from the directory's rows. A new directory has no rows.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// If the rows cannot be read.
     pub fn load(view: &dyn View) -> Result<Self, MachineError> {
         let row = get(view, &keys::head(), HEAD_VERSION, "directory head")?;
         Ok(Self {
@@ -148,8 +141,7 @@ impl DirectoryMachine {
     /// Applies the next entry; see [`super::Machine::apply`].
     ///
     /// # Errors
-    /// When this replica's rows cannot be read. The machine and the overlay are
-    /// then of no use any more.
+    /// If this replica cannot read its rows. The caller must then discard the state machine and the overlay.
     pub fn apply(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -170,18 +162,18 @@ impl DirectoryMachine {
     }
 }
 
-/// A server by its id.
+/// Finds a server by its id.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn server(view: &dyn View, id: &[u8; 16]) -> Result<Option<Server>, MachineError> {
     Ok(numbered_server(view, id)?.map(|(_, server)| server))
 }
 
-/// A server by its id, with its ordinal.
+/// Finds a server by its id, and returns it with its ordinal.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn numbered_server(
     view: &dyn View,
     id: &[u8; 16],
@@ -193,11 +185,11 @@ pub fn numbered_server(
     Ok(server.map(|server| (ordinal, server)))
 }
 
-/// At most `limit` servers in order of creation, each with its ordinal; `after`
-/// an ordinal, or from the beginning.
+/// Returns up to `limit` servers with their ordinals, in order of creation, starting after the ordinal
+/// `after`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn servers(
     view: &dyn View,
     after: Option<u64>,
@@ -214,18 +206,18 @@ pub fn servers(
     )
 }
 
-/// A channel by its id.
+/// Finds a channel by its id.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn channel(view: &dyn View, id: &[u8; 16]) -> Result<Option<Channel>, MachineError> {
     Ok(numbered_channel(view, id)?.map(|(_, channel)| channel))
 }
 
-/// A channel by its id, with its ordinal.
+/// Finds a channel by its id, and returns it with its ordinal.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn numbered_channel(
     view: &dyn View,
     id: &[u8; 16],
@@ -237,21 +229,20 @@ pub fn numbered_channel(
         .zip(channel_at(view, place)?))
 }
 
-/// The channel whose messages a group holds.
+/// Finds a channel by its group number.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn channel_of_group(view: &dyn View, group: u64) -> Result<Option<Channel>, MachineError> {
     let place = get(view, &keys::group(group), POINTER_VERSION, "group")?;
     channel_at(view, place)
 }
 
-/// At most `limit` channels of a server in order of creation, each with its
-/// ordinal; `after` an ordinal, or from the beginning. None of an unknown
-/// server.
+/// Returns up to `limit` channels of a server with their ordinals, in order of creation, starting after the
+/// ordinal `after`. The list is empty for an unknown server.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn channels(
     view: &dyn View,
     server: &[u8; 16],
@@ -263,10 +254,10 @@ pub fn channels(
     scan(view, &range, limit, parse, CHANNEL_VERSION, "channel")
 }
 
-/// The nodes that belong to the cluster, in order of number.
+/// Returns the cluster's current members, sorted by id.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn nodes(view: &dyn View) -> Result<Vec<Node>, MachineError> {
     let rows = node_rows(view)?.into_iter();
     let members = rows.filter(|(_, row)| row.member).map(|(id, row)| Node {
@@ -278,34 +269,34 @@ pub fn nodes(view: &dyn View) -> Result<Vec<Node>, MachineError> {
     Ok(members.collect())
 }
 
-/// Replicas that a new channel gets; 0 before the first `SetNodes`.
+/// Returns the replication factor of new channels, or 0 before the first `SetNodes`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn replication(view: &dyn View) -> Result<u32, MachineError> {
     let head: Option<Head> = get(view, &keys::head(), HEAD_VERSION, "directory head")?;
     Ok(head.unwrap_or_default().replication)
 }
 
-/// The feature level in force: commands of a higher one are not to be proposed.
+/// Returns the active feature level. Nodes must not propose commands of a higher level.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn level(view: &dyn View) -> Result<u32, MachineError> {
     let level = get(view, &keys::level(), LEVEL_VERSION, "feature level")?;
     Ok(level.unwrap_or(FIRST_LEVEL))
 }
 
-/// The number that the next channel's group gets.
+/// Returns the group number that the next channel will get.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn next_group(view: &dyn View) -> Result<u64, MachineError> {
     let head: Option<Head> = get(view, &keys::head(), HEAD_VERSION, "directory head")?;
     Ok(head.unwrap_or_default().next_group)
 }
 
-/// The rows of all nodes that there ever were.
+/// Returns the rows of all nodes, including removed ones.
 fn node_rows(view: &dyn View) -> Result<BTreeMap<u64, NodeRow>, MachineError> {
     let rows = scan(
         view,

@@ -1,17 +1,16 @@
-//! Which nodes hold a new channel, and which of them should lead it.
+//! Chooses the replicas and the preferred leader of a new channel.
 //!
-//! Fewest channels first, ties by node number: over equal nodes this is a
-//! rotation through all of them, `replication` at a time, and among those that
-//! come up together the one that leads least takes the lead. Breaking ties in
-//! a more varied way was simulated and makes leaders uneven.
+//! Nodes with the fewest channels are chosen first, and ties go to the lowest id. On equal nodes this is
+//! round-robin, `replication` nodes at a time. The chosen node with the fewest preferred leaderships becomes
+//! the preferred leader. In simulations, more varied tie-breaking spread leaders unevenly.
 //!
-//! Invariants, for nodes that are alike (no zones, or zones of equal size): how
-//! many channels two nodes hold, and how many they prefer to lead, differs by
-//! at most one after any number of creations. No zone gets a second replica
-//! before every zone has one. The answer depends on nothing but the arguments.
-//!
-//! A node that is down gets a replica only to spread the channel over zones or to reach the replication factor, and
-//! never so many that the others lack a majority while there are enough of them.
+//! Invariants:
+//! - With no zones, or zones of equal size, the replica counts of any two nodes differ by at most one. So do
+//!   their counts of preferred leaderships.
+//! - No zone gets a second replica before every zone has one.
+//! - The result depends only on the arguments.
+//! - A node that is down gets a replica only to spread the channel over zones or to reach the replication
+//!   factor. If enough nodes are up, they get a majority of the replicas.
 
 use std::collections::BTreeMap;
 
@@ -20,18 +19,17 @@ use bincode::Encode;
 
 use super::Node;
 
-/// The nodes that a new channel should not depend on.
+/// The nodes to avoid when placing a new channel.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Avoided {
-    /// Nodes that take no entries now.
+    /// Nodes that cannot accept log entries at present.
     pub down: Vec<u64>,
-    /// Nodes that would have to hand its leadership over.
+    /// Nodes that would have to transfer leadership away if they led the channel.
     pub poor_leaders: Vec<u64>,
 }
 
-/// Chooses `replication` of the nodes, or all if there are fewer, the preferred
-/// leader first and the others in order of number. Nodes without a zone count
-/// as a zone each.
+/// Chooses `replication` nodes, or all nodes if there are fewer. Returns the preferred leader first, then the
+/// other nodes by id. A node without a zone counts as a zone of its own.
 pub(super) fn choose(nodes: &[Node], replication: u32, avoided: &Avoided) -> Vec<u64> {
     let is_down = |node: &Node| avoided.down.contains(&node.id);
     let down_max = (replication as usize).saturating_sub(1) / 2;
@@ -46,7 +44,7 @@ pub(super) fn choose(nodes: &[Node], replication: u32, avoided: &Avoided) -> Vec
         };
         let spares_one = chosen.iter().filter(|node| is_down(node)).count() < down_max;
         let rank = |node: &Node| (is_down(node) && !spares_one, crowd(node), is_down(node));
-        // Of several that are equally good, the first is taken.
+        // `min_by_key` returns the first of equal candidates.
         let Some(best) = (0..left.len()).min_by_key(|place| rank(left[*place])) else {
             break;
         };

@@ -1,7 +1,10 @@
-//! What users were granted, and where they are banned. What a right allows is the edge's matter.
+//! The grants and bans of users. The API layer defines what each right allows.
 //!
-//! Invariants: a user's row and the lists of the scopes say the same; a rule that neither grants nor bans
-//! has no row; each change has the next revision, and the last [`CHANGES_KEPT`] say whom they concerned.
+//! Invariants:
+//! - A user's row and the per-scope lists always agree.
+//! - A rule with no rights and no ban is not stored.
+//! - Each change increments the revision. The affected user is recorded for the last [`CHANGES_KEPT`]
+//!   revisions.
 
 use std::mem::discriminant;
 use std::ops::Bound;
@@ -12,67 +15,68 @@ use bincode::{Decode, Encode};
 use super::{get, keys, put};
 use crate::{MachineError, Overlay, View, codec};
 
-/// Most channels, and most servers, in which one user has a grant: all are read for each request of that user.
+/// The maximum number of one user's channel grants, and separately of server grants. Each request of the user
+/// reads all of them.
 pub const GRANTS_MAX: usize = 1_000;
-/// The same for bans. They are counted apart, so that grants never keep a ban out.
+/// The maximum number of one user's channel bans, and separately of server bans. Bans have their own limit,
+/// so grants can never block a ban.
 pub const BANS_MAX: usize = 1_000;
-/// A node that has missed more changes than this looks at all its users again.
+/// The length of the change log. A node that misses more changes rechecks all its users.
 pub const CHANGES_KEPT: u64 = 1_024;
 
 const RULES_VERSION: u8 = 1;
 
-/// Where a rule holds.
+/// The part of the cluster to which a rule applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Scope {
-    /// In the whole cluster.
+    /// The whole cluster.
     All,
-    /// In a server and all its channels.
+    /// A server and all its channels.
     Server([u8; 16]),
-    /// In one channel: the id of its server, and its own.
+    /// One channel, given as the server id and the channel id.
     Channel([u8; 16], [u8; 16]),
 }
 
-/// What holds for one user in one scope.
+/// One user's rights and ban in one scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Rule {
-    /// Where.
     pub scope: Scope,
-    /// One bit for each right that was granted.
+    /// A bit mask of the granted rights.
     pub rights: u8,
-    /// Whether the user is banned there.
     pub is_banned: bool,
 }
 
-/// A new value for one half of a rule.
+/// An update to either the rights or the ban of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Change {
-    /// These rights instead of those before; none revokes the grant.
+    /// Replaces the rights. 0 revokes the grant.
     Grant(u8),
-    /// Banned, or no longer.
+    /// Sets or lifts the ban.
     Ban(bool),
 }
 
-/// The two lists of a scope.
+/// Selects one of a scope's two lists of users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum List {
     /// Users with a grant.
     Grants,
-    /// Users who are banned.
+    /// Banned users.
     Bans,
 }
 
-/// All rules of a user.
+/// Returns all rules of a user.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn of_user(view: &dyn View, user: &str) -> Result<Vec<Rule>, MachineError> {
     Ok(get(view, &keys::rules(user), RULES_VERSION, "rules")?.unwrap_or_default())
 }
 
-/// At most `limit` users of a list whose names come after `after`; on the list of grants with their rights.
+/// Returns up to `limit` users of a list whose names sort after `after`. Each user comes with the granted
+/// rights, or with 1 in the list of bans.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn listed(
     view: &dyn View,
     list: List,
@@ -82,7 +86,7 @@ pub fn listed(
 ) -> Result<Vec<(String, u8)>, MachineError> {
     let prefix = keys::listed(list, scope, "");
     let from = keys::listed(list, scope, after);
-    // No UTF-8 has this byte.
+    // 0xff never occurs in UTF-8, so this key sorts after every name.
     let to = [&prefix[..], &[0xff]].concat();
     let (from, to) = (Bound::Excluded(&from[..]), Bound::Excluded(&to[..]));
     let rows = view.scan(Table::State, from, to, Order::Ascending, limit)?;
@@ -94,28 +98,24 @@ pub fn listed(
         ))
     };
     let users: Option<Vec<_>> = rows.into_iter().map(decode).collect();
-    users.ok_or(MachineError::Row("list of rules"))
+    users.ok_or(MachineError::Row("rule list"))
 }
 
-/// The number of the last change; 0 before the first.
+/// Returns the revision of the last change, or 0 before the first.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn revision(view: &dyn View) -> Result<u64, MachineError> {
-    Ok(get(view, &keys::revision(), RULES_VERSION, "revision of rules")?.unwrap_or(0))
+    Ok(get(view, &keys::revision(), RULES_VERSION, "rule revision")?.unwrap_or(0))
 }
 
-/// The user whom a change concerned, unless it is forgotten.
+/// Returns the user whose rule changed at `revision`, or `None` if the change log does not have that
+/// revision.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn changed(view: &dyn View, revision: u64) -> Result<Option<String>, MachineError> {
-    get(
-        view,
-        &keys::change(revision),
-        RULES_VERSION,
-        "change of rules",
-    )
+    get(view, &keys::change(revision), RULES_VERSION, "rule change")
 }
 
 /// The reason why a grant or ban was not changed.
@@ -147,7 +147,7 @@ pub(super) fn change(
         return Ok(Ok(()));
     }
     rules.extend((new != nothing).then_some(new));
-    // Rules in channels leave capacity for those in servers, and both for the one of the whole cluster.
+    // Each kind of scope has its own limit, so channel rules cannot crowd out server or cluster rules.
     let alike = rules
         .iter()
         .filter(|rule| discriminant(&rule.scope) == discriminant(&scope));

@@ -1,17 +1,20 @@
-//! The jobs of a channel.
+//! The agent jobs of a channel.
 //!
 //! ```text
-//! pending ─▶ running ─▶ done, failed          a claim begins the next attempt, and only the one that
-//!               │ ▲                           runs can end the job or put it off
-//!               ▼ │ (or a newer term)
-//!            waiting                          from each of the three: cancelled
+//! pending ─▶ running ─▶ done or failed
+//!              │ ▲
+//!        retry ▼ │ claim
+//!            waiting
 //! ```
 //!
+//! A claim starts the next attempt. Only the running attempt can finish the job or schedule a retry. A
+//! pending, running or waiting job can be cancelled.
+//!
 //! Invariants:
-//! - A job ends once, and what adds a message ends it in the same commit: there is at most one reply.
-//! - Each attempt has one claimant: its number is that of the last one plus one, and while one runs
-//!   only a leader of a later term takes its place.
-//! - At most [`JOBS_LIVE_MAX`] jobs have not ended, and [`JOBS_ENDED_MAX`] that have are kept.
+//! - A job ends once. A reply ends the job in the same commit, so a job has at most one reply.
+//! - Each attempt has one claimant, and attempt numbers are consecutive. Only a leader of a later term can
+//!   take over a running job.
+//! - At most [`JOBS_LIVE_MAX`] jobs are unfinished, and at most [`JOBS_ENDED_MAX`] ended jobs are retained.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,78 +26,78 @@ use super::super::keys;
 use super::super::ops::{Call, CancelRejection, Claim, JobRejection, Posted, Retry};
 use crate::{MachineError, Overlay, Row, View, codec};
 
-/// Jobs that have not ended. A command beyond them is refused: agents do not keep up.
+/// The maximum number of unfinished jobs. At this limit the agents are not keeping up, and new agent commands
+/// are rejected.
 pub const JOBS_LIVE_MAX: usize = 256;
-/// With so many live jobs, one that calls an external service is refused. Those may hang, all of them; the remaining
-/// capacity is for the ones that answer at once, with which the others are cancelled.
+/// The number of unfinished jobs at which commands for external services are rejected. All external jobs
+/// might hang, so the remaining capacity is reserved for agents that respond immediately, including the one
+/// that cancels jobs.
 pub const JOBS_OUTWARD_MAX: usize = 240;
-/// Ended jobs that are kept for listing, the last ones.
+/// The maximum number of ended jobs retained for listing. The oldest are deleted first.
 pub const JOBS_ENDED_MAX: usize = 256;
-/// An ended job is forgotten when it is this old by the channel's clock.
+/// The retention period of an ended job, by the channel's clock.
 pub const JOBS_ENDED_AGE_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
-/// What is kept of the reason that an attempt came to nothing.
+/// The maximum stored length of a failure reason.
 pub const REASON_BYTES_MAX: usize = 512;
 
 const JOB_VERSION: u8 = 1;
-/// Due before all that has a time.
+/// A due time that sorts before every real time.
 const AT_ONCE: u64 = 0;
 
-/// A job. Its key is the seq of its command, which says what is to be done.
+/// A stored job. Its key is the `seq` of the message that contains the agent command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct JobRow {
-    /// Id of the command.
+    /// The id of the command's message, which is also the job id.
     pub id: [u8; 16],
-    /// Who is to do it.
+    /// The name of the agent that runs the job.
     pub agent: String,
-    /// Who wrote the command.
+    /// The author of the command.
     pub username: String,
-    /// The last attempt that was begun, 0 before the first.
+    /// The number of the latest attempt, or 0 before the first.
     pub attempt: u32,
-    /// After so many the executor gives up.
+    /// The number of attempts after which the executor fails the job.
     pub attempts_max: u32,
-    /// When it was made, Unix milliseconds of the channel's clock.
+    /// The creation time, in Unix milliseconds by the channel's clock.
     pub created_ms: u64,
-    /// When the next attempt is due; `AT_ONCE` unless it waits. A job that is new is due whatever a
-    /// clock says: the channel's may be ahead of all others, if that of a former leader was.
+    /// The due time of the next attempt, or `AT_ONCE` if no retry is scheduled. A new job is due regardless
+    /// of any clock, because a former leader may have moved the channel's clock ahead of every node's.
     pub due_ms: u64,
-    /// How far it is.
     pub stage: Stage,
-    /// Why the last attempt came to nothing.
+    /// The reason why the last attempt failed.
     pub last_error: Option<String>,
 }
 
-/// How far a job is. New kinds are added at the end, because the position is
-/// what is encoded.
+/// The state of a job. The position of a variant is its encoding, so add new ones at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Stage {
-    /// Nobody has begun it.
+    /// No attempt has started.
     Pending,
-    /// An attempt is under way.
+    /// An attempt is running.
     Running {
-        /// The term in which its node began it.
+        /// The term in which `node` claimed the job.
         term: u64,
-        /// Which node that is.
+        /// The node that runs the attempt.
         node: u64,
     },
-    /// The next attempt comes when it is due.
+    /// An attempt failed, and a retry is scheduled.
     Waiting,
-    /// It was answered.
+    /// The agent replied.
     Done {
-        /// Seq of the answer.
+        /// The `seq` of the reply.
         reply: u64,
-        /// When, Unix milliseconds of the channel's clock.
+        /// Unix milliseconds by the channel's clock.
         ended_ms: u64,
     },
-    /// It was given up.
+    /// The job failed permanently.
     Failed {
-        /// Seq of the message that says so.
+        /// The `seq` of the message that reports the failure.
         reply: u64,
-        /// When, Unix milliseconds of the channel's clock.
+        /// Unix milliseconds by the channel's clock.
         ended_ms: u64,
     },
-    /// A client did not want the job any more.
+    /// A client cancelled the job.
     Cancelled {
-        /// When, Unix milliseconds of the channel's clock.
+        /// Unix milliseconds by the channel's clock.
         ended_ms: u64,
     },
 }
@@ -110,16 +113,16 @@ impl Stage {
     }
 }
 
-/// All jobs that are kept, by the seq of their commands.
+/// An in-memory copy of all stored jobs, keyed by the `seq` of their commands.
 #[derive(Debug, Default)]
 pub(in super::super) struct Jobs {
     rows: BTreeMap<u64, JobRow>,
     seqs: BTreeMap<[u8; 16], u64>,
-    /// Those that have not ended, by when they are due.
+    /// The due time and `seq` of each unfinished job.
     live: BTreeSet<(u64, u64)>,
-    /// Those that have, by when.
+    /// The end time and `seq` of each ended job.
     ended: BTreeSet<(u64, u64)>,
-    /// How many of the first kind are being attempted.
+    /// The number of running jobs.
     running: usize,
     revision: u64,
 }
@@ -138,12 +141,12 @@ impl Jobs {
         }
     }
 
-    /// How many are kept.
+    /// Returns the number of stored jobs, including ended ones.
     pub(in super::super) fn len(&self) -> u32 {
         u32::try_from(self.rows.len()).unwrap_or(u32::MAX)
     }
 
-    /// Whether another job, outward or not, would exceed its limit.
+    /// Returns whether a new job would exceed the limit. Jobs that call external services have a lower limit.
     pub(in super::super) fn is_full(&self, is_outward: bool) -> bool {
         let most = if is_outward {
             JOBS_OUTWARD_MAX
@@ -165,8 +168,8 @@ impl Jobs {
         self.live.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// The job of a command that has just become the message `seq`. There is one job for each id, also if a client
-    /// gave two messages the same.
+    /// Creates the job for an agent command that was just posted. Does nothing if a job with that id exists,
+    /// which happens if a client gives two messages the same id.
     pub(in super::super) fn create(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -201,7 +204,8 @@ impl Jobs {
         };
         let is_free = match row.stage {
             Stage::Pending | Stage::Waiting => true,
-            // The node that led then does not lead any more, and its settlement comes too late from here on.
+            // A later term means that the old claimant is no longer the leader. This claim fences off its
+            // result.
             Stage::Running { term, .. } => claim.term > term,
             Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
         };
@@ -221,7 +225,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Whether this very attempt is under way, for this agent: the fence of everything that ends one.
+    /// Returns whether this attempt of this agent is running. The check rejects replies from stale attempts.
     pub(in super::super) fn runs(&self, job: &[u8; 16], attempt: u32, agent: &str) -> bool {
         self.running(job, attempt)
             .is_some_and(|(_, row)| row.agent == agent)
@@ -245,7 +249,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Ends the attempt of which [`Jobs::runs`] is true.
+    /// Ends a job in the given stage. The caller must first check that the job is unfinished.
     pub(in super::super) fn end(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -282,13 +286,13 @@ impl Jobs {
         }
     }
 
-    /// Whether a job was there and has not ended: whether [`Jobs::cancel`] will end it.
+    /// Returns whether the job exists and is unfinished, in which case [`Jobs::cancel`] ends it.
     pub(in super::super) fn is_live(&self, job: &[u8; 16]) -> bool {
         self.find(job)
             .is_some_and(|(_, row)| row.stage.ended_ms().is_none())
     }
 
-    /// The outcome of a command that names an attempt which is not under way.
+    /// Returns the rejection for an operation whose attempt is not running.
     pub(in super::super) fn refusal(&self, job: &[u8; 16]) -> JobRejection {
         match self.find(job) {
             Some(_) => JobRejection::Superseded,
@@ -296,7 +300,7 @@ impl Jobs {
         }
     }
 
-    /// Forgets ended jobs that are too old or too many; each batch does, and most have nothing to do.
+    /// Deletes ended jobs that exceed the age or count limit. Runs after every batch, and usually finds none.
     pub(in super::super) fn forget(&mut self, overlay: &mut Overlay<'_>, clock_ms: u64) {
         while let Some((ended_ms, seq)) = self.ended.first().copied()
             && (self.ended.len() > JOBS_ENDED_MAX
@@ -320,7 +324,7 @@ impl Jobs {
             .filter(|(_, row)| row.attempt == attempt && matches!(row.stage, Stage::Running { .. }))
     }
 
-    /// The one place where a job changes, in memory and in its row.
+    /// Updates a job in memory and in its row. Every update goes through this function.
     fn set(&mut self, overlay: &mut Overlay<'_>, seq: u64, row: JobRow) {
         overlay.put(
             Table::State,
@@ -347,10 +351,10 @@ impl Jobs {
     }
 }
 
-/// At most `limit` jobs, in the order of their commands, those above seq `after`.
+/// Returns up to `limit` jobs whose command has a `seq` above `after`, in order of `seq`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn jobs(view: &dyn View, after: u64, limit: usize) -> Result<Vec<(u64, JobRow)>, MachineError> {
     let from = keys::job(after);
     let (from, to) = (Bound::Excluded(&*from), keys::ALL_JOBS.1);
@@ -358,10 +362,10 @@ pub fn jobs(view: &dyn View, after: u64, limit: usize) -> Result<Vec<(u64, JobRo
     rows.into_iter().map(decode).collect()
 }
 
-/// The job of the command with this id. Looks through all of them.
+/// Finds a job by its id. This scans all jobs.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn job(view: &dyn View, id: &[u8; 16]) -> Result<Option<(u64, JobRow)>, MachineError> {
     let all = jobs(view, 0, JOBS_LIVE_MAX + JOBS_ENDED_MAX)?;
     Ok(all.into_iter().find(|(_, row)| row.id == *id))
@@ -388,7 +392,7 @@ fn decode_row(value: &[u8]) -> Option<JobRow> {
     codec::decode_record(JOB_VERSION, value).ok()
 }
 
-/// As much of a reason as is kept, cut between characters.
+/// Truncates a failure reason to `REASON_BYTES_MAX`, at a character boundary.
 fn shortened(reason: &str) -> String {
     let mut end = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(end) {

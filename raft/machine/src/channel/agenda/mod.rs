@@ -1,13 +1,14 @@
-//! What the channel has yet to do: jobs, and messages for later.
+//! The agenda of a channel: its agent jobs and scheduled messages.
 //!
-//! Time decides nothing here but by the channel's clock, which is that of its leaders: a scheduled message is refused
-//! before its time. When something is due, the shell learns it from [`Agenda::outlook`] and comes back with a
-//! command.
+//! The only time source is the channel's clock, which advances with the timestamps of batches. The state
+//! machine has no timers. The caller reads the next due time from [`Agenda::outlook`] and proposes a command
+//! at that time. A delivery that is proposed too early is rejected.
 //!
 //! Invariants:
-//! - What is in memory is a copy of the rows. The head says how many there are of each kind, so a
-//!   channel without any reads nothing.
-//! - Everything is bounded in number, and so is what a replica reads when it opens.
+//! - The in-memory state is a copy of the rows. The head counts the jobs and scheduled messages, so a channel
+//!   with an empty agenda loads it without reading any rows.
+//! - The numbers of jobs and scheduled messages are limited, which also limits the rows that a replica reads
+//!   when it opens.
 
 mod jobs;
 mod scheduled;
@@ -28,20 +29,20 @@ pub use scheduled::{
 use super::Head;
 use crate::{MachineError, View};
 
-/// What a channel has yet to do, in short.
+/// A summary of a channel's agenda. Every field except `revision` is derived from the rows alone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outlook {
-    /// When the first of it is due, or was: Unix milliseconds. A function of the rows.
+    /// The earliest due time of any job or scheduled message, in Unix milliseconds. It may be in the past.
     pub due_ms: Option<u64>,
-    /// When the first of the jobs is. A function of the rows.
+    /// The earliest due time of any job.
     pub jobs_due_ms: Option<u64>,
-    /// Whether an attempt at a job is under way. A function of the rows.
+    /// Whether any job is running.
     pub runs: bool,
-    /// Rises with every change of what there is to do, from wherever the replica began.
+    /// A counter that increases with every agenda change. It is local to this replica and is not persisted.
     pub revision: u64,
 }
 
-/// All of it, as the rows have it.
+/// An in-memory copy of the agenda's rows.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     pub(super) jobs: Jobs,
@@ -49,7 +50,7 @@ pub(super) struct Agenda {
 }
 
 impl Agenda {
-    /// Reads it, as far as the head says that there is anything.
+    /// Loads the agenda. Skips the scan for jobs or scheduled messages if the head counts none.
     pub(super) fn load(view: &dyn View, head: &Head) -> Result<Self, MachineError> {
         Ok(Self {
             jobs: Jobs::load(view, head.jobs)?,

@@ -1,10 +1,13 @@
-//! Messages for later.
+//! Scheduled messages.
 //!
-//! Each has two rows: what it says, by its id, and its place in the order of times. Its body is in a row
-//! until it becomes a message, because nothing else leads back to the entry that brought it.
+//! Each message has two rows: its content, keyed by id, and an index entry, keyed by due time. The content
+//! row stores the body, because no index points to the log entry that scheduled the message.
 //!
-//! Invariants: both rows or none; a message leaves the schedule once, delivered or cancelled, and no
-//! sooner than its time by the channel's clock if it is delivered; at most [`SCHEDULED_MAX`] wait.
+//! Invariants:
+//! - Both rows exist, or neither.
+//! - A message is delivered or cancelled at most once, and is never delivered before its due time by the
+//!   channel's clock.
+//! - A channel has at most [`SCHEDULED_MAX`] scheduled messages.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -16,42 +19,39 @@ use super::super::keys;
 use super::super::ops::{Schedule, Scheduled};
 use crate::{MachineError, Overlay, View, codec};
 
-/// Scheduled messages of a channel; more are refused.
+/// The maximum number of scheduled messages in a channel.
 pub const SCHEDULED_MAX: usize = 1_000;
 
 const SCHEDULED_VERSION: u8 = 1;
-/// What is in a row whose key says everything.
+/// The whole value of a due-time index row. The key holds the due time and the id.
 const PLACE_VERSION: u8 = 1;
 
-/// A message that is to come.
+/// A stored scheduled message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ScheduledRow {
-    /// When, Unix milliseconds of the channel's clock.
+    /// The due time, in Unix milliseconds by the channel's clock.
     pub due_ms: u64,
-    /// When it was scheduled.
+    /// The time at which the message was scheduled, by the same clock.
     pub created_ms: u64,
-    /// Who wrote it.
     pub username: String,
-    /// The message itself.
     pub body: String,
-    /// Id of the message that it answers.
+    /// The id of the message that this one replies to.
     pub reply_to: Option<[u8; 16]>,
-    /// It will be a command.
+    /// The job to create on delivery, if the message is an agent command.
     pub call: Option<CallRow>,
 }
 
-/// Who is to do what a scheduled message says.
+/// The job parameters of a scheduled agent command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CallRow {
-    /// Name of the agent.
     pub agent: String,
-    /// After so many attempts the executor gives up.
+    /// The number of attempts after which the executor fails the job.
     pub attempts_max: u32,
-    /// The agent calls an external service.
+    /// Whether the agent calls an external service.
     pub is_outward: bool,
 }
 
-/// All scheduled messages, in the order of their times.
+/// An in-memory copy of the due-time index.
 #[derive(Debug, Default)]
 pub(in super::super) struct Schedules {
     places: BTreeSet<(u64, [u8; 16])>,
@@ -70,7 +70,7 @@ impl Schedules {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of scheduled messages.
     pub(in super::super) fn len(&self) -> u32 {
         u32::try_from(self.places.len()).unwrap_or(u32::MAX)
     }
@@ -87,7 +87,8 @@ impl Schedules {
         self.places.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// Puts a message down; one with the same id stays as it is.
+    /// Schedules a message. If its id is already scheduled, changes nothing and returns the existing due
+    /// time.
     pub(in super::super) fn add(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -127,7 +128,7 @@ impl Schedules {
         Ok(answer(row.due_ms, false))
     }
 
-    /// What is scheduled under this id. Reads nothing if nothing is.
+    /// Finds a scheduled message by its id. Reads no rows if the schedule is empty.
     pub(in super::super) fn find(
         &self,
         view: &dyn View,
@@ -139,7 +140,7 @@ impl Schedules {
         }
     }
 
-    /// Takes out what [`Schedules::find`] has found.
+    /// Removes a message that [`Schedules::find`] returned.
     pub(in super::super) fn remove(
         &mut self,
         overlay: &mut Overlay<'_>,
@@ -153,10 +154,10 @@ impl Schedules {
     }
 }
 
-/// The scheduled message with this id.
+/// Finds a scheduled message by its id.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn scheduled(view: &dyn View, id: &[u8; 16]) -> Result<Option<ScheduledRow>, MachineError> {
     match view.get(Table::State, &keys::scheduled(id))? {
         Some(value) => decode(&value).map(Some),
@@ -164,11 +165,11 @@ pub fn scheduled(view: &dyn View, id: &[u8; 16]) -> Result<Option<ScheduledRow>,
     }
 }
 
-/// At most `limit` scheduled messages with their ids, in the order of their times, from the one after
+/// Returns up to `limit` scheduled messages with their ids, in order of due time, starting after the cursor
 /// `after`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn scheduled_after(
     view: &dyn View,
     after: Option<(u64, [u8; 16])>,
@@ -176,7 +177,7 @@ pub fn scheduled_after(
 ) -> Result<Vec<([u8; 16], ScheduledRow)>, MachineError> {
     let mut found = Vec::new();
     for (_, id) in places(view, after, limit)? {
-        // Rows that are read one after the other: it may have been delivered in between.
+        // The two reads are not atomic, so the message may have been delivered or cancelled in between.
         if let Some(row) = scheduled(view, &id)? {
             found.push((id, row));
         }
@@ -184,11 +185,11 @@ pub fn scheduled_after(
     Ok(found)
 }
 
-/// At most `limit` scheduled messages that are due at `until_ms`, with their ids, in the order of their
-/// times, from the one after `after`.
+/// Returns up to `limit` scheduled messages that are due by `until_ms`, with their ids. They are in order of
+/// due time, starting after the cursor `after`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn scheduled_until(
     view: &dyn View,
     after: Option<(u64, [u8; 16])>,
@@ -207,10 +208,10 @@ pub fn scheduled_until(
     Ok(found)
 }
 
-/// When the first scheduled message after `after` is due.
+/// Returns the due time of the first scheduled message after the cursor `after`.
 ///
 /// # Errors
-/// When the rows cannot be read.
+/// If the rows cannot be read.
 pub fn first_scheduled(
     view: &dyn View,
     after: Option<(u64, [u8; 16])>,
@@ -233,7 +234,7 @@ fn places(
         false => None,
     };
     let places: Option<Vec<_>> = rows.into_iter().map(decode).collect();
-    places.ok_or(MachineError::Row("place of a scheduled message"))
+    places.ok_or(MachineError::Row("due-time index"))
 }
 
 fn decode(value: &[u8]) -> Result<ScheduledRow, MachineError> {
