@@ -51,8 +51,8 @@ pub enum NameError {
     Control { what: &'static str },
     /// The string is not a valid agent name.
     #[error(
-        "An agent's name must have 1 to {AGENT_BYTES_MAX} characters, lower-case letters of a to z, digits, \
-         \"-\" and \"_\", the first of them a letter."
+        "An agent's name must have 1 to {AGENT_BYTES_MAX} characters, start with a letter, and contain only \
+         lower-case letters a to z, digits, \"-\" and \"_\"."
     )]
     Agent,
     /// The string has no visible character.

@@ -142,7 +142,7 @@ fn merge(
     rows
 }
 
-/// Returns whether the range can contain no key. `BTreeMap::range` panics on some such ranges.
+/// Returns whether a key range is empty. `BTreeMap::range` panics on some such ranges.
 pub(super) fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
     match (from, to) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

@@ -62,7 +62,7 @@ pub enum Response {
         /// The counter of the command that the session must send next.
         next: u64,
     },
-    /// Not applied: the session is not open, or a newer session of the same node has replaced it for good.
+    /// Not applied: the session is not open, or a newer session of the same node has permanently replaced it.
     /// The node must open a session above `newest` and count from 1.
     SessionUnknown {
         /// The sequence number of the node's newest session, or 0 if it has none.

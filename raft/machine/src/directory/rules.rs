@@ -26,7 +26,7 @@ pub const CHANGES_KEPT: u64 = 1_024;
 
 const RULES_VERSION: u8 = 1;
 
-/// The part of the cluster to which a rule applies.
+/// The scope of a rule: the cluster, a server or a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Scope {
     /// The whole cluster.

@@ -31,7 +31,7 @@ const PLACE_VERSION: u8 = 1;
 pub struct ScheduledRow {
     /// The due time, in Unix milliseconds by the channel's clock.
     pub due_ms: u64,
-    /// The time at which the message was scheduled, by the same clock.
+    /// The time at which the message was scheduled, in Unix milliseconds by the channel's clock.
     pub created_ms: u64,
     pub username: String,
     pub body: String,
