@@ -269,7 +269,7 @@ impl Drop for Reservation {
 /// Spawns the lane of `group`. The task ends when the last handle is dropped or the node stops.
 #[expect(
     clippy::disallowed_methods,
-    reason = "`Waiting` counts and bounds the queued messages"
+    reason = "reservations bound the queued messages"
 )]
 pub(crate) fn start(group: &GroupHandle, supplies: &Supplies) -> LaneHandle {
     let ctx = &group.ctx;
