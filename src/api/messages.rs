@@ -105,6 +105,7 @@ pub async fn post(
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
     let username = ops::post::author(&app, &caller, scope, post.username).await?;
+    ops::post::charge(&app, &caller)?;
     let mut expected = Heads::parse(&headers)?;
     let is_weak = expected.as_ref().is_some_and(Heads::is_none);
     let message = NewMessage {
@@ -113,7 +114,10 @@ pub async fn post(
         key: extract::idempotency_key(&headers)?,
         reply_to: post.reply_to.as_deref().map(reply_to).transpose()?,
     };
-    let mut draft = ops::post::draft(&app, &caller, message)?;
+    let mut draft = ops::post::draft(&app, message)?;
+    // Keep only one copy of the text while the post waits.
+    let (body, reply_to) = (draft.body.clone(), draft.reply_to);
+    drop(post.message);
     draft.expected_head = expected.as_mut().map(Heads::first);
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let era = era::check(&app.node, &channel, query.text("era")?)?;
@@ -126,10 +130,13 @@ pub async fn post(
             scope,
             channel,
         };
+        let scheduled = schedule.add(draft, deliver_at).await?;
         return Ok(scheduled::accepted(
             ids,
-            message,
-            schedule.add(draft, deliver_at).await?,
+            scheduled,
+            &username,
+            body.as_str(),
+            reply_to,
         ));
     }
     let accepts_head = |head| expected.as_mut().is_some_and(|others| others.take(head));
@@ -141,7 +148,7 @@ pub async fn post(
         false => problem,
     })?;
 
-    let view = ops::post::acknowledged(position, &username, message.text, message.reply_to);
+    let view = ops::post::acknowledged(position, &username, body.as_str(), reply_to);
     let mut out = Vec::new();
     view.write_object(&mut out);
     let mut response = json(out);

@@ -7,6 +7,7 @@ use accord_raft::Appointment;
 use accord_raft::Consistency;
 use accord_raft::Scheduled;
 use accord_raft::ScheduledCursor;
+use accord_raft::names::Username;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -24,7 +25,6 @@ use crate::access::Caller;
 use crate::access::rights::Scope;
 use crate::ops;
 use crate::ops::app::App;
-use crate::ops::post::NewMessage;
 use crate::ops::schedule::Schedule;
 use crate::parse::parse_id;
 use crate::parse::query::Query;
@@ -48,13 +48,19 @@ struct View<'a> {
 }
 
 /// Builds the 202 response for a scheduled message. A retry gets the same bytes as the first request.
-pub fn accepted(ids: ChannelIds, message: NewMessage<'_>, scheduled: Appointment) -> Response {
+pub fn accepted(
+    ids: ChannelIds,
+    scheduled: Appointment,
+    username: &Username,
+    message: &str,
+    reply_to: Option<Uuid>,
+) -> Response {
     let mut response = json_of(&View {
         id: scheduled.id,
         deliver_at: scheduled.deliver_at_ms,
-        username: message.username.as_str(),
-        message: message.text,
-        reply_to: message.reply_to,
+        username: username.as_str(),
+        message,
+        reply_to,
     });
     *response.status_mut() = StatusCode::ACCEPTED;
     let location = HeaderValue::try_from(format!("{}/{}", path(ids), scheduled.id))

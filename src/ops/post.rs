@@ -65,9 +65,13 @@ pub async fn author(
     Ok(username)
 }
 
-/// Counts a message against the caller's rate limit, validates it, and detects an agent command.
-pub fn draft(app: &App, caller: &Caller, message: NewMessage<'_>) -> Result<Draft, Problem> {
-    caller.count(&app.access, Act::Message)?;
+/// Counts a message against the caller's rate limit. Call it before validation, so that invalid messages count.
+pub fn charge(app: &App, caller: &Caller) -> Result<(), Refusal> {
+    caller.count(&app.access, Act::Message)
+}
+
+/// Validates a message and detects an agent command.
+pub fn draft(app: &App, message: NewMessage<'_>) -> Result<Draft, Problem> {
     Ok(Draft {
         id: Uuid::now_v7(),
         username: message.username.clone(),
@@ -87,6 +91,10 @@ pub async fn commit(
     mut accepts_head: impl FnMut(u64) -> bool,
 ) -> Result<Position, Problem> {
     let repeat = Repeat::of_key(draft.key.as_ref());
+    if draft.expected_head.is_none() {
+        let result = app.node.submit(channel, draft).await;
+        return result.map_err(|error| Problem::of_execute(error, repeat));
+    }
     loop {
         match app.node.submit(channel, draft.clone()).await {
             Err(ExecuteError::Rejected(PostRejection::HeadMismatch { head }))

@@ -79,7 +79,9 @@ impl Sender {
     ) -> Result<Draft, Problem> {
         self.app.counters.messages_in.one();
         let scope = scope_of(target.channel);
-        let allowed = self.check_writing(target);
+        let allowed = self
+            .check_writing(target)
+            .and_then(|()| post::charge(&self.app, self.permit.caller()));
         allowed.map_err(|refusal| self.refuse("send", scope, refusal))?;
         let message = NewMessage {
             username: &self.username,
@@ -87,8 +89,7 @@ impl Sender {
             key: nonce,
             reply_to,
         };
-        post::draft(&self.app, self.permit.caller(), message)
-            .map_err(|problem| problem.audited(&self.app.access, &self.permit, "send", scope))
+        post::draft(&self.app, message)
     }
 
     pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> (Sent, Pending) {
