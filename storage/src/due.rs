@@ -66,12 +66,19 @@ impl DueChange {
 }
 
 impl Group {
-    /// Like [`apply`](Self::apply), but also updates the due index in the same batch. The write stays queued
-    /// until the returned guard is dropped or another write wakes the writer.
+    /// Atomically writes rows and advances the applied position to `applied`. Calls `done` once the change is
+    /// visible to [`get`](Self::get), [`scan`](Self::scan) and [`applied`](Self::applied).
+    ///
+    /// Does not fsync. The write is ordered after the log entries, so the applied position on disk is never
+    /// ahead of the log, and Raft reapplies any entries whose rows a crash loses.
+    ///
+    /// The same batch updates the due index. It stays queued until the returned guard is dropped or another write
+    /// wakes the writer.
     ///
     /// # Errors
-    /// Passes the errors of [`apply`](Self::apply) to `done`, and returns `None`.
-    pub fn apply_with_due(
+    /// Passes [`Error::Misuse`] to `done` if `applied` does not advance the position, or a key is longer than
+    /// [`KEY_BYTES_MAX`](crate::KEY_BYTES_MAX), and returns `None`.
+    pub fn apply(
         &self,
         applied: LogId,
         mut writes: Vec<Write>,

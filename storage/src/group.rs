@@ -282,20 +282,6 @@ impl Group {
         self.shared().applied()
     }
 
-    /// Atomically writes rows and advances the applied position to `applied`. Calls `done` once the change is
-    /// visible to [`get`](Self::get), [`scan`](Self::scan) and [`applied`](Self::applied).
-    ///
-    /// Does not fsync. The write is ordered after the log entries, so the applied position on disk is never
-    /// ahead of the log, and Raft reapplies any entries whose rows a crash loses.
-    ///
-    /// # Errors
-    /// Passes [`Error::Misuse`] to `done` if `applied` does not advance the position, or a key is longer than
-    /// [`KEY_BYTES_MAX`].
-    pub fn apply(&self, applied: LogId, writes: Vec<Write>, done: Done) {
-        let shared = self.shared();
-        shared.change(done, |mem| shared.plan_apply(mem, applied, writes));
-    }
-
     /// Drops this clone. The returned future resolves once all clones are dropped and the group can be
     /// reopened.
     pub fn released(self) -> impl Future<Output = ()> + Send + 'static {

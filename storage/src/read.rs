@@ -397,7 +397,7 @@ mod tests {
         let store = Store::open(Options::new(dir.path(), "test", 1)).unwrap();
         let group = store.group(GroupId(4)).unwrap();
         let applied = LogId { term: 1, index: 3 };
-        group.apply(applied, Vec::new(), Box::new(|_| ()));
+        group.apply(applied, Vec::new(), Default::default(), Box::new(|_| ()));
         drop((group, store));
         let store = Store::open(lasting(dir.path())).unwrap();
         let refused = store.group(GroupId(4)).err().unwrap();

@@ -189,7 +189,7 @@ mod tests {
             Box::new(move |result| sender.send(result).unwrap())
         };
         from.append(vec![entry(0)], done());
-        from.apply(entry(0).log_id, Vec::new(), done());
+        from.apply(entry(0).log_id, Vec::new(), Default::default(), done());
         assert_eq!([receiver.recv(), receiver.recv()], [Ok(Ok(())), Ok(Ok(()))]);
         let mut install = to.install().unwrap();
         let view = from.snapshot().unwrap();

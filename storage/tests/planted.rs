@@ -40,7 +40,7 @@ fn append_and_apply(group: &Group, index: u64) {
     let log_id = LogId { term: 1, index };
     let payload = vec![7; 100].into();
     wait(|done| group.append(vec![Entry { log_id, payload }], done));
-    wait(|done| group.apply(log_id, Vec::new(), done));
+    wait(|done| drop(group.apply(log_id, Vec::new(), Default::default(), done)));
 }
 
 #[test]

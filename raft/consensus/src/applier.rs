@@ -218,7 +218,7 @@ impl Applier {
         };
         self.outlook = self.machine.outlook();
         let last = last.expect("callers bring at least one entry");
-        if let Some(wake_up) = self.group.apply_with_due(last, writes, due, done) {
+        if let Some(wake_up) = self.group.apply(last, writes, due, done) {
             // Rows are less urgent than answers: the writer would have the processor before
             // a message is acknowledged and delivered.
             after_the_woken(move || drop(wake_up));

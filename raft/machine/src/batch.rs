@@ -120,21 +120,6 @@ pub struct Batch<'a> {
     parts: Vec<PartRef<'a>>,
 }
 
-impl Batch<'_> {
-    /// Joins encoded parts into the payload of a log entry.
-    ///
-    /// # Errors
-    /// [`BatchError::Empty`] if `parts` is empty, [`BatchError::Full`] if the parts exceed a limit, or the
-    /// error from [`Part::peek`].
-    pub fn concat(timestamp_ms: u64, parts: &[Bytes]) -> Result<Bytes, BatchError> {
-        let mut batch = BatchBuilder::new();
-        for part in parts {
-            batch.push(part.clone())?;
-        }
-        batch.finish(timestamp_ms)
-    }
-}
-
 impl<'a> Batch<'a> {
     /// Parses the batch's header and splits the payload into parts, without decoding commands.
     ///

@@ -41,7 +41,6 @@ use std::ops::{Bound, Range};
 
 use accord_types::{Order, Table};
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
 pub use batch::{
@@ -56,13 +55,12 @@ pub use operation::{ApplyResult, NoRejection, OpResult, Operation, ToCommand};
 pub use overlay::Overlay;
 pub use part::{
     BatchError, COMMANDS_PER_PART_MAX, EncodedCommand, PART_HEADER_BYTES, Part, PartBuilder,
-    PartHeader, PartRef, SessionId, encode_part,
+    PartHeader, PartRef, SessionId,
 };
 pub use response::{EncodedResult, Response, decode_outcomes, encode_outcomes};
+#[cfg(any(test, feature = "fuzzing"))]
+pub use testing::{digest, encode_part};
 pub use text::Text;
-
-/// The number of rows that [`digest`] reads in one scan.
-const DIGEST_PAGE_ROWS: usize = 1024;
 
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -214,34 +212,4 @@ impl Machine {
             Self::Channel(machine) => machine.outlook(),
         }
     }
-}
-
-/// Computes a SHA-256 hash of all rows of a group. Replicas that have applied the same entries have the same
-/// hash. This reads every row, so use it only in tests and operator checks.
-///
-/// # Errors
-/// If the rows cannot be read.
-pub fn digest(view: &dyn View) -> Result<[u8; 32], MachineError> {
-    let mut hash = Sha256::new();
-    for (tag, table) in [(0_u8, Table::State), (1, Table::Index)] {
-        let mut last: Option<Vec<u8>> = None;
-        loop {
-            let from = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let to = Bound::Unbounded;
-            let mut rows = view.scan(table, from, to, Order::Ascending, DIGEST_PAGE_ROWS)?;
-            for (key, value) in &rows {
-                // Length prefixes keep the boundary between key and value unambiguous.
-                hash.update([tag]);
-                for bytes in [key, value] {
-                    hash.update((bytes.len() as u64).to_le_bytes());
-                    hash.update(bytes);
-                }
-            }
-            match rows.pop() {
-                Some((key, _)) => last = Some(key),
-                None => break,
-            }
-        }
-    }
-    Ok(hash.finalize().into())
 }

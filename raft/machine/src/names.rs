@@ -24,8 +24,6 @@ pub const USERNAME_CHARS_MAX: usize = 64;
 pub const KEY_BYTES_MAX: usize = 255;
 /// The maximum size of an agent name.
 pub const AGENT_BYTES_MAX: usize = 32;
-/// The default for the maximum size of a message body.
-pub const BODY_BYTES_MAX_DEFAULT: usize = 16_384;
 
 /// A validation error. In each variant, `what` is the subject of the error message, such as "A username".
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -363,9 +361,9 @@ mod tests {
                 Err(NameError::Blank { what: "A message" })
             );
         }
-        let most = "x".repeat(BODY_BYTES_MAX_DEFAULT);
-        assert!(MessageBody::parse(&*most, BODY_BYTES_MAX_DEFAULT).is_ok());
-        assert!(MessageBody::parse(most + "x", BODY_BYTES_MAX_DEFAULT).is_err());
+        let most = "x".repeat(16_384);
+        assert!(MessageBody::parse(&*most, 16_384).is_ok());
+        assert!(MessageBody::parse(most + "x", 16_384).is_err());
     }
 
     #[test]

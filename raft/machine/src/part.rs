@@ -226,22 +226,6 @@ impl PartBuilder {
     }
 }
 
-/// Encodes commands as one part. Use [`PartBuilder`] to add them one at a time.
-///
-/// # Errors
-/// The errors of [`PartBuilder::push`] and [`PartBuilder::finish`].
-pub fn encode_part<C: bincode::Encode>(
-    session: SessionId,
-    first: u64,
-    commands: &[C],
-) -> Result<Bytes, BatchError> {
-    let mut part = PartBuilder::new(session, first);
-    for command in commands {
-        part.push(&EncodedCommand::new(command))?;
-    }
-    part.finish()
-}
-
 /// A part borrowed from a parsed batch.
 #[derive(Debug, Clone, Copy)]
 pub struct PartRef<'a> {
@@ -305,6 +289,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::encode_part;
 
     const SESSION: SessionId = SessionId {
         node: 1,

@@ -82,15 +82,21 @@ impl EncodedResult {
     /// Encodes a result of the operation `O`.
     #[must_use]
     pub fn new<O: Operation>(result: &OpResult<O>) -> Self {
-        match (O::RELEASED_TAGS.split_first(), result) {
-            (None, _) => Self::tagged(tag::RESULT, &codec::encode(result)),
-            (Some((output_tag, _)), Ok(output)) => Self::tagged(*output_tag, output),
-            (Some((_, rejection_tags)), Err(rejection)) => {
+        let released = Self::with_released_tag(O::RELEASED_TAGS, result);
+        released.unwrap_or_else(|| Self::tagged(tag::RESULT, &codec::encode(result)))
+    }
+
+    /// Returns `None` for an operation or a rejection that is newer than the frozen tags.
+    fn with_released_tag(tags: &[u8], result: &Result<impl Encode, impl Encode>) -> Option<Self> {
+        let (output_tag, rejection_tags) = tags.split_first()?;
+        match result {
+            Ok(output) => Some(Self::tagged(*output_tag, output)),
+            Err(rejection) => {
                 // bincode starts an enum with the variant's index. The tag replaces that byte.
                 let mut encoded = Self(SmallVec::new());
                 codec::encode_into(rejection, &mut encoded);
-                encoded.0[0] = rejection_tags[usize::from(encoded.0[0])];
-                encoded
+                encoded.0[0] = *rejection_tags.get(usize::from(encoded.0[0]))?;
+                Some(encoded)
             }
         }
     }
@@ -341,6 +347,15 @@ mod tests {
             Err(PostRejection::HeadMismatch { head: 5 }),
             &[20, 3, 1, 0, 5],
         );
+    }
+
+    #[test]
+    fn a_rejection_added_to_a_released_operation_has_no_released_tag() {
+        let result: OpResult<Post<'_>> = Err(PostRejection::Banned);
+        let older_tags = &Post::RELEASED_TAGS[..4];
+        assert_eq!(EncodedResult::with_released_tag(older_tags, &result), None);
+        let encoded = EncodedResult::tagged(tag::RESULT, &codec::encode(&result));
+        assert_eq!(encoded.decode::<Post<'_>>().unwrap(), result);
     }
 
     #[test]

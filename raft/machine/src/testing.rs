@@ -5,11 +5,18 @@ use std::ops::Bound;
 
 use accord_types::{Order, Table, Write};
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 #[cfg(test)]
 use super::Outlook;
 use super::overlay::is_empty_range;
-use super::{Applied, Kind, Machine, Overlay, Row, View, ViewError, digest};
+use super::{
+    Applied, Batch, BatchBuilder, BatchError, EncodedCommand, Kind, Machine, MachineError, Overlay,
+    PartBuilder, Row, SessionId, View, ViewError,
+};
+
+/// The number of rows that [`digest`] reads in one scan.
+const DIGEST_PAGE_ROWS: usize = 1024;
 
 /// The two tables of a group, in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -197,4 +204,65 @@ fn check_split(applied: &Applied) {
     }
     assert_eq!(next, applied.outcomes.len());
     assert_eq!(applied.by_part().count(), applied.parts.len());
+}
+
+/// Encodes commands as one part. Use [`PartBuilder`] to add them one at a time.
+///
+/// # Errors
+/// The errors of [`PartBuilder::push`] and [`PartBuilder::finish`].
+pub fn encode_part<C: bincode::Encode>(
+    session: SessionId,
+    first: u64,
+    commands: &[C],
+) -> Result<Bytes, BatchError> {
+    let mut part = PartBuilder::new(session, first);
+    for command in commands {
+        part.push(&EncodedCommand::new(command))?;
+    }
+    part.finish()
+}
+
+impl Batch<'_> {
+    /// Joins encoded parts into the payload of a log entry.
+    ///
+    /// # Errors
+    /// [`BatchError::Empty`] if `parts` is empty, [`BatchError::Full`] if the parts exceed a limit, or the
+    /// error from `Part::peek`.
+    pub fn concat(timestamp_ms: u64, parts: &[Bytes]) -> Result<Bytes, BatchError> {
+        let mut batch = BatchBuilder::new();
+        for part in parts {
+            batch.push(part.clone())?;
+        }
+        batch.finish(timestamp_ms)
+    }
+}
+
+/// Computes a SHA-256 hash of all rows of a group. Replicas that have applied the same entries have the same
+/// hash. This reads every row, so use it only in tests and operator checks.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn digest(view: &dyn View) -> Result<[u8; 32], MachineError> {
+    let mut hash = Sha256::new();
+    for (tag, table) in [(0_u8, Table::State), (1, Table::Index)] {
+        let mut last: Option<Vec<u8>> = None;
+        loop {
+            let from = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let to = Bound::Unbounded;
+            let mut rows = view.scan(table, from, to, Order::Ascending, DIGEST_PAGE_ROWS)?;
+            for (key, value) in &rows {
+                // Length prefixes keep the boundary between key and value unambiguous.
+                hash.update([tag]);
+                for bytes in [key, value] {
+                    hash.update((bytes.len() as u64).to_le_bytes());
+                    hash.update(bytes);
+                }
+            }
+            match rows.pop() {
+                Some((key, _)) => last = Some(key),
+                None => break,
+            }
+        }
+    }
+    Ok(hash.finalize().into())
 }

@@ -1,6 +1,6 @@
-//! Decisions about time and sight: when a link must speak, when it counts as dead, when to dial
-//! again, what to log again, and who sees whom. Pure: time and randomness are arguments; only
-//! [`Sightings`], the shared copy of what our pings say, has a lock.
+//! Failure detection policies: when to ping, when a link counts as dead, when to redial, how often to repeat
+//! a log line, and which nodes reach each other. Time and randomness are arguments. Only [`Sightings`], the
+//! shared body of our pings, has a lock.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,12 +14,11 @@ use tokio::time::Instant;
 
 use super::{NODES_MAX, NodeId, Timing};
 
-/// What the accepting end of a connection allows more of, in time: a caller that has gone is missed on
-/// the connection to it, not on that from it. So callers may be silent for long, and an idle pair of
-/// nodes need not say everything twice.
+/// The factor by which the dialing end may ping less often. A dead caller is detected on the connection to
+/// it, so an idle pair of nodes need not ping at the full rate on both connections.
 pub(super) const CALLERS_SILENCE: u32 = 10;
 
-/// One connection's silence, in both directions.
+/// Tracks the idle time of one connection in both directions.
 #[derive(Debug)]
 pub(super) struct Liveness {
     ping_every: Duration,
@@ -33,7 +32,8 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    /// The end that accepted the connection. It speaks often, for the caller to know that it is there.
+    /// Returns the state for the accepting end. It pings often, so that the caller detects its failure
+    /// quickly.
     pub(super) fn of_callee(timing: &Timing, beat: Beat, now: Instant) -> Self {
         Self {
             ping_every: timing.ping_every,
@@ -47,13 +47,13 @@ impl Liveness {
         }
     }
 
-    /// The end that dialled.
+    /// Returns the state for the dialing end.
     pub(super) fn of_caller(timing: &Timing, beat: Beat, now: Instant) -> Self {
         Self {
             ping_every: timing.ping_every * CALLERS_SILENCE,
             silent_after: timing.silent_after,
-            // Less than half of `silent_after`, so that a longer gap between two looks means that we
-            // were not running.
+            // Less than half of `silent_after`, so a longer gap between two checks means that this process
+            // was paused.
             look_every: timing.silent_after * 2 / 5,
             ..Self::of_callee(timing, beat, now)
         }
@@ -71,15 +71,14 @@ impl Liveness {
         now >= self.ping_due()
     }
 
-    /// On a beat, at most `ping_every` after something was sent; on a busy link that is each beat.
+    /// Returns the last beat within `ping_every` of the last send.
     fn ping_due(&self) -> Instant {
         self.beat
             .last(self.beat_every, self.sent_at + self.ping_every)
     }
 
-    /// Has the other end been silent for too long? If we were not running ourselves (a suspended
-    /// process, a starved runtime), what it sent may wait unread: then it gets another half of the
-    /// time, counted from now.
+    /// Returns whether the peer has timed out. If this process was paused or starved, the peer's data may be
+    /// waiting unread, so the peer gets another half timeout.
     pub(super) fn is_silent(&mut self, now: Instant) -> bool {
         let grace = self.silent_after / 2;
         if now.saturating_duration_since(self.looked_at.max(self.received_at)) >= grace {
@@ -90,9 +89,9 @@ impl Liveness {
         now.saturating_duration_since(self.received_at) >= self.silent_after
     }
 
-    /// When to look again: on a beat if there is one in time. At most `look_every` after the last look, or after we
-    /// last received anything, which is a sign of our own life too; and always after it: a ping that was due then and
-    /// could not be sent, because nothing can be written, is not a reason to look at once.
+    /// Returns the time of the next check, on a beat if possible. It is at most `look_every` after the last
+    /// check or received data. It is always later than both, so that an overdue ping on a blocked socket
+    /// causes no busy loop.
     pub(super) fn due(&self) -> Instant {
         let ping = Some(self.ping_due()).filter(|ping| *ping > self.looked_at);
         let looked_at = self.looked_at.max(self.received_at);
@@ -103,7 +102,7 @@ impl Liveness {
     }
 }
 
-/// The pause between two dials.
+/// Exponential backoff between connection attempts.
 #[derive(Debug)]
 pub(super) struct Backoff {
     min: Duration,
@@ -124,8 +123,8 @@ impl Backoff {
         self.next = self.min;
     }
 
-    /// Between half the step and the whole of it, so that nodes that lost each other at once do not
-    /// dial at once for ever. `random` is any number.
+    /// Returns a delay between half a step and a full step. The jitter keeps nodes from redialing in
+    /// lockstep.
     pub(super) fn pause(&mut self, random: u64) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.max);
@@ -134,16 +133,16 @@ impl Backoff {
     }
 }
 
-/// Lets a text through once in a while: a peer that cannot connect tries for ever.
+/// Rate-limits log lines, because a peer that cannot connect retries forever.
 #[derive(Debug, Default)]
 pub(super) struct LogLimit {
     said: VecDeque<(String, Instant)>,
 }
 
 impl LogLimit {
-    /// The same text is let through once in this time.
+    /// The minimum interval between two equal lines.
     const REPEAT_AFTER: Duration = Duration::from_secs(30);
-    /// Different texts in that time, so that a stranger cannot fill the disk by variety.
+    /// The maximum number of different lines per interval, so that varied input cannot fill the disk.
     const TEXTS_MAX: usize = 64;
 
     pub(super) fn allows(&mut self, text: &str, now: Instant) -> bool {
@@ -160,30 +159,30 @@ impl LogLimit {
     }
 }
 
-/// Which nodes are seen, by us and by those that we see.
+/// The connectivity of this node and of the peers that it reaches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Ourselves.
+    /// This node's id.
     pub node: NodeId,
-    /// The nodes whose outgoing link is up, in the order of their ids.
+    /// The peers whose outgoing link is up, ordered by id.
     pub sightings: Vec<Sighting>,
 }
 
-/// A node that we see.
+/// A peer that this node reaches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
     pub node: NodeId,
-    /// The nodes that it said it sees when it last spoke of them; `None` if it has not yet.
+    /// The nodes that the peer last reported reaching, or `None` before its first report.
     pub sees: Option<Arc<[NodeId]>>,
 }
 
 impl View {
-    /// Do we see it?
+    /// Returns whether this node reaches `node`.
     pub fn sees(&self, node: NodeId) -> bool {
         self.sightings.iter().any(|sighting| sighting.node == node)
     }
 
-    /// How many nodes, ourselves included, say that they see `node`. Its own report does not count.
+    /// Counts the nodes, including this one, that report reaching `node`. Its own report is ignored.
     pub fn seen_by(&self, node: NodeId) -> usize {
         let others = self
             .others(node)
@@ -192,8 +191,9 @@ impl View {
         others + usize::from(self.sees(node))
     }
 
-    /// How many nodes, ourselves included, say that they do not see `node`. Nodes that we do not
-    /// see, or that have not spoken yet, count neither here nor in [`View::seen_by`].
+    /// Counts the nodes, including this one, that report not reaching `node`. Nodes without a report are
+    /// ignored.
+    #[cfg(test)]
     pub fn missed_by(&self, node: NodeId) -> usize {
         let others = self
             .others(node)
@@ -211,18 +211,18 @@ impl View {
     }
 }
 
-/// Whether a node that we reach can reach us, too. Nodes dial each other, so a wrong address or a firewall may
-/// leave one direction alone.
+/// Whether a peer that this node reaches can also connect to this node. Both ends dial, so a wrong address or
+/// a firewall can break one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It says so, or said so a moment ago.
+    /// The peer reports a working link, or did so recently.
     Yes,
-    /// It has not had the time to dial us since we reached it.
+    /// The peer has not had time to dial yet.
     NotYet,
     No,
 }
 
-/// What a node says of its link to us, since we reached it.
+/// A peer's reports about its link to this node, since this node connected to it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WayBack {
     is_up: bool,
@@ -231,7 +231,7 @@ pub(super) struct WayBack {
 }
 
 impl WayBack {
-    /// Longer than a lost link takes to be back: a pause between two dials and a handshake.
+    /// Longer than a reconnect takes: one backoff delay and a handshake.
     const MISSED_AFTER: Duration = Duration::from_secs(5);
 
     pub(super) fn new(now: Instant) -> Self {
@@ -263,7 +263,7 @@ impl WayBack {
     }
 }
 
-/// What our own pings say, encoded once per change.
+/// The body of this node's pings, encoded once per change.
 #[derive(Debug, Default)]
 pub(super) struct Sightings {
     version: AtomicU64,
@@ -277,7 +277,7 @@ impl Sightings {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// A link that sent an older version has an update to send.
+    /// Returns a counter that rises with each change. A link that sent an older version must send an update.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -291,7 +291,7 @@ pub(super) fn encode_nodes(nodes: impl Iterator<Item = NodeId>) -> Bytes {
     nodes.flat_map(u64::to_le_bytes).collect()
 }
 
-/// `None` if it is not a list of nodes.
+/// Decodes a list of node ids, or returns `None` if it is invalid.
 pub(super) fn decode_nodes(body: &[u8]) -> Option<Arc<[NodeId]>> {
     let (nodes, rest) = body.as_chunks::<8>();
     let valid = rest.is_empty() && nodes.len() <= NODES_MAX;

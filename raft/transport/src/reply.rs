@@ -1,4 +1,4 @@
-//! The end of a request that the answering node holds.
+//! The responding end of a request.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use super::frame::{BODY_BYTES_MAX, URGENT};
 use super::hello;
 use super::mailbox::Mailbox;
 
-/// A refusal's text is cut to this, so that it never crowds out answers.
+/// The maximum length of a refusal's text, so that refusals cannot crowd out responses.
 const REFUSAL_BYTES_MAX: usize = 1_024;
 
-/// The duty to answer one request. Dropped without an answer, it refuses with "dropped".
+/// A handle for responding to one request. Dropping it refuses the request with "dropped".
 #[derive(Debug)]
 pub struct Reply(Option<To>);
 
@@ -28,7 +28,7 @@ enum To {
 }
 
 impl Reply {
-    /// A request of a node to itself: the answer goes to the call without any connection.
+    /// Creates a request from a node to itself, whose response uses no connection.
     pub fn local() -> (Self, Call) {
         let (sender, receiver) = oneshot::channel();
         (Self(Some(To::Local(sender))), Call::waiting(receiver))
@@ -47,7 +47,8 @@ impl Reply {
         self.answer(std::slice::from_ref(&body));
     }
 
-    /// The body in parts, which are written one after the other without being copied together.
+    /// Responds with a body in several parts, to test vectored writes.
+    #[cfg(test)]
     pub fn ok_parts(self, parts: Vec<Bytes>) {
         self.answer(&parts);
     }
@@ -69,7 +70,7 @@ impl Reply {
                 id,
                 is_urgent,
             }) => mailbox.answer(id, OK, parts, is_urgent),
-            // The caller may have lost interest.
+            // The caller may have dropped the call.
             Some(To::Local(sender)) => drop(sender.send(Ok(joined(parts)))),
             None => {}
         }
@@ -98,7 +99,7 @@ impl Drop for Reply {
     }
 }
 
-/// The answer that a frame carries.
+/// Decodes the response in a frame.
 pub(super) fn read_answer(status: u8, body: Bytes) -> CallResult {
     match status {
         OK => Ok(body),

@@ -64,7 +64,12 @@ fn child_that_appends_until_it_is_killed() {
                     say(&line);
                 }),
             );
-            applied.apply(entry(1, index, b"").log_id, Vec::new(), Box::new(|_| ()));
+            applied.apply(
+                entry(1, index, b"").log_id,
+                Vec::new(),
+                Default::default(),
+                Box::new(|_| ()),
+            );
         }
         if store.pressure() {
             drain(&groups[0]);

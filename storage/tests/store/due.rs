@@ -9,8 +9,7 @@ use crate::support::{entries, entry, fine, id, open, wait};
 fn apply(group: &Group, was: Option<u64>, is: Option<u64>) {
     let index = group.log_state().last.map_or(0, |last| last.index + 1);
     group.append(vec![entry(1, index, b"x")], fine());
-    wait(|done| drop(group.apply_with_due(id(1, index), Vec::new(), DueChange { was, is }, done)))
-        .unwrap();
+    wait(|done| drop(group.apply(id(1, index), Vec::new(), DueChange { was, is }, done))).unwrap();
 }
 
 fn all(store: &Store) -> Vec<(u64, u64)> {
@@ -140,7 +139,7 @@ impl TwoReplicas {
             was,
             is: self.history[at],
         };
-        wait(|done| drop(group.apply_with_due(log_id, Vec::new(), due, done))).unwrap();
+        wait(|done| drop(group.apply(log_id, Vec::new(), due, done))).unwrap();
         self.applied[replica] += 1;
     }
 

@@ -268,7 +268,7 @@ fn rows_change_together_with_the_applied_position() {
         put(Table::State, b"b", b"2"),
         put(Table::Index, b"a", b"3"),
     ];
-    wait(|done| group.apply(id(1, 0), writes, done)).unwrap();
+    wait(|done| drop(group.apply(id(1, 0), writes, Default::default(), done))).unwrap();
     assert_eq!(group.applied(), Some(id(1, 0)));
     assert_eq!(group.get(Table::State, b"a").unwrap(), Some(b"1".to_vec()));
     assert_eq!(group.get(Table::Index, b"a").unwrap(), Some(b"3".to_vec()));
@@ -277,12 +277,12 @@ fn rows_change_together_with_the_applied_position() {
         table: Table::State,
         key: b"a".to_vec(),
     };
-    wait(|done| group.apply(id(1, 1), vec![delete], done)).unwrap();
+    wait(|done| drop(group.apply(id(1, 1), vec![delete], Default::default(), done))).unwrap();
     assert_eq!(group.get(Table::State, b"a").unwrap(), None);
-    let again = wait(|done| group.apply(id(1, 1), Vec::new(), done));
+    let again = wait(|done| drop(group.apply(id(1, 1), Vec::new(), Default::default(), done)));
     assert!(matches!(again, Err(Error::Misuse(_))));
     let long = put(Table::State, &[0; accord_storage::KEY_BYTES_MAX + 1], b"");
-    let refused = wait(|done| group.apply(id(1, 2), vec![long], done));
+    let refused = wait(|done| drop(group.apply(id(1, 2), vec![long], Default::default(), done)));
     assert!(matches!(refused, Err(Error::Misuse(_))));
     drop((group, store));
     let store = open(dir.path());
@@ -300,7 +300,7 @@ fn where_a_group_stands_is_known_without_opening_it() {
     group.append(entries(2, 0..5), fine());
     let queued = store.position(GROUP).unwrap();
     assert_eq!((queued.last, queued.applied), (Some(id(2, 4)), None));
-    wait(|done| group.apply(id(2, 3), Vec::new(), done)).unwrap();
+    wait(|done| drop(group.apply(id(2, 3), Vec::new(), Default::default(), done))).unwrap();
     let ends = ReplicaPosition {
         last: Some(id(2, 4)),
         applied: Some(id(2, 3)),
@@ -329,7 +329,7 @@ fn a_scan_stays_within_its_bounds_table_and_group() {
         group.append(entries(1, 0..1), fine());
         let mut writes: Vec<_> = (0..10u8).map(|k| put(Table::State, &[k], &[k])).collect();
         writes.extend((20..25u8).map(|k| put(Table::Index, &[k], &[k])));
-        wait(|done| group.apply(id(1, 0), writes, done)).unwrap();
+        wait(|done| drop(group.apply(id(1, 0), writes, Default::default(), done))).unwrap();
     }
     let keys = |table, from, to, order, limit| -> Vec<u8> {
         let rows = groups[1].scan(table, from, to, order, limit).unwrap();
@@ -422,7 +422,7 @@ fn drained_waits_for_what_came_before() {
     let group = store.group(GROUP).unwrap();
     for index in 0..50 {
         group.append(entries(1, index..index + 1), fine());
-        group.apply(id(1, index), Vec::new(), fine());
+        group.apply(id(1, index), Vec::new(), Default::default(), fine());
     }
     drain(&group);
     assert_eq!(group.applied(), Some(id(1, 49)));
@@ -453,7 +453,7 @@ fn a_missing_entry_is_named() {
     group.purge(id(1, 9), fine());
     wait(|done| group.append(entries(1, 10..12), done)).unwrap();
     assert_eq!(group.history(5).unwrap(), None);
-    wait(|done| group.apply(id(1, 11), Vec::new(), done)).unwrap();
+    wait(|done| drop(group.apply(id(1, 11), Vec::new(), Default::default(), done))).unwrap();
     let mut chunks = group
         .snapshot()
         .unwrap()

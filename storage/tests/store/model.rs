@@ -192,7 +192,8 @@ impl Source {
         }
         for index in self.applied..end {
             let applied = true_entry(index).log_id;
-            self.group.apply(applied, true_writes(index), fine());
+            self.group
+                .apply(applied, true_writes(index), Default::default(), fine());
         }
         drain(&self.group);
         self.applied = self.applied.max(end);
@@ -242,7 +243,12 @@ impl World {
             GroupAction::Apply { count } => {
                 let end = (model.applied + count).min(model.true_end());
                 for index in model.applied..end {
-                    group.apply(true_entry(index).log_id, true_writes(index), fine());
+                    group.apply(
+                        true_entry(index).log_id,
+                        true_writes(index),
+                        Default::default(),
+                        fine(),
+                    );
                 }
                 model.applied = end;
             }

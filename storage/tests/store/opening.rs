@@ -333,7 +333,12 @@ fn reopening_never_finds_fewer_writes_than_were_acknowledged() {
         for index in begin..begin + 100 {
             let entries = vec![crate::support::entry(1, index, &payload)];
             group.append(entries, fine());
-            group.apply(crate::support::id(1, index), Vec::new(), fine());
+            group.apply(
+                crate::support::id(1, index),
+                Vec::new(),
+                Default::default(),
+                fine(),
+            );
         }
         let keep = crate::support::id(1, begin + 99);
         let extra = (begin + 100..begin + 200)

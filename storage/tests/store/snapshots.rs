@@ -40,7 +40,13 @@ impl Replica {
     fn grow(&self, term: u64, indexes: std::ops::Range<u64>) {
         self.group.append(entries(term, indexes.clone()), fine());
         for index in indexes {
-            wait(|done| self.group.apply(id(term, index), rows(index), done)).unwrap();
+            wait(|done| {
+                drop(
+                    self.group
+                        .apply(id(term, index), rows(index), Default::default(), done),
+                )
+            })
+            .unwrap();
         }
     }
 
@@ -394,7 +400,14 @@ fn readers_never_see_a_mixture() {
                     value: round.to_be_bytes().to_vec(),
                 })
                 .collect();
-            wait(|done| leader.group.apply(id(1, round), writes, done)).unwrap();
+            wait(|done| {
+                drop(
+                    leader
+                        .group
+                        .apply(id(1, round), writes, Default::default(), done),
+                )
+            })
+            .unwrap();
             copy(&leader, &follower);
         }
         stop.store(true, Ordering::Relaxed);

@@ -935,7 +935,7 @@ mod tests {
                 let taken = group.posted.binary_search(number).is_ok();
                 match verdict {
                     Verdict::Repeated => prop_assert!(taken),
-                    Verdict::Applied(_) => prop_assert!(taken && is_posted(&verdict)),
+                    Verdict::Applied(_) => prop_assert!(taken && is_posted(verdict)),
                     // With one session, all are taken in the end.
                     Verdict::Unknown => prop_assert!(taken || others),
                     verdict => prop_assert!(false, "{:?}", verdict),

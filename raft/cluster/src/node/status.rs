@@ -16,7 +16,6 @@ use crate::api::Metrics;
 use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::api::Status;
-use crate::disk_space;
 use crate::kind;
 use crate::status::StatusAnswer;
 
@@ -85,13 +84,6 @@ impl Node {
             Some(replica) => state_hash::of(&self.0.hashes, &replica).await,
             None => Ok(None),
         }
-    }
-
-    /// Returns the nodes that are known to be low on disk space. They give up leadership.
-    pub fn short_of_space(&self) -> Vec<NodeId> {
-        let mut nodes = self.ctx().nodes();
-        nodes.retain(|node| disk_space::is_short(self.ctx(), *node));
-        nodes
     }
 
     /// Returns the offset of each node's clock from the median, in seconds. The list is empty until a peer's

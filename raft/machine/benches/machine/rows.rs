@@ -5,7 +5,8 @@ use std::ops::Bound;
 
 use accord_machine::channel::{Command, Post};
 use accord_machine::{
-    Applied, Batch, Kind, Machine, Overlay, Row, SessionId, View, ViewError, encode_part,
+    Applied, BatchBuilder, EncodedCommand, Kind, Machine, Overlay, PartBuilder, Row, SessionId,
+    View, ViewError,
 };
 use accord_types::{Order, Table, Write};
 use bytes::Bytes;
@@ -104,8 +105,16 @@ impl Channel {
             node: 1,
             sequence: 1,
         };
-        let part = encode_part(session, self.posted + 1, commands).expect("it is within bounds");
-        Batch::concat(1_700_000_000_000, &[part]).expect("it is within bounds")
+        let mut part = PartBuilder::new(session, self.posted + 1);
+        for command in commands {
+            part.push(&EncodedCommand::new(command))
+                .expect("it is within bounds");
+        }
+        let mut batch = BatchBuilder::new();
+        batch
+            .push(part.finish().expect("it is not empty"))
+            .expect("it is within bounds");
+        batch.finish(1_700_000_000_000).expect("it is not empty")
     }
 
     /// Applies a batch. Pass the returned writes to [`Channel::keep`].
