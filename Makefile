@@ -119,7 +119,7 @@ schedules: setup ## Model-check the fast path: make schedules INSTANCE='entries=
 BASE ?= HEAD
 .PHONY: same-lives
 same-lives: setup ## Check that a refactoring leaves the simulation's traces equal to those of BASE
-	@ACCORD_SIM_SEEDS=$(SEEDS) scripts/same-lives.sh $(BASE)
+	@ACCORD_SIM_SEEDS=$(SEEDS) scripts/same-lives.sh $(BASE) $(ARGS)
 
 # Both clippy runs share their dependencies: they select the whole workspace, and flags after `--` apply only to our
 # crates. The flags must be equal in both, or each run would invalidate the other's results.

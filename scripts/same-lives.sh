@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# same-lives.sh BASE: compares this checkout's simulation traces with those of another commit.
+# same-lives.sh BASE [FILTER...]: compares this checkout's simulation traces with those of another commit.
 #
 # A change that only moves or renames code must not change any event. ACCORD_SIM_SEEDS selects the seeds.
-# The traces of the simulation's other tests are compared as well.
+# The traces of the simulation's other tests are compared as well, unless filters select tests by name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 
 base="${1:?the commit to compare with}"
+filters=("${@:2}")
 commit="$(git rev-parse --verify "$base^{commit}")"
 work="$(mktemp -d)"
 trap 'git worktree remove --force "$work/base" 2>/dev/null || true; rm -rf "$work"' EXIT
@@ -19,7 +20,7 @@ simulate() {
     if ! (
         cd "$1"
         RUSTFLAGS="${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$2" ACCORD_SIM_TRACE=1 \
-            cargo test --quiet -p accord-raft --features sim --test sim -- --nocapture
+            cargo test --quiet -p accord-raft --features sim --test sim -- --nocapture "${filters[@]}"
     ) >"$work/$3.log" 2>&1; then
         echo "same-lives: the simulation failed in $1:"
         tail -n 20 "$work/$3.log"
