@@ -1,36 +1,36 @@
-//! Moments that periodic work shares, so that a node with nothing to do wakes up once for all of it.
+//! A shared schedule for periodic work, so that an idle node handles all of it in one wake-up.
 //!
-//! Waking is nearly all that an idle node costs, and a timer of its own costs more than one wake-up: tokio
-//! keeps timers in wheels of 64 slots, of 1 ms, of 64 ms and so on, and wakes up to move a far one into the
-//! wheel below before it is due. One that is due where a slot of 64 ms begins is moved rarely. So beats count
-//! from the start of the runtime, and their lengths are multiples of [`WHEEL_SLOT`]; were tokio to change
-//! its wheels, nothing but that would be lost.
+//! Wake-ups are nearly the whole cost of an idle node, and an unaligned timer causes more than one. Tokio
+//! keeps timers in a hierarchical wheel with 64 slots per level (1 ms, 64 ms and so on), and wakes early to
+//! move a distant timer down a level. A timer due at the start of a 64 ms slot is rarely moved. So beats
+//! count from the start of the runtime, and their periods are multiples of [`WHEEL_SLOT`]. If Tokio changes
+//! its wheel, only this optimisation is lost.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Of tokio's second wheel (`tokio::runtime::time::wheel`).
+/// The slot length of the second level of Tokio's timer wheel (`tokio::runtime::time::wheel`).
 pub const WHEEL_SLOT: Duration = Duration::from_millis(64);
 
 static RUNTIME: OnceLock<Beat> = OnceLock::new();
 
-/// Counts beats of any length from one moment.
+/// The common origin from which beats of any period are counted.
 #[derive(Debug, Clone, Copy)]
 pub struct Beat {
     start: Instant,
 }
 
 impl Beat {
-    /// To be called right before the one runtime of a process is built: from a millisecond on between the two
-    /// starts, beats miss the slots they are meant for.
+    /// Sets the process-wide origin. Call this immediately before building the runtime: a gap of a
+    /// millisecond or more misaligns beats with the wheel's slots.
     pub fn begin() {
-        // A second runtime has wheels of its own, which this one's beats do not suit.
+        // Keep the first origin. Beats are not aligned with the wheel of a second runtime.
         let _ = RUNTIME.set(Beat::new(Instant::now()));
     }
 
-    /// That of the process, if it has one.
+    /// Returns the process-wide origin, if it has been set.
     pub fn of_runtime() -> Option<Beat> {
         RUNTIME.get().copied()
     }
@@ -43,20 +43,20 @@ impl Beat {
         self.start
     }
 
-    /// The last beat of this length that is not after `at`; `at` itself where there is none.
+    /// Returns the last beat of period `length` at or before `at`, or `at` itself if there is none.
     pub fn last(&self, length: Duration, at: Instant) -> Instant {
         let since = nanos(at.saturating_duration_since(self.start));
         let into = since.checked_rem(nanos(length)).unwrap_or_default();
         at - Duration::from_nanos(into)
     }
 
-    /// The first beat of this length after `at`.
+    /// Returns the first beat of period `length` after `at`.
     pub fn next(&self, length: Duration, at: Instant) -> Instant {
         self.last(length, at + length)
     }
 }
 
-/// 584 years at the most.
+/// Converts to nanoseconds, saturating at 584 years.
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,22 +1,22 @@
-//! The clocks of this machine. What the cluster goes by, the clocks of all nodes say (`raft/cluster/src/clocks/`).
+//! The local clocks. Cluster time is derived from the clocks of all nodes (`raft/cluster/src/clocks/`).
 
 #[cfg(not(feature = "sim"))]
 use std::time::SystemTime;
 #[cfg(not(feature = "sim"))]
 use std::time::UNIX_EPOCH;
 
-/// Unix time in milliseconds by the wall clock; 0 if it stands before 1970.
+/// Returns the wall-clock Unix time in milliseconds, or 0 before 1970.
 pub fn now_ms() -> u64 {
     wall_us().unsigned_abs() / 1_000
 }
 
-/// Unix time in microseconds by the wall clock; 0 if it stands before 1970.
+/// Returns the wall-clock Unix time in microseconds, or 0 before 1970.
 #[cfg(feature = "sim")]
 pub fn wall_us() -> i64 {
     micros(u128::from(crate::sim::wall_ms()) * 1_000)
 }
 
-/// Unix time in microseconds by the wall clock; 0 if it stands before 1970.
+/// Returns the wall-clock Unix time in microseconds, or 0 before 1970.
 #[cfg(not(feature = "sim"))]
 #[expect(
     clippy::disallowed_methods,
@@ -29,14 +29,14 @@ pub fn wall_us() -> i64 {
     micros(since.as_micros())
 }
 
-/// Microseconds of a clock that nobody sets, from any moment on.
+/// Returns monotonic time in microseconds, from an arbitrary origin.
 #[cfg(feature = "sim")]
 pub fn monotonic_us() -> i64 {
     micros(u128::from(crate::sim::true_ms()) * 1_000)
 }
 
-/// Microseconds of a clock that nobody sets, from any moment on. It goes on while the machine sleeps, as
-/// the wall clock does: one that wakes up has not had its clock changed.
+/// Returns monotonic time in microseconds, from an arbitrary origin. The clock advances during suspend, as
+/// the wall clock does, so resuming does not look like a clock jump.
 #[cfg(not(feature = "sim"))]
 pub fn monotonic_us() -> i64 {
     let since = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);

@@ -1,5 +1,5 @@
-//! Mutexes whose data a panic leaves whole: every critical section in this crate changes it in steps that are each
-//! valid.
+//! Locking that ignores poisoning. Every critical section must keep its data valid at each step, so that a
+//! panic cannot corrupt it.
 
 use std::sync::Mutex;
 use std::sync::MutexGuard;

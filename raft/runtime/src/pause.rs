@@ -1,9 +1,9 @@
-//! Waiting for nothing but time.
+//! Timed sleeps.
 
 use std::time::Duration;
 
-/// For what gives no sign when it is done: another node that has yet to act, a system that is out of something. A
-/// task that can be notified waits for the notification instead.
+/// Sleeps for `duration`. Use this only when there is no event to wait for, as when polling a peer or
+/// retrying after resource exhaustion.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place in `raft` where time is waited for"
@@ -12,7 +12,7 @@ pub async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// Waits until `deadline`. A simulation ends this late while the node is frozen, as a real suspension would.
+/// Sleeps until `deadline`. In a simulation, a frozen node wakes late, as a suspended process would.
 pub async fn pause_until(deadline: tokio::time::Instant) {
     tokio::time::sleep_until(deadline).await;
     #[cfg(feature = "sim")]

@@ -1,4 +1,4 @@
-//! The edges as the product has them.
+//! The production implementation of sockets, randomness, blocking work and process exit.
 
 use std::net;
 use std::os::fd::AsFd;
@@ -10,22 +10,23 @@ use uuid::Uuid;
 pub use tokio::net::TcpListener;
 pub use tokio::net::TcpStream;
 
-/// Any number, for the salt of sessions and for jitter.
+/// Returns a random number, for session salts and jitter.
 pub fn random() -> u64 {
     rand::random()
 }
 
-/// An id that nobody else has, roughly in order of time.
+/// Returns a unique id that is roughly ordered by time (UUIDv7).
 pub fn fresh_id() -> Uuid {
     Uuid::now_v7()
 }
 
-/// Runs `work` where it may wait for a disk.
+/// Runs `work` on a thread that may block on disk I/O.
 pub fn blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
     tokio::task::spawn_blocking(work)
 }
 
-/// Sends what `items` yields, each of which may have to come from a disk, until nobody receives it.
+/// Sends `items` to `sender` from a blocking thread, since the iterator may read from disk. Stops when the
+/// receiver is dropped.
 pub fn feed<T: Send + 'static>(
     sender: mpsc::Sender<T>,
     items: impl Iterator<Item = T> + Send + 'static,
@@ -39,8 +40,8 @@ pub fn feed<T: Send + 'static>(
     });
 }
 
-/// Another way to write to a connection; it never waits, since it shares tokio's non-blocking socket. None if
-/// there are no file descriptors left.
+/// Duplicates the socket for direct writes. They never block, since the handle shares Tokio's non-blocking
+/// socket. Returns `None` if no file descriptor is available.
 pub fn second_writer(stream: &TcpStream) -> Option<net::TcpStream> {
     let descriptor = stream.as_fd().try_clone_to_owned();
     descriptor.ok().map(net::TcpStream::from)

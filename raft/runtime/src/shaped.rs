@@ -1,4 +1,4 @@
-//! Simulated sockets whose links have a bandwidth, and whose nodes can stutter. turmoil knows neither.
+//! Simulated sockets with bandwidth limits and periodic node freezes, which turmoil does not provide.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,9 +19,9 @@ use tokio::time::Sleep;
 
 use crate::sim;
 
-/// What a link buffers before it stops taking bytes, as a router does.
+/// The backlog, in transmission time, that a link buffers before writes block. It models a router's queue.
 const QUEUE: Duration = Duration::from_millis(20);
-/// The connections of one link take turns of this many bytes.
+/// The maximum size of one write on a limited link, so that its connections share the bandwidth.
 const TURN_BYTES: usize = 4_096;
 
 /// One direction between two hosts.
@@ -29,7 +29,7 @@ const TURN_BYTES: usize = 4_096;
 struct Link {
     /// Bytes per second; unlimited if `None`.
     rate: Option<u32>,
-    /// The simulated time at which all bytes taken so far have passed.
+    /// The simulated time at which all accepted bytes will have been transmitted.
     free_at: Duration,
     carried: u64,
 }
@@ -38,7 +38,7 @@ thread_local! {
     static LINKS: RefCell<BTreeMap<(IpAddr, IpAddr), Link>> = RefCell::default();
 }
 
-/// Forgets all links, at the start of a simulation.
+/// Clears all links, at the start of a simulation.
 pub fn reset() {
     LINKS.take();
 }
@@ -48,7 +48,7 @@ pub fn set_bandwidth(from: IpAddr, to: IpAddr, rate: Option<u32>) {
     LINKS.with_borrow_mut(|links| links.entry((from, to)).or_default().rate = rate);
 }
 
-/// The bytes that one direction has carried.
+/// Returns the number of bytes sent in one direction.
 pub fn carried(from: IpAddr, to: IpAddr) -> u64 {
     LINKS.with_borrow(|links| links.get(&(from, to)).map_or(0, |link| link.carried))
 }
@@ -57,7 +57,7 @@ pub struct TcpListener(turmoil::net::TcpListener);
 
 impl TcpListener {
     /// # Errors
-    /// If the port is taken.
+    /// If the port is in use.
     pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         turmoil::net::TcpListener::bind(address)
             .await
@@ -65,14 +65,14 @@ impl TcpListener {
     }
 
     /// # Errors
-    /// As turmoil's.
+    /// If turmoil's `accept` fails.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (stream, from) = self.0.accept().await?;
         Ok((TcpStream::new(stream)?, from))
     }
 
     /// # Errors
-    /// As turmoil's.
+    /// If turmoil's `local_addr` fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
@@ -87,7 +87,7 @@ pub struct TcpStream {
 
 impl TcpStream {
     /// # Errors
-    /// If nobody listens there, or the host cannot be reached.
+    /// If the connection is refused or the host is unreachable.
     pub async fn connect(address: &str) -> io::Result<TcpStream> {
         TcpStream::new(turmoil::net::TcpStream::connect(address).await?)
     }
@@ -110,7 +110,7 @@ impl std::ops::Deref for TcpStream {
     }
 }
 
-/// Waits out the pause that is under way, or else one of this length.
+/// Polls the current pause, or starts one of `length` if there is none.
 fn poll_pause(
     pause: &mut Option<Pin<Box<Sleep>>>,
     length: Duration,

@@ -1,7 +1,7 @@
-//! What a simulation has in place of the world: the wall clock of each node, and what its processes say when they
-//! end.
+//! The simulated environment: each node's wall clock and freezes, seeded randomness, and reports of process
+//! exits.
 //!
-//! Everything here belongs to the thread that simulates.
+//! All state is local to the simulation's thread.
 
 use std::cell::Cell;
 use std::cell::RefCell;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::runtime::Id;
 
-/// Where every simulated wall clock begins: 2026-01-01.
+/// The start time of every simulated wall clock: 2026-01-01.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// SplitMix64's constants: an additive step and two multipliers.
@@ -20,16 +20,16 @@ const MIX: (u64, u64) = (0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb);
 
 #[derive(Default)]
 struct Clocks {
-    /// Which node runs on a runtime; a restarted node has a new one.
+    /// The node of each runtime. A restarted node has a new runtime.
     nodes: BTreeMap<String, u64>,
-    /// How far a node's wall clock is ahead of the simulation's time, in milliseconds.
+    /// The offset of each node's wall clock from simulation time, in milliseconds.
     ahead_ms: BTreeMap<u64, i64>,
 }
 
 thread_local! {
     static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
     static CLOCKS: RefCell<Clocks> = RefCell::default();
-    /// By node: for how many milliseconds it is frozen, and for how many it runs, again and again.
+    /// The repeating freeze pattern of each node: milliseconds frozen, then milliseconds running.
     static STUTTERS: RefCell<BTreeMap<u64, (u64, u64)>> = const { RefCell::new(BTreeMap::new()) };
     static REPORTS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
@@ -51,7 +51,7 @@ pub fn random() -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Says that the runtime which this is called on is `node`'s.
+/// Registers the current runtime as that of `node`.
 pub fn runs_here(node: u64) {
     let runtime = name(Handle::current().id());
     CLOCKS.with_borrow_mut(|clocks| {
@@ -60,13 +60,13 @@ pub fn runs_here(node: u64) {
     });
 }
 
-/// Sets how far `node`'s wall clock is ahead of the simulation's time, in milliseconds.
+/// Sets the offset of `node`'s wall clock from simulation time, in milliseconds.
 pub fn set_clock(node: u64, ahead_ms: i64) {
     CLOCKS.with_borrow_mut(|clocks| clocks.ahead_ms.insert(node, ahead_ms));
 }
 
-/// Freezes a node's sockets and [`pause_until`](crate::pause_until) for so many milliseconds, then lets them run for so
-/// many, and so on. `None` ends that.
+/// Periodically freezes a node's sockets and [`pause_until`](crate::pause_until). The pair gives the
+/// milliseconds frozen and running in each cycle. `None` stops the freezes.
 pub fn set_stutter(node: u64, frozen_and_running_ms: Option<(u64, u64)>) {
     STUTTERS.with_borrow_mut(|stutters| match frozen_and_running_ms {
         Some(pattern) => stutters.insert(node, pattern),
@@ -74,7 +74,7 @@ pub fn set_stutter(node: u64, frozen_and_running_ms: Option<(u64, u64)>) {
     });
 }
 
-/// How much longer the node is frozen on whose runtime this is called.
+/// Returns the time left in the current node's freeze.
 pub(crate) fn frozen_for() -> Duration {
     let pattern = STUTTERS.with_borrow(|stutters| {
         stutters.first_key_value()?;
@@ -85,7 +85,7 @@ pub(crate) fn frozen_for() -> Duration {
     Duration::from_millis(pattern.map_or(0, left_ms))
 }
 
-/// What went wrong inside the nodes since the last call: a wish to end the process.
+/// Returns the problems that nodes reported since the previous call, such as attempts to exit.
 pub fn take_reports() -> Vec<String> {
     REPORTS.take()
 }
@@ -94,13 +94,13 @@ pub fn report(what: String) {
     REPORTS.with_borrow_mut(|reports| reports.push(what));
 }
 
-/// Unix time in milliseconds, as no clock has gone wrong.
+/// Returns the simulation's Unix time in milliseconds, without clock skew.
 pub fn true_ms() -> u64 {
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     EPOCH_MS.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Unix time in milliseconds by the clock of the node on whose runtime this is called.
+/// Returns the Unix time in milliseconds on the current node's wall clock.
 pub fn wall_ms() -> u64 {
     let ahead_ms =
         this_node().and_then(|node| CLOCKS.with_borrow(|it| it.ahead_ms.get(&node).copied()));
@@ -112,7 +112,7 @@ fn this_node() -> Option<u64> {
     CLOCKS.with_borrow(|clocks| clocks.nodes.get(&runtime).copied())
 }
 
-/// Runtimes have no order, so they go by name.
+/// Converts a runtime id to a map key, since `Id` does not implement `Ord`.
 fn name(runtime: Id) -> String {
     runtime.to_string()
 }

@@ -1,4 +1,4 @@
-//! The edges as a simulation has them: one thread, a simulated network, seeded dice.
+//! The simulated counterpart of `real`: one thread, a simulated network and seeded randomness.
 
 use std::net;
 
@@ -13,7 +13,7 @@ pub use crate::shaped::TcpStream;
 use crate::clock;
 use crate::sim;
 
-/// Random bytes of a version 7 id.
+/// The number of random bytes in a UUIDv7.
 const ID_RANDOM_BYTES: usize = 10;
 
 pub fn random() -> u64 {
@@ -28,7 +28,7 @@ pub fn fresh_id() -> Uuid {
     Builder::from_unix_timestamp_millis(clock::now_ms(), random).into_uuid()
 }
 
-/// A simulated disk keeps nobody waiting.
+/// Runs `work` as an ordinary task, since a simulated disk never blocks.
 pub fn blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
     tokio::spawn(async move { work() })
 }
@@ -46,12 +46,12 @@ pub fn feed<T: Send + 'static>(
     });
 }
 
-/// A simulated connection has one writer only.
+/// Returns `None`: a simulated connection cannot be duplicated.
 pub fn second_writer(_: &TcpStream) -> Option<net::TcpStream> {
     None
 }
 
-/// A simulation has one process for all nodes, so it only records the wish to end one.
+/// Records the exit without performing it, since all simulated nodes share one process.
 pub fn end_process(code: i32) {
     sim::report(format!("a node ends itself with exit code {code}"));
 }

@@ -1,7 +1,7 @@
-//! The incoming side: the listener, and the connections on which we answer.
+//! Accepts incoming connections and serves their requests.
 //!
-//! A stranger costs one of a bounded number of places for a bounded time, and nothing else. Of each
-//! node one connection is served: the newest, and only after the reading of the one before has ended.
+//! An unverified connection holds only a handshake permit, and only until the handshake timeout. Each peer
+//! has one served connection: the newest, which starts once reading from the previous one has stopped.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,12 +20,13 @@ use super::link::{End, Link, Role};
 use super::mailbox::Mailbox;
 use super::{NodeId, Shared, Stream};
 
-/// Connections that have not agreed yet; each holds a socket and at most 8 KiB, or 72 with encryption.
+/// The maximum number of concurrent handshakes. Each holds a socket and at most 8 KiB (72 KiB with
+/// encryption).
 const HANDSHAKES_MAX: usize = 128;
-/// After a failed accept (no file descriptors left, say), which would fail again at once.
+/// The delay after a failed accept, since an error such as `EMFILE` would recur immediately.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The connection that serves a node.
+/// The current incoming connection from a peer.
 pub(super) struct Incoming {
     pub(super) mailbox: Arc<Mailbox>,
     /// Resolves when the connection is no longer read.
@@ -60,7 +61,7 @@ async fn accept_for_ever(
                 if shared.may_warn(&text) {
                     warn!("{text}");
                 }
-                // Nothing says when there are file descriptors again.
+                // No event signals that file descriptors are available again.
                 accord_runtime::pause(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -122,8 +123,8 @@ async fn agree(
     }
 }
 
-/// From agreed to ended. Each connection waits for the end of the one that it replaces, also if it has
-/// been replaced itself by then: so the ends are in the order of the replacements.
+/// Serves a connection from the end of its handshake until it closes. It first waits for the connection that
+/// it replaces, even if it has itself been replaced meanwhile, so connections end in order.
 async fn serve(shared: &Arc<Shared>, agreement: Agreement, stream: Stream) {
     let Agreement {
         node,
@@ -146,13 +147,13 @@ async fn serve(shared: &Arc<Shared>, agreement: Agreement, stream: Stream) {
     }
     if let Some(replaced) = replaced {
         replaced.mailbox.close();
-        // An error is an end too: the task is gone.
+        // An error means that the task is gone, so the connection has ended too.
         let _ = replaced.ended.await;
     }
     shared.counters.accepts.add(1);
     debug!(peer = node, "serving a connection of peer");
     if let Some(peer) = shared.peers.get(&node).filter(|peer| !peer.is_up()) {
-        // It is there: no need to sit out the pause between two dials.
+        // The peer is reachable, so skip the dial backoff.
         peer.redial.notify_one();
     }
     let end = Link::new(
@@ -192,10 +193,11 @@ fn note_end(shared: &Shared, node: NodeId, end: &End) {
     }
 }
 
-/// The address is logged but is not part of what is compared: every attempt has another port.
+/// Counts and logs a failed handshake. Log deduplication ignores the address, since each attempt uses a new
+/// port.
 fn note(shared: &Shared, from: SocketAddr, failure: &Failure) {
     let text = match failure {
-        // A port scan, or a node that stopped meanwhile.
+        // A port scan, or a node that stopped during the handshake.
         Failure::Broken(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
         Failure::Broken(error) => format!("a connection broke during its handshake: {error}"),
         Failure::Ours(refusal) => format!("refusing a connection: {refusal}"),

@@ -1,4 +1,4 @@
-//! The end of a request that the asking node holds. The other one is a [`Reply`](super::Reply).
+//! The caller's side of a request. The server's side is a [`Reply`](super::Reply).
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,36 +8,35 @@ use tokio::sync::oneshot;
 
 pub(super) type CallResult = Result<Bytes, CallError>;
 
-/// The statuses of an answer; a refusal's body is its text.
+/// Response statuses. The body of a `REFUSED` response is the error text.
 pub(super) const OK: u8 = 0;
 pub(super) const REFUSED: u8 = 1;
-/// There was an answer, but too much waited already to be written to the caller.
+/// The response was dropped because the send queue was full, or because it waited there too long.
 pub(super) const LOST: u8 = 2;
 
-/// Why a call brought no answer, and what is known of the request.
+/// The reason that a call failed, which also indicates whether the request may have run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Certainly not sent.
+    /// The request was not sent: the link is down.
     #[error("the link to the node is down")]
     Down,
-    /// Not sent: as many bytes, frames or calls wait for this node as may.
+    /// The request was not sent: the peer's queue is at its limit of bytes, frames or calls.
     #[error("too much waits for the node already")]
     Full,
-    /// It was sent or may have been, and the link broke, or the answer did not fit into the queue back to us; whether
-    /// the request was carried out is unknown.
+    /// The link broke, or the peer dropped the response from its send queue. The request may have run.
     #[error("the answer was lost on its way")]
     Lost,
-    /// It was sent or may have been; whether it was or will be carried out is unknown.
+    /// The deadline passed. The request may have run, or may still run.
     #[error("no answer came in time")]
     TimedOut,
-    /// The answer is a refusal, or the request is larger than
-    /// [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) and was not sent.
+    /// The peer rejected the request, or the request exceeds [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) and
+    /// was not sent.
     #[error("refused: {0}")]
     Refused(String),
 }
 
-/// The answer to come. The request is sent whether or not this is polled. Dropping it withdraws a request that still
-/// waits for credit, unless that is control traffic.
+/// A future for the response to a request. The request is sent even if the future is never polled. Dropping
+/// the future cancels a request that still waits for credit, except for control traffic.
 #[derive(Debug)]
 pub struct Call(CallState);
 
@@ -65,7 +64,7 @@ impl Future for Call {
             CallState::Ended(answer) => {
                 Poll::Ready(answer.take().expect("not polled after it has ended"))
             }
-            // A sender that was dropped without an answer was lost with its link.
+            // The sender is dropped without a result only when its link is lost.
             CallState::Waiting(answer) => Pin::new(answer)
                 .poll(context)
                 .map(|answer| answer.unwrap_or(Err(CallError::Lost))),

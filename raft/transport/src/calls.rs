@@ -1,24 +1,24 @@
-//! The calls of one connection that wait for an answer, and their deadlines.
+//! Tracks the pending calls of one connection and their deadlines.
 //!
-//! A slab: an id is a place and the number of times that the place was used before, so that a late
-//! answer to a call that has ended finds nobody. Deadlines cost a call nothing but the note: the
-//! slab keeps a lower bound of the earliest one and is searched only when that has passed, at most
-//! once per [`DEADLINE_GRAIN`]. Pure: time is an argument.
+//! Calls are stored in a slab. An id combines a slot index with the slot's generation, so a late response
+//! never matches a newer call. Calls have no timers of their own: the slab keeps a lower bound on the
+//! earliest deadline and is scanned only after that time, at most once per [`DEADLINE_GRAIN`]. Pure: time is
+//! an argument.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Most calls that wait for answers on one connection; the callee's queues are bounded by it too.
+/// The maximum number of pending calls on one connection. This also bounds the callee's queues.
 pub const CALLS_MAX: usize = 65_536;
-/// A call ends at most this much after its deadline, if the machine keeps up.
+/// The maximum time by which a timeout fires late, unless the machine is overloaded.
 pub(super) const DEADLINE_GRAIN: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(super) struct Calls<W> {
     slots: Vec<Slot<W>>,
     free: Vec<u32>,
-    /// No live call's deadline is before this; `None` if there are no live calls.
+    /// A lower bound on the deadlines of pending calls; `None` if there are none.
     earliest: Option<Instant>,
     searched_at: Option<Instant>,
 }
@@ -43,7 +43,7 @@ impl<W> Calls<W> {
         self.slots.len() - self.free.len()
     }
 
-    /// The new call's id, or the waiter back if there are too many.
+    /// Adds a call and returns its id. Returns the waiter if the limit is reached.
     pub(super) fn insert(&mut self, waiter: W, deadline: Instant) -> Result<u64, W> {
         let place = match self.free.pop() {
             Some(place) => place,
@@ -65,7 +65,7 @@ impl<W> Calls<W> {
         Ok(u64::from(slot.uses) << 32 | u64::from(place))
     }
 
-    /// The waiter and the deadline of a call that has not ended. The deadline may only be moved later.
+    /// Returns the waiter and deadline of a pending call. The deadline may only be extended.
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut (W, Instant)> {
         let place = usize::try_from(id & u64::from(u32::MAX)).ok()?;
         let slot = self.slots.get_mut(place)?;
@@ -89,7 +89,7 @@ impl<W> Calls<W> {
         Some(waiter)
     }
 
-    /// When to call [`Calls::expire`]; never too late, sometimes for nothing.
+    /// Returns when to call [`Calls::expire`] next. The estimate can be early.
     pub(super) fn due(&self) -> Option<Instant> {
         let soonest = self.searched_at.map(|at| at + DEADLINE_GRAIN);
         self.earliest

@@ -1,8 +1,7 @@
-//! The one place of this crate that knows how values become bytes for disk and peers, state
-//! machines apart.
+//! Binary encoding of values for disk and peers. State machines have their own encoding.
 //!
-//! Decoding is always limited: without a limit nine hostile bytes make bincode allocate until the
-//! process dies.
+//! Decoding always has a size limit. Without one, nine hostile bytes make bincode allocate until the process
+//! dies.
 
 use bincode::Decode;
 use bincode::Encode;
@@ -10,7 +9,7 @@ use bincode::config;
 
 const CONFIG: config::Configuration = config::standard();
 
-/// Bytes that are not what they should be.
+/// A decoding error.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed record: {0}")]
 pub struct Malformed(String);
@@ -19,7 +18,7 @@ pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
     bincode::encode_to_vec(value, CONFIG).expect("encoding into memory has no way to fail")
 }
 
-/// Decodes all of `bytes`, allocating at most `LIMIT` bytes for what they claim to hold.
+/// Decodes a value that must span all of `bytes`. Allocates at most `LIMIT` bytes.
 pub fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malformed> {
     let (value, used) = decode_some::<T, LIMIT>(bytes)?;
     if used != bytes.len() {
@@ -28,7 +27,7 @@ pub fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malf
     Ok(value)
 }
 
-/// As [`decode`], of a record to whose end later programs may add.
+/// Like [`decode`], but ignores trailing bytes, so that later versions can append fields.
 pub fn decode_beginning<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malformed> {
     decode_some::<T, LIMIT>(bytes).map(|(value, _)| value)
 }

@@ -1,4 +1,4 @@
-//! The outgoing side: one task per peer dials it for ever, and tends the link while it is up.
+//! Outgoing connections. One task per peer dials it, runs the link, and redials after a failure.
 
 use std::io;
 use std::pin::pin;
@@ -17,8 +17,8 @@ use super::mailbox::Mailbox;
 use super::peer::PeerState;
 use super::{NodeId, Rejection, Shared, Stream, Traffic};
 
-/// Ends when the transport is stopped; a link that is up then is closed by the task that stops the transport, and
-/// ends here in its own order.
+/// Dials a peer and runs its link until the transport stops. The stopping task closes an open link, which
+/// then shuts down normally here.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
     let timing = &shared.config.timing;
     let mut backoff = Backoff::new(timing);
@@ -34,7 +34,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
                 let up_at = Instant::now();
                 is_refused = !tend(&shared, &peer, agreement, stream, ups > 0).await;
                 ups += u64::from(!is_refused);
-                // A link that breaks as soon as it is up is no better than a failed dial.
+                // Keep backing off if the link broke soon after it came up.
                 if up_at.elapsed() >= timing.redial_max {
                     backoff.reset();
                 }
@@ -42,7 +42,8 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
             Err(failure) => note(&shared, &peer, &failure),
         }
         let pause = backoff.pause(edge::random());
-        // That the other one dials is no news where this node wants no link: both would dial without a pause.
+        // If this node rejected the link, an incoming connection must not cut the backoff short: both nodes
+        // would redial in a tight loop.
         let contact = async {
             match is_refused {
                 true => std::future::pending().await,
@@ -79,15 +80,16 @@ async fn connect(shared: &Arc<Shared>, peer: &PeerState) -> Result<(Agreement, S
 async fn open(addr: &str) -> io::Result<TcpStream> {
     let tcp = TcpStream::connect(addr).await?;
     if tcp.local_addr()? == tcp.peer_addr()? {
-        // A port of this machine where nobody listens can, by chance, be connected to itself.
+        // Dialling a closed local port can connect the socket to itself (TCP simultaneous open).
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     tcp.set_nodelay(true)?;
     Ok(tcp)
 }
 
-/// From up to down; false if it never was up. The order matters: calls can be made when `peer_up` is called,
-/// and have all ended when `peer_down` is.
+/// Runs a link until it ends. Returns false if it never came up.
+///
+/// Calls are possible by the time `peer_up` runs, and all calls have ended by the time `peer_down` runs.
 async fn tend(
     shared: &Arc<Shared>,
     peer: &Arc<PeerState>,
@@ -145,7 +147,7 @@ async fn tend(
     true
 }
 
-/// The first call on a link, which is nobody else's before it is answered well.
+/// Sends the introduction and validates the response. No other call can use the link until this succeeds.
 async fn introduce(
     shared: &Arc<Shared>,
     node: NodeId,

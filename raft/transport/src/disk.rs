@@ -1,4 +1,4 @@
-//! Which disk a node comes with, and whether it may. Pure.
+//! Identifies a node's disk and checks it against the one on record. Pure.
 
 use bincode::{Decode, Encode};
 
@@ -7,30 +7,30 @@ use super::Rejection;
 
 const IDENTITY_BYTES: usize = 16;
 
-/// What distinguishes one storage of a node from another.
+/// The identity of a node's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Disk {
-    /// Random, made when the storage was created.
+    /// Random bytes, generated when the storage was created.
     pub identity: [u8; IDENTITY_BYTES],
-    /// 0 for a node's first storage. An operator who replaces a lost one gives a higher number, which is what
-    /// distinguishes that from a disk that was emptied by mistake.
+    /// 0 for a node's first disk. `accord rejoin` assigns a higher number, which distinguishes a deliberate
+    /// replacement from a disk that was wiped by mistake.
     pub incarnation: u64,
 }
 
-/// A disk that is welcome.
+/// The result of a successful disk check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admitted {
-    /// The one that is known.
+    /// The disk on record.
     Known,
-    /// The first one, or one that replaces it: to be remembered before anything else is said.
+    /// The node's first disk or a replacement. It must be persisted before the handshake continues.
     New,
 }
 
 impl Disk {
-    /// Judges the disk that `node` comes with by the one it is known with.
+    /// Checks the disk that `node` presents against the one on record.
     ///
     /// # Errors
-    /// A sentence for the operators of both nodes.
+    /// If the disk is outdated or unknown. The text is for the operators of both nodes.
     pub fn judged(self, node: NodeId, known: Option<Disk>) -> Result<Admitted, Rejection> {
         match known {
             None => Ok(Admitted::New),
@@ -52,13 +52,15 @@ impl Disk {
         }
     }
 
-    /// For the disk: the identity, then the incarnation, little-endian.
+    /// Encodes the stored form: the identity, then the incarnation in little-endian order.
     pub fn encode(self) -> Vec<u8> {
         [&self.identity[..], &self.incarnation.to_le_bytes()].concat()
     }
 
+    /// Decodes the stored form. Older records hold only the identity, and decode as incarnation 0.
+    ///
     /// # Errors
-    /// If the bytes are none; before there were incarnations they were an identity alone.
+    /// If the length is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Disk, Rejection> {
         let invalid = || Rejection::from("what is remembered of the node's disk cannot be read");
         let (identity, rest) = bytes

@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::frame::{BODY_BYTES_MAX, FrameError};
 
-/// Incomplete frames of one connection. Part of the protocol; bounds the receiver's memory to 64 MiB.
+/// The maximum number of incomplete frames per connection. Part of the protocol; bounds the receiver's memory
+/// to 64 MiB.
 pub(super) const INCOMPLETE_MAX: usize = 8;
 
 #[derive(Debug, Default)]

@@ -1,21 +1,21 @@
-//! The frames of an agreed connection: `[len u32][type u8][id u64][tag u8][body]`, little-endian.
+//! The frame format used after the handshake: `[len u32][type u8][id u64][tag u8][body]`, little-endian.
 //!
-//! `len` counts what follows it. `id` pairs an answer with its request; `tag` is a request's kind or
-//! an answer's status. Pure: bytes in, frames out. A frame that breaks a rule is an error as soon as
-//! the bytes that break it are there, and the connection that it came on is not usable after that.
+//! `len` counts the bytes that follow it. `id` pairs a response with its request; `tag` is a request's kind
+//! or a response's status. Pure: bytes in, frames out. The decoder fails as soon as it sees an invalid byte,
+//! and the connection is unusable afterwards.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Largest `len`: what one frame can make the other end hold in memory at once.
+/// The maximum `len`, which bounds the memory that the receiver needs for one frame.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
-/// Largest body of a request or an answer, in bytes.
+/// The maximum size of a request or response body, in bytes.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (HEADER_BYTES - LEN_BYTES);
 
 pub(super) const HEADER_BYTES: usize = 14;
 const LEN_BYTES: usize = 4;
 
-/// Requests of a kind with this bit, and their answers, leave before all others that wait: who leads must
-/// not be held up by what is replicated.
+/// The bit in a request's kind that marks it as urgent. Urgent requests and their responses skip the queue,
+/// so that replication cannot delay elections.
 pub const URGENT: u8 = 1 << 7;
 
 const REQUEST: u8 = 1;
@@ -28,11 +28,11 @@ const FRAGMENT: u8 = 5;
 pub(super) enum FrameType {
     Request,
     Answer,
-    /// The nodes that the sender sees; keeps the link from looking silent.
+    /// A keepalive that lists the nodes that the sender sees.
     Ping,
     /// `id` is the number of bytes that the sender has read (`credit.rs`).
     Credit,
-    /// The start of the body of the request or answer `id` (`fragments.rs`).
+    /// A leading part of the body of request or response `id` (`fragments.rs`).
     Fragment,
 }
 
@@ -68,8 +68,7 @@ pub(super) enum FrameError {
 }
 
 impl Header {
-    /// The first bytes of a frame with a body of this length, which must be at most
-    /// [`BODY_BYTES_MAX`].
+    /// Encodes the header for a body of `body_bytes`, which must be at most [`BODY_BYTES_MAX`].
     pub(super) fn encode(self, body_bytes: usize) -> [u8; HEADER_BYTES] {
         assert!(body_bytes <= BODY_BYTES_MAX, "callers refuse larger bodies");
         let len =
@@ -89,7 +88,7 @@ impl Header {
     }
 }
 
-/// Takes the first frame out of `buffer` if it is there as a whole; its body shares the buffer.
+/// Removes and returns the first frame of `buffer` if it is complete. The body is not copied.
 pub(super) fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let Some(len) = announced(buffer)? else {
         return Ok(None);
@@ -114,7 +113,7 @@ pub(super) fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError>
     }))
 }
 
-/// How many bytes are missing from the frame at the front of `buffer`; 0 if that is not known yet.
+/// Returns the number of bytes needed to complete the first frame of `buffer`, or its length prefix.
 pub(super) fn missing(buffer: &BytesMut) -> usize {
     let len = announced(buffer).ok().flatten().unwrap_or(0);
     (LEN_BYTES + len).saturating_sub(buffer.len())

@@ -1,5 +1,5 @@
-//! Entries for the fuzz targets of what comes in on a connection between nodes. Each takes any bytes, and asserts more
-//! than that nothing panics. Compiled for tests, which feed them the kept corpus, and with the feature `fuzzing`.
+//! Fuzz entry points for the peer protocol. Each accepts arbitrary bytes and checks invariants as well as the
+//! absence of panics. Compiled with the feature `fuzzing`, and for tests, which replay the saved corpus.
 
 use bytes::Bytes;
 use bytes::BytesMut;
@@ -12,8 +12,8 @@ use super::frame::{self, Frame, FrameError, FrameType};
 use super::hello::{self, Hello, Message, PREFIX_BYTES, Refusal};
 use super::liveness;
 
-/// What was read, written and read again is the same, though the bytes read first need not be what
-/// is written: numbers may be longer than they must.
+/// Asserts that a decoded value survives an encode and decode round trip. The input may differ from its
+/// re-encoding, since integers can have overlong encodings.
 pub fn settles<T, E: std::fmt::Debug>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
@@ -27,7 +27,7 @@ pub fn settles<T, E: std::fmt::Debug>(
     assert_eq!(encode(again), canonical);
 }
 
-/// What follows the handshake, in two pieces: the first byte says where they are cut.
+/// Fuzzes the frame decoder. The first byte selects where the input is split into two reads.
 pub fn peer_frame(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else {
         return;
@@ -42,7 +42,7 @@ pub fn peer_frame(bytes: &[u8]) {
         (Vec::new(), Fragments::default(), Credit::new());
     credit.sent(1 << 20, Instant::now());
     for frame in &whole {
-        // Errors end a connection; only a panic is a fault.
+        // An error only closes the connection; a panic is a bug.
         let _ = match frame.header.frame_type {
             FrameType::Fragment => fragments.add(frame.header.id, &frame.body),
             FrameType::Credit => credit.granted(frame.header.id, Instant::now()),
@@ -74,7 +74,7 @@ fn frames(pieces: &[&[u8]]) -> Result<Vec<Frame>, FrameError> {
     Ok(frames)
 }
 
-/// A message of the handshake, and what both ends think of it.
+/// Fuzzes the decoding of a handshake message and its validation on both ends.
 pub fn peer_hello(bytes: &[u8]) {
     let Ok(message) = read(bytes) else {
         return;
@@ -99,7 +99,7 @@ fn read(bytes: &[u8]) -> Result<Message, Refusal> {
         .split_first_chunk::<PREFIX_BYTES>()
         .ok_or_else(hello::bad_magic)?;
     let prefix = hello::decode_prefix(prefix)?;
-    // The shell reads as many bytes as the prefix announces.
+    // The socket code reads only as many bytes as the prefix announces.
     let body = body.get(..prefix.body_bytes).unwrap_or(body);
     hello::decode_body(prefix, body)
 }

@@ -1,4 +1,4 @@
-//! The handshake on a socket: the messages of `hello`, sent, awaited, and judged.
+//! Runs the handshake on a socket: sends, receives and validates the messages of `hello`.
 
 use std::io;
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::hello::{self, Hello, Message, PREFIX_BYTES, Prefix, Reason, Refusal};
 use super::{NodeId, Shared, Stream};
 
-/// Why no connection came to be.
+/// The reason that a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error("{0}")]
     Broken(#[from] io::Error),
-    /// We refused.
+    /// This node rejected the connection.
     #[error("{0}")]
     Ours(Refusal),
-    /// The other end refused.
+    /// The peer rejected the connection.
     #[error("{0}")]
     Theirs(Refusal),
 }
 
 impl Failure {
-    /// What an error of [`Encryption`](super::Encryption) means.
+    /// Classifies an error from [`Encryption`](super::Encryption).
     pub(super) fn of_encryption(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::InvalidData => {
@@ -48,7 +48,7 @@ pub(super) struct Agreement {
     pub(super) has_flow_control: bool,
 }
 
-/// Agrees with the node that we dialled for, or fails.
+/// Runs the dialler's side of the handshake with `node`.
 pub(super) async fn dial(
     shared: &Arc<Shared>,
     node: NodeId,
@@ -72,7 +72,7 @@ pub(super) async fn dial(
     }
 }
 
-/// Agrees with the node that dialled us, or fails.
+/// Runs the acceptor's side of the handshake.
 pub(super) async fn accept(
     shared: &Arc<Shared>,
     stream: &mut Stream,
@@ -112,7 +112,7 @@ fn describe(shared: &Shared, target: NodeId) -> Hello {
     }
 }
 
-/// Asks the service, on a thread where it may wait for a disk.
+/// Has the service check the peer's disk identity, on a blocking thread.
 async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Agreement, Refusal> {
     let service = Arc::clone(&shared.service);
     let admitted = edge::blocking(move || service.admit(other.node, other.disk)).await;
@@ -127,10 +127,10 @@ async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Agr
     }
 }
 
-/// Sends the refusal to the other end, if that speaks our protocol and still listens.
+/// Sends the refusal on a best-effort basis, unless the other end uses a different protocol.
 async fn refuse(stream: &mut Stream, refusal: Refusal) -> Failure {
     if refusal.reason != Reason::BadMagic {
-        // The refusal stands whether or not it arrives.
+        // The connection is rejected even if the message is lost.
         let _ = send(stream, &Message::Refused(refusal.clone())).await;
     }
     Failure::Ours(refusal)
@@ -141,7 +141,7 @@ async fn send(stream: &mut Stream, message: &Message) -> io::Result<()> {
     stream.flush().await
 }
 
-/// Reads exactly one message: what follows belongs to the frames.
+/// Reads exactly one message, leaving any frames that follow it unread.
 async fn receive(stream: &mut Stream) -> Result<(Message, Prefix), Failure> {
     let mut prefix = [0; PREFIX_BYTES];
     let mut filled = 0;

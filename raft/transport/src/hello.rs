@@ -1,12 +1,13 @@
-//! What the two ends of a new connection say to each other before any frame, and their judgement.
+//! Handshake messages: their encoding and validation.
 //!
-//! The dialler says [`Message::Hello`]; the acceptor judges it and says [`Message::Welcome`]; the
-//! dialler judges that and says [`Message::Ready`]. Either may say [`Message::Refused`] instead, with
-//! a sentence. Each message is `[magic 8][lowest version u16][highest version u16][type u8][len u16]
-//! [body]`, little-endian. All of that and the body of a refusal (`[reason u8][text]`) stay the same
-//! in every version, so that two versions that do not understand each other can still say so.
+//! The dialler sends [`Message::Hello`]. The acceptor validates it and sends [`Message::Welcome`]. The
+//! dialler validates that and sends [`Message::Ready`]. Either side may send [`Message::Refused`] instead.
 //!
-//! Pure: bytes to messages and back, messages to judgements.
+//! Each message is `[magic 8][lowest version u16][highest version u16][type u8][len u16][body]`,
+//! little-endian. This layout and the body of a refusal (`[reason u8][text]`) are the same in every version,
+//! so incompatible versions can still report the mismatch.
+//!
+//! Pure: this module does no I/O.
 
 use bincode::{Decode, Encode};
 
@@ -15,19 +16,22 @@ use crate::codec;
 
 pub(super) const CLUSTER_BYTES_MAX: usize = 255;
 pub(super) const FINGERPRINT_BYTES_MAX: usize = 4_096;
-/// A stranger makes us hold no more than this; it is enough for the longest names.
+/// The maximum size of a message body. It fits the longest names and bounds the memory of an unverified
+/// connection.
 pub(super) const BODY_BYTES_MAX: usize = 8_192;
-/// A refusal is a sentence; it may quote two fingerprints.
+/// The maximum length of a refusal's text, which may quote two fingerprints.
 const TEXT_BYTES_MAX: usize = 2_048;
 
 pub(super) const PREFIX_BYTES: usize = 15;
-/// Not text, and not the first bytes of HTTP, TLS or a frame.
+/// A signature that cannot be mistaken for text, HTTP, TLS or a frame.
 const MAGIC: [u8; 8] = *b"\x89ACCORD\n";
 
-/// The versions of the protocol that this program speaks.
+/// The protocol versions that this build supports.
 ///
-/// 2: the hello carries the incarnation of the storage. 3: requests about who leads are urgent. 4: a leader
-/// on the fast path says what is on its disk. 5: credit and fragments.
+/// - 2: the hello carries the disk's incarnation.
+/// - 3: election requests are urgent.
+/// - 4: a leader on the fast path reports how much of its log is on disk.
+/// - 5: credit and fragments.
 pub(super) const VERSIONS: Versions = Versions {
     lowest: 4,
     highest: 5,
@@ -53,7 +57,7 @@ pub(super) enum Message {
     Refused(Refusal),
 }
 
-/// One end's description of itself, and of whom it believes to talk to.
+/// The sender's identity and settings, and the node that it expects to reach.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Hello {
     pub(super) cluster: String,
@@ -63,31 +67,31 @@ pub(super) struct Hello {
     pub(super) fingerprint: String,
 }
 
-/// Why a connection was refused, or closed for what it carried.
+/// The reason that a connection was rejected, or closed for a protocol violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// Something that does not speak this protocol.
+    /// The other end does not use this protocol.
     BadMagic,
-    /// The two programs have no version of the protocol in common.
+    /// The nodes have no protocol version in common.
     Version,
     OtherCluster,
-    /// The dialler wanted another node than the one it reached.
+    /// The dialler reached a different node than it intended.
     OtherNode,
-    /// Not a node of the configuration.
+    /// The node is not in the configuration.
     UnknownNode,
     OtherSettings,
     /// [`Service::admit`](super::Service::admit) refused the storage identity.
     OtherIdentity,
-    /// The messages of the handshake were not in order, or not readable.
+    /// A handshake message was out of order or could not be decoded.
     Malformed,
     TimedOut,
-    /// Too many connections were in their handshake at once.
+    /// Too many handshakes were in progress.
     TooMany,
-    /// An agreed connection announced a frame over [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX).
+    /// An established connection announced a frame larger than [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX).
     OversizeFrame,
-    /// An agreed connection carried something else that is not a frame.
+    /// An established connection carried an otherwise invalid frame.
     BadFrame,
-    /// The other end showed no certificate of this cluster. Never sent: nothing is said to such an end.
+    /// The other end presented no valid certificate for this cluster. This reason is never sent to it.
     Certificate,
 }
 
@@ -108,7 +112,7 @@ impl Reason {
         Self::Certificate,
     ];
 
-    /// For logs and metrics.
+    /// Returns the label used in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::BadMagic => "bad_magic",
@@ -127,7 +131,7 @@ impl Reason {
         }
     }
 
-    /// Its place in [`Reason::ALL`], and its byte in a message: part of the protocol.
+    /// Returns the wire code, which is also the index in [`Reason::ALL`]. Part of the protocol.
     pub(super) fn code(self) -> u8 {
         match self {
             Self::BadMagic => 0,
@@ -163,7 +167,7 @@ impl Refusal {
     }
 }
 
-/// The first bytes of a message, already found to be of this protocol.
+/// The fixed-size header of a message, after its magic bytes have been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Prefix {
     versions: Versions,
@@ -172,7 +176,7 @@ pub(super) struct Prefix {
 }
 
 impl Prefix {
-    /// Whether both ends of the connection know credit and fragments.
+    /// Returns whether both ends support credit and fragments.
     pub(super) fn has_flow_control(self) -> bool {
         agree(VERSIONS, self.versions).is_ok_and(|version| version >= FLOW_CONTROL_VERSION)
     }
@@ -200,7 +204,7 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
     bytes
 }
 
-/// Could a message begin like this? Garbage is recognised before as many bytes came as a prefix has.
+/// Returns whether `bytes` match the start of the magic. This detects garbage before a full prefix arrives.
 pub(super) fn may_begin(bytes: &[u8]) -> bool {
     bytes
         .iter()
@@ -232,7 +236,7 @@ pub(super) fn decode_prefix(bytes: &[u8; PREFIX_BYTES]) -> Result<Prefix, Refusa
     })
 }
 
-/// A message of a version that we do not speak is an error, unless it is a refusal.
+/// Decodes a message body. An unsupported version is an error, unless the message is a refusal.
 pub(super) fn decode_body(prefix: Prefix, body: &[u8]) -> Result<Message, Refusal> {
     if prefix.message_type == REFUSED {
         let (&code, text) = body.split_first().ok_or_else(malformed)?;
@@ -252,7 +256,7 @@ pub(super) fn decode_body(prefix: Prefix, body: &[u8]) -> Result<Message, Refusa
     }
 }
 
-/// The highest version that both speak.
+/// Returns the highest version that both ends support.
 fn agree(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
     let common = ours.highest.min(theirs.highest);
     if common >= ours.lowest.max(theirs.lowest) {
@@ -265,8 +269,8 @@ fn agree(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
     Err(Refusal::new(Reason::Version, text))
 }
 
-/// What the acceptor thinks of a dialler, apart from its storage identity. The texts name nodes
-/// rather than "ours" and "theirs", because both ends log them.
+/// Validates a dialler's hello, except for its disk identity. Error texts name nodes by id, because both ends
+/// log them.
 pub(super) fn judge_dialler(
     own: &Hello,
     is_known: impl Fn(NodeId) -> bool,
@@ -298,8 +302,8 @@ pub(super) fn judge_dialler(
     judge_settings(own, dialler)
 }
 
-/// What the dialler thinks of the acceptor. Most of it the acceptor has checked before; it is checked
-/// again because neither end trusts the other's program to be correct.
+/// Validates an acceptor's hello. This repeats most of the acceptor's checks, because neither end assumes
+/// that the other is correct.
 pub(super) fn judge_acceptor(own: &Hello, acceptor: &Hello) -> Result<(), Refusal> {
     judge_cluster(own, acceptor)?;
     if acceptor.node != own.target || acceptor.target != own.node {
@@ -340,7 +344,7 @@ fn judge_settings(own: &Hello, other: &Hello) -> Result<(), Refusal> {
     Err(Refusal::new(Reason::OtherSettings, text))
 }
 
-/// Control characters are escaped, so that a stranger's words cannot forge log lines.
+/// Escapes control characters, so that remote input cannot forge log lines.
 pub(super) fn printable(text: &str) -> String {
     let escaped = |c: char| match c.is_control() {
         true => c.escape_default().to_string(),
@@ -349,7 +353,7 @@ pub(super) fn printable(text: &str) -> String {
     text.chars().map(escaped).collect()
 }
 
-/// Cut between characters to at most so many bytes.
+/// Truncates `text` to at most `bytes_max` bytes, on a character boundary.
 pub(super) fn shortened(text: &str, bytes_max: usize) -> &str {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {

@@ -1,24 +1,23 @@
-//! The links between the nodes of one cluster: requests and answers over long-lived TCP connections.
+//! Request/response transport between the nodes of a cluster, over long-lived TCP connections.
 //!
-//! It knows nothing of Raft, of storage, or of what a body means. What it promises:
+//! The crate is independent of Raft and storage, and treats bodies as opaque. It guarantees:
 //!
-//! - **One connection per ordered pair.** A dials B for A's requests; B answers on that connection.
-//! - **Order within a flow.** Requests of one flow ([`Traffic`]) leave in the order of their calls, and
-//!   [`Service::request`] is called in that order, one call at a time per connection. A newer connection of the
-//!   same node is served only after the reading of the older one has ended, so the order holds across reconnects.
-//! - **Flow control.** Only about two round trips of data are in flight. The rest waits at the sender, where flows
-//!   share the link by weight and expired requests are dropped (docs/adr/0034).
-//! - **Elections do not wait for data.** Urgent requests (`frame::URGENT`) and their answers need no credit, and
-//!   leave before all others that wait.
-//! - **Every call ends**, and its error says whether the request can have happened ([`CallError`]).
-//! - **Nobody talks to a stranger.** A connection carries requests only after both ends have agreed
-//!   on protocol, cluster, node ids, settings and storage identity, and calls only after the user of the
-//!   transport has made a first one and is content with its answer ([`Service::introduction`]). A refusal is a
-//!   sentence, logged on both ends.
-//! - **Nothing grows without bound**: queues, frames, handshakes and log lines have named limits.
+//! - **One connection per ordered pair.** A dials B to send A's requests; B responds on that connection.
+//! - **Order within a flow.** Requests of one flow ([`Traffic`]) are sent in call order, and
+//!   [`Service::request`] receives them in that order, one at a time per connection. A node's new connection
+//!   is served only after reading from its old one has stopped, so the order holds across reconnects.
+//! - **Flow control.** Only about two round trips of data are in flight. The rest waits at the sender, where
+//!   flows share the link by weight and expired requests are dropped (docs/adr/0034).
+//! - **Elections do not wait for data.** Urgent requests (`frame::URGENT`) and their responses need no credit
+//!   and skip the queue.
+//! - **Every call completes**, and its error indicates whether the request may have run ([`CallError`]).
+//! - **Peers are verified.** A connection carries requests only after the handshake has checked the protocol,
+//!   cluster, node ids, settings and disk identity. Calls are possible only after the service has accepted
+//!   the response to its [`Service::introduction`]. Both ends log the reason for a refusal.
+//! - **Bounded resources.** Queues, frames, handshakes and log lines have named limits.
 //!
-//! Layout: `mailbox` is what a connection shares with its users; `link`, `handshake`, `dial` and `accept` do the
-//! sockets; the other modules are pure.
+//! Layout: `mailbox` holds the state that a connection shares with its callers; `link`, `handshake`, `dial`
+//! and `accept` do the socket I/O; the other modules are pure.
 
 mod accept;
 mod call;
@@ -87,55 +86,55 @@ pub use stats::{Refused, TransportStats};
 pub use stream::{Duplex, Encryption, Stream};
 pub use window::{Window, WindowLimits};
 
-/// The number of a node, the same in every node's configuration.
+/// A node's id, which is the same in every node's configuration.
 pub type NodeId = u64;
 
-/// What one node must know to talk to the others.
+/// The transport configuration of one node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The cluster's name; both ends of a connection must have the same one (at most 255 bytes).
     pub cluster: String,
     pub node: NodeId,
     pub disk: Disk,
-    /// The settings that must agree, as an operator would read them, for example
-    /// `replication=3 nodes=1,2,3` (at most 4,096 bytes).
+    /// The settings that must match on all nodes, in readable form, for example `replication=3 nodes=1,2,3`
+    /// (at most 4,096 bytes).
     pub fingerprint: String,
     /// Port 0 picks a free port; see [`Transport::local_addr`].
     pub listen: SocketAddr,
-    /// What links are encrypted with, if they are.
+    /// The encryption for links; `None` for plaintext.
     pub encryption: Option<Arc<dyn Encryption>>,
     /// The other nodes. An entry for `node` itself is ignored.
     pub peers: Vec<PeerAddress>,
     pub timing: Timing,
-    /// Most bytes that wait for one peer; at most [`QUEUE_BYTES_MAX`].
+    /// The maximum number of bytes queued for one peer; at most [`QUEUE_BYTES_MAX`].
     pub queue_bytes_max: usize,
-    /// The moments at which all links do what they do in time.
+    /// The shared schedule for the periodic work of all links.
     pub beat: Beat,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
     pub node: NodeId,
-    /// `host:port`, resolved anew at each dial.
+    /// `host:port`, resolved on every dial.
     pub addr: String,
 }
 
-/// Between two pings of a connection. What else a node does from time to time has periods that are
-/// multiples of it, so that an idle node wakes up once for all.
+/// The default ping interval. A node's other periodic work uses multiples of it, so that an idle node handles
+/// everything in one wake-up.
 pub const PING_EVERY: Duration = WHEEL_SLOT.saturating_mul(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Each connection carries a ping of the node that accepted it at least this often, all of them at the
-    /// same moments; the one that dialled it may be silent ten times as long.
+    /// The maximum interval between pings from the accepting node. All connections ping on the same beat. The
+    /// dialling node may stay silent ten times as long.
     pub ping_every: Duration,
-    /// A connection from which nothing came for so long is closed by the node that dialled it; at least
-    /// three `ping_every`.
+    /// The time without input after which the dialling node closes a connection; at least three times
+    /// `ping_every`.
     pub silent_after: Duration,
-    /// Bounds of the pause between two dials; it doubles from one failure to the next, with jitter.
+    /// The bounds of the dial backoff, which doubles after each failure, with jitter.
     pub redial_min: Duration,
     pub redial_max: Duration,
-    /// Connecting and agreeing must be done within this time, on either side.
+    /// The time limit for connecting and completing the handshake, on either side.
     pub handshake_timeout: Duration,
 }
 
@@ -151,30 +150,33 @@ impl Default for Timing {
     }
 }
 
-/// What the transport asks of its user.
+/// The callbacks that the user of the transport implements.
 pub trait Service: Send + Sync + 'static {
-    /// A request came. Called in frame order, one call at a time per connection, on the task that
-    /// reads the connection: it must only enqueue, never block.
+    /// Handles a request. Called in frame order, one at a time per connection, on the task that reads the
+    /// connection: it must only enqueue, never block.
     ///
-    /// The body shares its buffer (at most 64 KiB, or the frame itself if larger) with the frames
-    /// that came with it: copy what you keep for long.
+    /// The body shares its buffer (at most 64 KiB, or the frame itself if larger) with neighbouring frames.
+    /// Copy any data that you keep for long.
     fn request(&self, from: NodeId, kind: u8, body: Bytes, reply: Reply);
 
-    /// Is `disk` the one that the cluster knows as `node`'s? Trust on first use belongs here; an
-    /// error refuses the connection with that text, on both sides. May block for a disk write: it is
-    /// called on a thread made for that, once per handshake, possibly for one node twice at once.
+    /// Checks that `disk` is the one on record for `node`, trusting it on first use. An error rejects the
+    /// connection, and both nodes log its text.
+    ///
+    /// Runs once per handshake on a blocking thread, so it may write to disk. Two calls for the same node may
+    /// run concurrently.
     fn admit(&self, node: NodeId, disk: Disk) -> Result<(), Rejection>;
 
-    /// The first request on each outgoing link, before [`Service::peer_up`] and any other call: its kind and
-    /// its body. `None` if there is nothing to say.
+    /// Returns the kind and body of the first request on each outgoing link, or `None` to skip it. The
+    /// request precedes [`Service::peer_up`] and all other calls.
     ///
     /// # Errors
-    /// Why there is to be no link now.
+    /// If the link must not come up now.
     fn introduction(&self) -> Result<Option<(u8, Bytes)>, Rejection> {
         Ok(None)
     }
 
-    /// What came of it; an error ends the link. May block as [`Service::admit`] may.
+    /// Validates the response to the introduction. An error closes the link. May block, like
+    /// [`Service::admit`].
     fn introduced(
         &self,
         _node: NodeId,
@@ -183,15 +185,15 @@ pub trait Service: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Calls to this node can be made from now on. Must not block.
+    /// Reports that the outgoing link to `node` is ready for calls. Must not block.
     fn peer_up(&self, node: NodeId);
 
-    /// The outgoing link was lost or fell silent; every call that was under way has ended with
-    /// [`CallError::Lost`]. One call per transition. Must not block.
+    /// Reports that the outgoing link broke or timed out. All pending calls have already failed with
+    /// [`CallError::Lost`]. Called once per transition. Must not block.
     fn peer_down(&self, node: NodeId);
 }
 
-/// One node's end of all its links. Dropping it stops it too, without waiting.
+/// A node's links to all of its peers. Dropping it stops the transport without waiting for its tasks.
 pub struct Transport {
     shared: Arc<Shared>,
     local_addr: SocketAddr,
@@ -199,11 +201,11 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Binds, listens, and dials every peer for ever, with back-off. Must be called on a tokio
-    /// runtime.
+    /// Binds the listener and starts dialling every peer, retrying with backoff until stopped. Must be called
+    /// on a Tokio runtime.
     ///
     /// # Errors
-    /// The address cannot be bound, or the configuration contradicts itself (`InvalidInput`).
+    /// If the address cannot be bound, or the configuration is invalid (`InvalidInput`).
     pub async fn start(config: Config, service: Arc<dyn Service>) -> io::Result<Self> {
         check(&config).map_err(|text| io::Error::new(io::ErrorKind::InvalidInput, text))?;
         let listener = TcpListener::bind(config.listen).await?;
@@ -231,7 +233,7 @@ impl Transport {
         self.local_addr
     }
 
-    /// A handle for calls to this node; `None` if it is not in the configuration.
+    /// Returns a handle for calls to `node`, or `None` if it is not a configured peer.
     pub fn peer(&self, node: NodeId) -> Option<Peer> {
         self.shared
             .peers
@@ -239,8 +241,9 @@ impl Transport {
             .map(|state| Peer::new(Arc::clone(state)))
     }
 
-    /// Whether this node reaches us, which it may while we cannot reach it. The connection of a frozen node stays
-    /// open for a while, so the node must have sent something lately, and since our link to it was lost.
+    /// Returns whether `node` can reach this node, even if the outgoing link is down. A frozen node's
+    /// connection stays open for a while, so this requires recent input that arrived after the outgoing link
+    /// was lost.
     pub fn is_called_by(&self, node: NodeId) -> bool {
         let timing = &self.shared.config.timing;
         let silence_max = timing.ping_every * CALLERS_SILENCE + timing.silent_after;
@@ -250,8 +253,8 @@ impl Transport {
         heard_at.is_some_and(|at| at.elapsed() < silence_max && Some(at) > lost_at)
     }
 
-    /// Which nodes we see now (their outgoing link is up), and which nodes each of them said in its last ping that it
-    /// sees. A change is sent to the others at once, not with the next due ping.
+    /// Returns the peers whose outgoing link is up, each with the nodes that it listed in its last ping.
+    /// Changes are sent to peers immediately, without waiting for the next scheduled ping.
     pub fn alive(&self) -> View {
         let sightings = self.shared.peers.values().filter_map(|peer| {
             let (node, sees) = (peer.node, peer.sees());
@@ -263,12 +266,12 @@ impl Transport {
         }
     }
 
-    /// Changes whenever [`Transport::alive`] would answer something new.
+    /// Returns a receiver that is notified whenever the result of [`Transport::alive`] changes.
     pub fn alive_changes(&self) -> watch::Receiver<u64> {
         self.shared.alive_changes.subscribe()
     }
 
-    /// Closes every connection, also those that are being introduced, so that all nodes are judged again.
+    /// Closes every connection, including those in their introduction, so that all peers are validated again.
     pub fn reconnect(&self) {
         self.shared.reconnections.fetch_add(1, Ordering::SeqCst);
         self.shared.each_mailbox(|mailbox| mailbox.close());
@@ -278,8 +281,8 @@ impl Transport {
         self.shared.counters.read()
     }
 
-    /// Closes every link and waits until no task of the transport runs. Calls under way end with
-    /// [`CallError::Lost`], later ones with [`CallError::Down`]. Can be called again.
+    /// Closes every link and waits for all transport tasks to exit. Pending calls fail with
+    /// [`CallError::Lost`], later ones with [`CallError::Down`]. Idempotent.
     pub async fn stop(&self) {
         self.shared.stop();
         let tasks = lock(&self.tasks).take();
@@ -295,14 +298,14 @@ impl Drop for Transport {
     }
 }
 
-/// What all tasks of one transport share.
+/// The state shared by all tasks of a transport.
 struct Shared {
     config: Config,
     service: Arc<dyn Service>,
     peers: BTreeMap<NodeId, Arc<PeerState>>,
-    /// The connection that serves each dialling node; a newer one replaces it.
+    /// The current incoming connection of each peer. A newer one replaces it.
     incoming: Mutex<BTreeMap<NodeId, Incoming>>,
-    /// What our pings say.
+    /// The nodes that this node lists in its pings.
     sightings: Sightings,
     alive_changes: watch::Sender<u64>,
     counters: Counters,
@@ -337,18 +340,19 @@ impl Shared {
     }
 
     async fn until_stopped(&self) {
-        // The sender lives as long as `self`; were it gone, that would be the end too.
+        // The sender lives as long as `self`, so this cannot fail.
         let _ = self.stopped.subscribe().wait_for(|stopped| *stopped).await;
     }
 
-    /// The flag first, then the mailboxes: a task that registers a mailbox later looks at the flag after that.
+    /// Sets the stop flag, then closes the mailboxes. A task that registers a mailbox later checks the flag
+    /// afterwards, so no mailbox stays open.
     fn stop(&self) {
         self.stopped.send_replace(true);
         self.each_mailbox(|mailbox| mailbox.close());
     }
 
-    /// The set of nodes that we see has changed: send it on every link now. The set is read while it is being
-    /// replaced, under a lock, so that of two changes at once none is undone.
+    /// Recomputes the set of connected peers and sends it on every link. The lazy iterator runs under the
+    /// set's lock, so concurrent updates cannot overwrite each other.
     fn sightings_changed(&self) {
         let up = self
             .peers
@@ -374,17 +378,16 @@ impl Shared {
             .for_each(|incoming| act(&incoming.mailbox));
     }
 
-    /// Should this be logged, or was it said just now?
+    /// Rate-limits warnings: returns false if `text` was logged recently.
     fn may_warn(&self, text: &str) -> bool {
         lock(&self.warnings).allows(text, Instant::now())
     }
 }
 
-/// Most nodes of one cluster: bounds a ping (8 KiB) and the tasks of one transport.
+/// The maximum cluster size, which bounds a ping (8 KiB) and the number of transport tasks.
 pub const NODES_MAX: usize = 1_024;
 
-/// # Errors
-/// Which setting cannot be used, in a sentence.
+/// Validates the configuration. The error names the invalid setting.
 fn check(config: &Config) -> Result<(), Rejection> {
     let timing = &config.timing;
     if config.cluster.len() > hello::CLUSTER_BYTES_MAX {

@@ -1,12 +1,12 @@
-//! One agreed connection at work: a single task that reads, writes and keeps time for one socket.
+//! An established connection: a single task that reads, writes and runs the timers for one socket.
 //!
-//! Reading and writing share a task so that the answers to all requests of one read, where the
-//! service gives them at once, leave in one write without any further wake-up. Everything that waits
-//! is drained at each wake-up; nothing waits for more to come. But a woken link lets the tasks that can
-//! run already go first, once: what they have to say leaves in the same write. (Measured with 64
-//! callers of one call each: 1.0 µs of CPU per call instead of 8.5, and nothing lost with one caller.)
+//! Reading and writing share a task, so that immediate responses to the requests of one read go out in one
+//! write, without another wake-up. Each wake-up drains the queue and never waits for more frames. However,
+//! the task first yields once, so that frames from other runnable tasks join the same write. (Measured with
+//! 64 callers of one call each: 1.0 µs of CPU per call instead of 8.5, and no cost with one caller.)
 //!
-//! One thing goes past the task: a frame that comes alone while it sleeps (`Mailbox::enqueue`, `Mailbox::answer`).
+//! While the task sleeps, an isolated frame bypasses it and is written directly (`Mailbox::enqueue`,
+//! `Mailbox::answer`).
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -34,24 +34,24 @@ use super::reply::{Reply, read_answer};
 use super::send_queue::{Chunk, Written};
 use super::{NodeId, Shared, Stream};
 
-/// A read buffer. Bodies are slices of it, so a kept body keeps this much.
+/// The size of a read buffer. Bodies are slices of the buffer, so retaining one retains all of it.
 const READ_BYTES: usize = 64 << 10;
-/// With less free buffer space than this a system call is not worth its price.
+/// The minimum free buffer space that is worth a read system call.
 const READ_BYTES_MIN: usize = 8 << 10;
-/// Most pieces of one write; Linux takes 1,024, and few writes have more than some.
+/// The maximum number of slices in a vectored write. Linux allows 1,024, but most writes need only a few.
 const SLICES_MAX: usize = 64;
-/// After so many turns of reading and writing, other tasks get theirs.
+/// The number of read and write rounds after which the task yields.
 const ROUNDS_MAX: usize = 32;
 
-/// What the connection is for.
+/// The direction of a connection.
 pub(super) enum Role {
-    /// We dialled: requests go out, answers come in.
+    /// Outgoing: sends requests and receives responses.
     Dialled(Arc<PeerState>),
-    /// We were dialled by this node: requests come in, answers go out.
+    /// Incoming from this peer: receives requests and sends responses.
     Accepted(NodeId),
 }
 
-/// Why a link ended.
+/// The reason that a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum End {
     #[error("closed by this node")]
@@ -71,7 +71,7 @@ pub(super) enum End {
 }
 
 impl End {
-    /// An end that is the other program's fault rather than the network's.
+    /// Returns a refusal if the link ended because the peer violated the protocol.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let reason = match self {
             Self::BadFrame(FrameError::Oversize(_)) => Reason::OversizeFrame,
@@ -87,7 +87,7 @@ impl End {
     }
 }
 
-/// Resolves when the connection has ended. Dropping it ends every call in the mailbox.
+/// A future that runs a connection until it ends. Dropping it fails every pending call in the mailbox.
 pub(super) struct Link {
     shared: Arc<Shared>,
     role: Role,
@@ -97,20 +97,20 @@ pub(super) struct Link {
     fragments: Fragments,
     /// `None` without flow control.
     receipts: Option<Receipts>,
-    /// The answers of one read, and scratch space for their callers.
+    /// The responses from one read, and scratch space for their waiters.
     answers: Vec<(u64, CallResult)>,
     found: Vec<(Waiter, CallResult)>,
-    /// Requests are left unread while too many answers wait to be written.
+    /// Whether reading is paused because too many responses are queued (backpressure).
     is_paused: bool,
     output: VecDeque<Chunk>,
     written: Written,
-    /// The version of our sightings that the other end knows.
+    /// The version of the sightings last sent to the peer.
     sent_version: Option<u64>,
     liveness: Liveness,
     heard_at: Instant,
     timer: Pin<Box<Sleep>>,
     timer_fired: bool,
-    /// Since it was woken, it has let the other tasks go first.
+    /// Whether the task has yielded since its last wake-up.
     has_yielded: bool,
 }
 
@@ -156,14 +156,14 @@ impl Link {
         }
     }
 
-    /// Waits for its end. A panic over a frame costs this connection, and neither the task that makes the next one
-    /// nor the process: what one node sends must not end another.
+    /// Runs the link until it ends. A panic closes only this connection, so that a peer's input cannot kill
+    /// the dial task or the process.
     pub(super) async fn ended(self) -> End {
         let caught = AssertUnwindSafe(self).catch_unwind();
         caught.await.unwrap_or(End::Panicked)
     }
 
-    /// One turn of everything; false if there is nothing left to do until the task is woken.
+    /// Runs one round of reads, writes and timers. Returns false if the task can sleep.
     fn round(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let now = Instant::now();
         let has_read = self.read(context, now)?;
@@ -209,7 +209,7 @@ impl Link {
         Ok(true)
     }
 
-    /// Hands on every frame that is there as a whole.
+    /// Dispatches every complete frame in the read buffer.
     fn take_in(&mut self, now: Instant) -> Result<(), End> {
         let mut frames = 0;
         while let Some(frame) = frame::decode(&mut self.input)? {
@@ -238,7 +238,7 @@ impl Link {
                 self.answers
                     .push((header.id, read_answer(header.tag, body)));
             }
-            // Both directions of a pair say the same; one is listened to, so that news are in order.
+            // Both connections of a pair carry the same list. Using only one keeps updates in order.
             (Role::Dialled(peer), FrameType::Ping) => {
                 let sees = decode_nodes(&body).ok_or(FrameError::BadPing)?;
                 if peer.said(sees) {
@@ -263,7 +263,7 @@ impl Link {
     }
 
     fn look(&mut self, context: &Context<'_>, now: Instant) -> Look {
-        // Behind unwritten output credit frames would pile up; the next one covers all that was read.
+        // Queue no credit behind unwritten output, where it would pile up. Credit is cumulative.
         let receipts = self.receipts.as_mut().filter(|_| self.output.is_empty());
         let progress = Progress {
             receipt: receipts.and_then(Receipts::take_due),
@@ -279,7 +279,7 @@ impl Link {
         look
     }
 
-    /// A ping, if one is due and would leave now: behind unwritten output it would say nothing.
+    /// Returns a ping body if a ping is due or the sightings changed. Skips it while output is pending.
     fn ping(&mut self, now: Instant) -> Option<Bytes> {
         let version = Some(self.shared.sightings.version());
         if !self.output.is_empty()
@@ -301,14 +301,14 @@ impl Link {
         }
         self.liveness.sent(now);
         if self.is_paused {
-            // We do not listen now; that the other end takes what we say is a sign of life.
+            // Reading is paused, so a successful write counts as proof that the peer is alive.
             self.liveness.received(now);
         }
         self.advance(bytes);
         Ok(true)
     }
 
-    /// Writes from what was taken; 0 bytes if that is nothing.
+    /// Writes pending output and returns the byte count. Without output, flushes and returns 0.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let stream = Pin::new(&mut self.stream);
         let bytes = match self.output.len() {
@@ -372,7 +372,7 @@ impl Link {
         }
     }
 
-    /// What was queued before the mailbox was closed, as far as the socket takes it without waiting.
+    /// Writes the frames queued before the mailbox closed, as far as possible without blocking.
     fn flush_remaining(&mut self, context: &mut Context<'_>, now: Instant) -> End {
         while matches!(self.write(context, now), Ok(true)) {
             if self.output.is_empty() {

@@ -1,9 +1,9 @@
-//! What one connection shares with its users: the outgoing queue and the calls under way.
+//! The state that a connection shares with its users: the outgoing queue and the pending calls.
 //!
-//! Callers and answerers put frames in; the connection's link task takes them out, or they do that
-//! themselves while the task sleeps. One lock guards all of it, held for a system call at most, so that
-//! the order of calls is the order of frames. A mailbox lives as long as its connection: once closed it
-//! stays closed, and every call in it has ended.
+//! Callers and responders queue frames, and the link task writes them. While that task sleeps, they may write
+//! directly. One lock guards all state, so frames are queued in call order. It is held for at most one system
+//! call. A mailbox lives as long as its connection: it never reopens, and shutting it down fails every
+//! pending call.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,23 +31,23 @@ pub use super::calls::CALLS_MAX;
 /// The receiver of a call's result.
 pub(super) enum Waiter {
     Caller(oneshot::Sender<CallResult>),
-    /// Called by the task that reads the answer, which has others to read.
+    /// A callback that runs on the link task, so it must be quick.
     Callback(Box<dyn FnOnce(CallResult) + Send>),
 }
 
 impl Waiter {
-    /// Not to be called under a lock: a callback may make calls.
+    /// Delivers the result. Must not run under a lock, since a callback may make calls.
     fn complete(self, answer: CallResult) {
         match self {
-            // The caller may have lost interest.
+            // The caller may have dropped its future.
             Waiter::Caller(caller) => drop(caller.send(answer)),
-            // Replication waits for it, and for those that would be dropped with it.
+            // Vital: replication waits for this callback, and for the others that a panic would drop.
             Waiter::Callback(callback) => vital::run("answers", || callback(answer)),
         }
     }
 }
 
-/// A call that was not sent, and the waiter that has yet to get the error.
+/// A call that was not sent, with the waiter that has not yet received the error.
 pub struct Unsent {
     error: CallError,
     waiter: Waiter,
@@ -58,7 +58,7 @@ impl Unsent {
         Self { error, waiter }
     }
 
-    /// Not to be called under a lock.
+    /// Delivers the error to the waiter. Must not run under a lock.
     pub fn tell(self) {
         self.waiter.complete(Err(self.error));
     }
@@ -70,16 +70,18 @@ impl fmt::Debug for Waiter {
     }
 }
 
-/// Frames that are closer to each other come in bursts, and one write of the link task's takes a burst.
+/// The gap below which frames count as a burst. The link task sends a burst in one write.
 const APART_MIN: Duration = Duration::from_micros(50);
-/// So many in a row must have come further apart before the next burst is no longer expected.
+/// The number of consecutive isolated frames that enables direct writes.
 const APART_FRAMES: u32 = 2;
 
-/// A larger answer is a flow of its own, so that it does not delay the answers to appends.
+/// The size above which a response gets its own flow, so that it does not delay append responses.
 const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
-/// A large answer that has waited this long is dropped: reads have a deadline of five seconds.
+/// The maximum queueing time of a large response. It is then dropped, since reads time out after five
+/// seconds.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(4);
-/// A call whose answer is arriving waits this long for the next fragment. Giving up would only send it again.
+/// The time that a call waits for the next fragment of its response. Timing out sooner would only cause a
+/// resend.
 const FRAGMENT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -90,21 +92,21 @@ struct MailboxState {
     status: MailboxStatus,
     outgoing: Outgoing,
     calls: Calls<Waiter>,
-    /// The link task, from its first look until it is woken.
+    /// The link task's waker, taken when the task is woken.
     waker: Option<Waker>,
-    /// The link task found nothing to write: the next frame must wake it.
+    /// Whether the link task has nothing to write, so that the next frame must wake it.
     asleep: bool,
-    /// When the link task will look by itself: an earlier deadline must wake it.
+    /// The time of the link task's next timer. An earlier deadline must wake it.
     armed: Instant,
-    /// For a frame that comes while the link task sleeps: waking it takes longer than writing.
+    /// A socket handle for direct writes while the link task sleeps. Writing is faster than waking the task.
     writer: Option<net::TcpStream>,
-    /// What left that way since the last look.
+    /// The amount written directly since the link task last polled.
     written_past: Written,
-    /// When the last frame came.
+    /// The time at which the last frame was queued.
     pushed_at: Instant,
-    /// How many have come one by one up to now.
+    /// The number of consecutive frames that were not part of a burst.
     apart: u32,
-    /// When the other end last sent anything.
+    /// The time of the last input from the peer.
     heard_at: Instant,
 }
 
@@ -112,28 +114,28 @@ struct MailboxState {
 pub(super) enum MailboxStatus {
     Open,
     Closed,
-    /// The other end asks but does not read the answers.
+    /// The peer sends requests but does not read the responses.
     Overflowed,
 }
 
-/// The link task's input to one look.
+/// The link task's input to [`Mailbox::look`].
 pub(super) struct Progress {
     pub(super) written: Written,
     pub(super) ping: Option<Bytes>,
     /// The total of a credit frame to send.
     pub(super) receipt: Option<u64>,
     pub(super) heard_at: Instant,
-    /// When the task looks again at the latest.
+    /// The latest time at which the task will poll again.
     pub(super) due: Instant,
 }
 
-/// What the link task learns from one look.
+/// The result of [`Mailbox::look`].
 pub(super) struct Look {
-    /// What left for the socket past the link task.
+    /// The amount written directly, bypassing the link task.
     pub(super) written_past: Written,
     pub(super) status: MailboxStatus,
     pub(super) must_pause_reading: bool,
-    /// When to look again if nothing happens.
+    /// The time at which to poll again unless woken earlier.
     pub(super) due: Instant,
 }
 
@@ -154,7 +156,7 @@ impl Mailbox {
         }))
     }
 
-    /// From now on frames may be written past the link task.
+    /// Enables direct writes that bypass the link task, if `writer` is set.
     pub(super) fn set_writer(&self, writer: Option<net::TcpStream>) {
         lock(&self.0).writer = writer;
     }
@@ -173,7 +175,7 @@ impl Mailbox {
         }
     }
 
-    /// As [`Mailbox::call`], for a caller that need not wait. A refusal gives `waiter` back.
+    /// Queues a request whose result goes to `waiter`. On failure, returns `waiter` with the error.
     pub(super) fn enqueue(
         &self,
         traffic: Traffic,
@@ -188,7 +190,7 @@ impl Mailbox {
             return Err(Unsent::new(CallError::Refused(why), waiter));
         }
         let now = Instant::now();
-        // A deadline beyond what a clock can represent is none; a year is.
+        // Use one year if the deadline overflows the clock.
         let deadline = now
             .checked_add(deadline)
             .unwrap_or(now + Duration::from_secs(365 * 86_400));
@@ -220,9 +222,10 @@ impl Mailbox {
         Ok(())
     }
 
-    /// The parts have at most `BODY_BYTES_MAX` bytes together. On a closed mailbox nobody waits. An answer that does
-    /// not fit into the queue is replaced by the status that it was lost: cutting the link instead would hurt calls
-    /// that have nothing to do with it.
+    /// Queues a response of at most `BODY_BYTES_MAX` bytes. Does nothing if the mailbox is closed.
+    ///
+    /// If the response does not fit in the queue, sends the status `LOST` instead, since closing the link
+    /// would fail unrelated calls.
     pub(super) fn answer(&self, id: u64, status: u8, parts: &[Bytes], is_urgent: bool) {
         let header = |tag| Header {
             frame_type: FrameType::Answer,
@@ -253,7 +256,7 @@ impl Mailbox {
         wake(waker);
     }
 
-    /// From now on calls find the mailbox down; the link task ends.
+    /// Rejects new calls and signals the link task to exit.
     pub(super) fn close(&self) {
         let mut state = lock(&self.0);
         if state.status == MailboxStatus::Open {
@@ -288,33 +291,34 @@ impl Mailbox {
         lock(&self.0).outgoing.take_load(Instant::now())
     }
 
-    /// For the link task: handles a credit frame.
+    /// Handles a credit frame. Called by the link task.
     ///
     /// # Errors
-    /// If the frame breaks the protocol.
+    /// If the frame violates the protocol.
     pub(super) fn granted(&self, total: u64, now: Instant) -> Result<(), FrameError> {
         lock(&self.0).outgoing.granted(total, now)
     }
 
-    /// For the link task: a fragment of the answer to this call has arrived.
+    /// Extends a call's deadline after a fragment of its response arrives.
     pub(super) fn extend_deadline(&self, id: u64, now: Instant) {
         if let Some((_, deadline)) = lock(&self.0).calls.get_mut(id) {
             *deadline = (now + FRAGMENT_WAIT_MAX).max(*deadline);
         }
     }
 
-    /// Makes the link task look.
+    /// Wakes the link task.
     pub(super) fn nudge(&self) {
         let waker = lock(&self.0).fall_back();
         wake(waker);
     }
 
-    /// For the link task: it will look before it sleeps, so nobody needs to wake it until then.
+    /// Suppresses wake-ups until the link task next polls the mailbox, which it does before it sleeps.
     pub(super) fn stay_awake(&self) {
         lock(&self.0).asleep = false;
     }
 
-    /// For the link task: reports its progress, takes frames if `out` is empty, and agrees on who wakes it.
+    /// Records the link task's progress, moves queued frames to `out` if it is empty, and registers the
+    /// waker.
     pub(super) fn look(
         &self,
         out: &mut VecDeque<Chunk>,
@@ -362,7 +366,7 @@ impl Mailbox {
         }
     }
 
-    /// Ends the calls that are answered; answers to calls that have ended are dropped.
+    /// Completes the calls that have a response. Drops responses to calls that are no longer pending.
     pub(super) fn complete(
         &self,
         answers: &mut Vec<(u64, CallResult)>,
@@ -379,7 +383,7 @@ impl Mailbox {
         }
     }
 
-    /// Ends the calls whose deadline has passed, and drops their requests if those still wait.
+    /// Fails the calls whose deadline has passed, and drops their requests if they still wait for credit.
     pub(super) fn expire(&self, now: Instant) {
         let mut state = lock(&self.0);
         let late = state.calls.expire(now);
@@ -395,8 +399,8 @@ impl Mailbox {
         }
     }
 
-    /// Closes the mailbox and ends every call in it. The link task does this last, and learns what left past it
-    /// since its last look.
+    /// Closes the mailbox and fails every pending call, as the link task's last step. Returns the amount
+    /// written directly since its last poll.
     pub(super) fn shut(&self) -> Written {
         let mut state = lock(&self.0);
         state.status = MailboxStatus::Closed;
@@ -414,7 +418,8 @@ impl Mailbox {
 }
 
 impl MailboxState {
-    /// Urgent frames are small, so that only their number counts.
+    /// Returns whether a frame fits in the queue. Urgent frames are small, so only the frame limit applies to
+    /// them.
     fn has_capacity(&self, traffic: Traffic, body_bytes: usize, is_urgent: bool) -> bool {
         match is_urgent {
             true => self.outgoing.has_frame_capacity(),
@@ -446,7 +451,7 @@ impl MailboxState {
         self.asleep && !self.write_past()
     }
 
-    /// Releases the frames that have credit, except those that nobody waits for any more.
+    /// Moves frames that have credit to the send queue. Drops cancelled requests and expired responses.
     fn release(&mut self, now: Instant) {
         let mut lost = Vec::new();
         self.outgoing.release(now, |frame| match frame.traffic {
@@ -464,13 +469,13 @@ impl MailboxState {
         }
     }
 
-    /// Writes a frame that waits alone while the link task sleeps; false if that has something left to do.
-    /// Only while they come one by one: of several, one write of the link task's takes all.
+    /// Writes an isolated frame directly while the link task sleeps. Returns false if the task must still be
+    /// woken. Bursts are left to the task, which batches them into one write.
     fn write_past(&mut self) -> bool {
         let Some(writer) = self.writer.as_mut().filter(|_| self.apart >= APART_FRAMES) else {
             return false;
         };
-        // Whatever went wrong, the link task will find it out.
+        // Ignore errors: the link task will see them on its own write.
         let written = self
             .outgoing
             .send_queue
@@ -487,7 +492,7 @@ impl MailboxState {
     }
 }
 
-/// False for a request whose call has expired or was withdrawn.
+/// Returns false for a request whose call has timed out or was cancelled.
 fn is_awaited(calls: &mut Calls<Waiter>, frame: &Waiting) -> bool {
     let id = frame.header.id;
     if frame.header.frame_type != FrameType::Request {
@@ -504,7 +509,7 @@ fn is_awaited(calls: &mut Calls<Waiter>, frame: &Waiting) -> bool {
     }
 }
 
-/// After the lock is released, so that the woken task does not meet it.
+/// Wakes the link task. Call this after releasing the lock, so that the task does not block on it.
 fn wake(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();

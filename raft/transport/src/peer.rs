@@ -1,4 +1,4 @@
-//! One other node: a handle for calls, and the state behind it that outlives connections.
+//! The handle for calls to a peer, and the peer state that persists across connections.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,16 +16,16 @@ use super::liveness::{Reach, WayBack};
 use super::mailbox::{Mailbox, Unsent, Waiter};
 use super::{LinkLoad, NodeId, PeerAddress, Traffic};
 
-/// Bounds of one piece of catch-up: large enough to be worth a request, small enough to hold in memory.
+/// The size bounds of a catch-up chunk: large enough to be worth a request, small enough to hold in memory.
 const BULK_BYTES_MIN: usize = 64 << 10;
 const BULK_BYTES_MAX: usize = 1 << 20;
-/// Between two checks whether the link has room for catch-up: far less than a window takes.
+/// The interval between checks for catch-up capacity. It is far shorter than the time to send one window.
 const BULK_POLL: Duration = Duration::from_millis(5);
 
-/// The turn to queue one piece of catch-up on a link. Hold it until the piece is queued.
+/// A permit to queue one catch-up chunk on a link. Hold it until the chunk is queued.
 #[derive(Debug)]
 pub struct BulkTurn {
-    /// The size that the piece should have at most.
+    /// The maximum size of the chunk.
     pub bytes: usize,
     _turn: OwnedMutexGuard<()>,
 }
@@ -39,7 +39,7 @@ impl Peer {
         Self(state)
     }
 
-    /// A node that takes whatever it is asked and answers nothing.
+    /// Creates a test peer that accepts every request and never responds.
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn silent(node: NodeId) -> Self {
         let addr = String::new();
@@ -48,7 +48,7 @@ impl Peer {
         Self(Arc::new(state))
     }
 
-    /// Ends the link to a node that was silent.
+    /// Takes a test peer's link down.
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn lose(&self) {
         if let Some(mailbox) = self.0.mailbox() {
@@ -57,7 +57,7 @@ impl Peer {
         self.0.went_down("a test".into());
     }
 
-    /// Reaches a node again that was lost.
+    /// Brings a test peer's link back up.
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn find(&self) {
         self.0
@@ -68,50 +68,50 @@ impl Peer {
         self.0.node
     }
 
-    /// Can calls be made now?
+    /// Returns whether the link is ready for calls.
     pub fn is_up(&self) -> bool {
         self.0.is_up()
     }
 
-    /// Is it up, and does it have its memory, and disk space for more? One that recovers from the loss of its disk
-    /// takes part in no channel (docs/adr/0012), nor does one whose disk is full.
+    /// Returns whether the peer can take part in channels: it is up, is not recovering from disk loss
+    /// (docs/adr/0012), and its disk is not full.
     pub fn is_whole(&self) -> bool {
         let is_out = |flag: &AtomicBool| flag.load(Ordering::Acquire);
         self.is_up() && !is_out(&self.0.recovers) && !is_out(&self.0.is_full)
     }
 
-    /// Whether it recovers from the loss of its disk.
+    /// Returns whether the peer is recovering from disk loss.
     pub fn recovers(&self) -> bool {
         self.0.recovers.load(Ordering::Acquire)
     }
 
-    /// Notes whether it recovers; what was noted before.
+    /// Records whether the peer is recovering, and returns the previous value.
     pub fn set_recovers(&self, recovers: bool) -> bool {
         self.0.recovers.swap(recovers, Ordering::AcqRel)
     }
 
-    /// Notes whether its disk is too full for entries of channels; what was noted before.
+    /// Records whether the peer's disk is too full for channel entries, and returns the previous value.
     pub fn set_full(&self, is_full: bool) -> bool {
         self.0.is_full.swap(is_full, Ordering::AcqRel)
     }
 
-    /// Whether it has declared itself much slower than its peers, so that they lead in its place.
+    /// Returns whether the peer has resigned: it is much slower than other nodes, which lead in its place.
     pub fn has_resigned(&self) -> bool {
         self.0.has_resigned.load(Ordering::Acquire)
     }
 
-    /// Records whether it has resigned, and returns the previous value.
+    /// Records whether the peer has resigned, and returns the previous value.
     pub fn set_resigned(&self, has_resigned: bool) -> bool {
         self.0.has_resigned.swap(has_resigned, Ordering::AcqRel)
     }
 
-    /// Whether about a second of live data waits for the link.
+    /// Returns whether about a second of live data is queued for the link.
     pub fn is_congested(&self) -> bool {
         self.0.mailbox().is_some_and(|it| it.is_congested())
     }
 
-    /// Waits until the link has room for catch-up, or is down. Callers get their turns in order, so that data is
-    /// read from the log no faster than the link takes it.
+    /// Waits until the link has capacity for catch-up, or is down. Permits are granted in FIFO order, and
+    /// keep callers from reading the log faster than the link can send it.
     pub async fn bulk_turn(&self) -> BulkTurn {
         let turn = Arc::clone(&self.0.bulk_turns).lock_owned().await;
         loop {
@@ -124,13 +124,13 @@ impl Peer {
         }
     }
 
-    /// The use of the link since the last call; `None` while it is down.
+    /// Returns the link's load since the previous call, or `None` while it is down.
     pub fn take_load(&self) -> Option<LinkLoad> {
         Some(self.0.mailbox()?.take_load())
     }
 
-    /// Queues a control request. The call ends at most 20 ms after `deadline`; a request that has not left by then
-    /// is dropped. A body has at most [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) bytes.
+    /// Queues a control request of at most [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) bytes. The call times
+    /// out at most 20 ms after `deadline`, and its request is dropped if it still waits for credit.
     pub fn call(&self, kind: u8, body: Bytes, deadline: Duration) -> Call {
         self.call_parts(
             Traffic::Control,
@@ -140,7 +140,8 @@ impl Peer {
         )
     }
 
-    /// As [`Peer::call`], for any traffic. The parts of the body are not copied together.
+    /// Like [`Peer::call`], but for any traffic class. The body is given in parts, to avoid concatenating
+    /// them.
     pub fn call_parts(
         &self,
         traffic: Traffic,
@@ -159,11 +160,11 @@ impl Peer {
         }
     }
 
-    /// As [`Peer::call_parts`], without a task that waits: `then` is called with what it comes to, by the
-    /// task that reads the answers of that node, so it must not take long.
+    /// Like [`Peer::call_parts`], but passes the result to the callback `then`. The callback runs on the link
+    /// task, so it must be quick.
     ///
     /// # Errors
-    /// If it cannot be sent; `then` has not been called.
+    /// If the request cannot be queued. `then` has not been called.
     pub fn call_then(
         &self,
         traffic: Traffic,
@@ -184,18 +185,19 @@ impl Peer {
         }
     }
 
-    /// Can it call this node? Only of interest while it is up.
+    /// Returns whether the peer can call this node. Meaningful only while the link is up.
     pub fn reach(&self) -> Reach {
         lock(&self.0.way_back).reach(Instant::now())
     }
 
-    /// When the link to it was lost, or this node began to dial it, in Unix milliseconds; `None` while it is up.
+    /// Returns the Unix time in milliseconds at which the link was lost or dialling began, or `None` while
+    /// the link is up.
     pub fn away_since_ms(&self) -> Option<u64> {
         let since_ms = self.0.away_since_ms.load(Ordering::Acquire);
         (!self.is_up()).then_some(since_ms)
     }
 
-    /// Why the last dial failed, or the last link was lost; `None` while the link is up.
+    /// Returns the error from the last dial or lost link, or `None` while the link is up.
     pub fn trouble(&self) -> Option<String> {
         lock(&self.0.trouble).clone()
     }
@@ -209,27 +211,27 @@ impl fmt::Debug for Peer {
 
 pub(super) struct PeerState {
     pub(super) node: NodeId,
-    /// Who dials it.
+    /// The id of the local node.
     this_node: NodeId,
     pub(super) addr: String,
-    /// Cuts the dialling task's pause short: the other node has just made contact.
+    /// Interrupts the dial backoff when the peer connects to this node.
     pub(super) redial: Notify,
-    /// Of the outgoing connection, while it is up.
+    /// The mailbox of the outgoing connection, while it is up.
     mailbox: RwLock<Option<Arc<Mailbox>>>,
-    /// What the node said that it sees, on this connection.
+    /// The nodes that the peer listed in its last ping on this connection.
     sees: Mutex<Option<Arc<[NodeId]>>>,
-    /// What that means for its calls to this node.
+    /// Tracks, from those pings, whether the peer can reach this node.
     way_back: Mutex<WayBack>,
     trouble: Mutex<Option<String>>,
     /// See [`Peer::away_since_ms`].
     away_since_ms: AtomicU64,
-    /// It has lost its disk and not recovered, by its own report.
+    /// Whether the peer reports that it is recovering from disk loss.
     recovers: AtomicBool,
-    /// It takes no entries of channels, by its own report.
+    /// Whether the peer reports that its disk is too full for channel entries.
     is_full: AtomicBool,
     has_resigned: AtomicBool,
     bulk_turns: Arc<tokio::sync::Mutex<()>>,
-    /// When the last link to it was lost.
+    /// The time at which the outgoing link was last lost.
     lost_at: Mutex<Option<Instant>>,
 }
 
@@ -290,7 +292,7 @@ impl PeerState {
         lock(&self.sees).clone()
     }
 
-    /// True if that is news.
+    /// Records the node list from a ping. Returns whether it changed.
     pub(super) fn said(&self, sees: Arc<[NodeId]>) -> bool {
         lock(&self.way_back).said(sees.contains(&self.this_node), Instant::now());
         let mut known = lock(&self.sees);

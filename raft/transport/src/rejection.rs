@@ -1,15 +1,15 @@
-//! Why a node rejects what another one asks of it.
+//! The error with which a node rejects a peer's request.
 
 use std::borrow::Cow;
 use std::fmt::Display;
 
-/// A sentence for the caller: another program, perhaps of another version, so that nothing but text fits all.
+/// An error message for the caller. It is plain text because the caller may run a different version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Rejection(Cow<'static, str>);
 
 impl Rejection {
-    /// In the words of an error.
+    /// Creates a rejection from an error's message.
     pub fn of(error: impl Display) -> Rejection {
         Rejection(error.to_string().into())
     }

@@ -22,13 +22,13 @@ const WEIGHT_MAX: u64 = 64;
 pub enum Traffic {
     /// Small requests that keep the cluster running. They share one flow, of the highest weight.
     Control,
-    /// Data of this group that a client waits for.
+    /// Data of this group that a client is waiting for.
     Live(u64),
     /// Catch-up and snapshots of this group: the same flow as its live data, at an eighth of the weight.
     Bulk(u64),
-    /// Unstored events. They share one flow.
+    /// Events that are not stored. They share one flow.
     Ephemeral,
-    /// The large answer to this call, in a flow of its own.
+    /// A large response to this call, in its own flow.
     Answer(u64),
 }
 
@@ -56,10 +56,10 @@ impl Traffic {
 }
 
 type FlowId = (u8, u64);
-/// The virtual finish time, and the number of the frame among all that were pushed.
+/// The virtual finish time, and a sequence number that breaks ties.
 type Position = (u64, u64);
 
-/// A frame, or the rest of one, that has not left.
+/// A queued frame, or its unsent remainder.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) header: Header,
@@ -80,7 +80,7 @@ struct Flow {
 pub(super) struct Scheduler {
     waiting: BTreeMap<Position, Waiting>,
     flows: BTreeMap<FlowId, Flow>,
-    /// The frames of which a fragment has left. They must be completed.
+    /// The partially sent frames. They must be completed.
     begun: Vec<Position>,
     clock: u64,
     pushed: u64,
@@ -132,8 +132,8 @@ impl Scheduler {
         self.bulk_bytes += if traffic.is_bulk() { bytes } else { 0 };
     }
 
-    /// Takes the next frame, or a fragment of it if its body is much larger than `bytes_max`. A frame that has not
-    /// begun to leave is first shown to `is_wanted`, and dropped if that returns false.
+    /// Takes the next frame, or a fragment of it if its body exceeds both `bytes_max` and the minimum
+    /// fragment size. Drops unstarted frames for which `is_wanted` returns false.
     pub(super) fn pop(
         &mut self,
         bytes_max: usize,
@@ -157,7 +157,7 @@ impl Scheduler {
         }
     }
 
-    /// Drops the frames that have not begun to leave and for which `is_wanted` returns false.
+    /// Drops the unstarted frames for which `is_wanted` returns false.
     pub(super) fn retain(&mut self, mut is_wanted: impl FnMut(&Waiting) -> bool) {
         let frames = self.waiting.iter();
         let unwanted = frames.filter(|(at, frame)| !self.begun.contains(at) && !is_wanted(frame));

@@ -1,9 +1,8 @@
-//! The frames that have credit, and wait for the writer of one connection.
+//! The write buffer of one connection: frames that have credit and wait for the socket.
 //!
-//! Small pieces are copied together into one buffer as they come, so that a wake-up of the writer
-//! needs few system calls and no allocation per frame; large ones are kept as they are, without
-//! being copied. Order is that of [`SendQueue::push`], but urgent frames go first. A frame counts until it is
-//! wholly written.
+//! Small parts are coalesced into one buffer, so that the writer needs few system calls and no allocation per
+//! frame. Large parts are not copied. Frames are sent in [`SendQueue::push`] order, except that urgent frames
+//! go first. A frame counts against the limits until it is fully written.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,25 +11,25 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::{HEADER_BYTES, Header};
 
-/// A larger piece is cheaper to point at than to copy.
+/// The largest part that is copied. Larger parts are cheaper to reference.
 const COPY_BYTES_MAX: usize = 1_024;
-/// Copied pieces are gathered in buffers of this size.
+/// The size of a coalescing buffer.
 const GATHER_BYTES: usize = 64 << 10;
-/// What the writer takes at once. Small enough for a bounded amount to be counted twice, large
-/// enough for the socket to be the limit.
+/// The number of bytes that the writer takes at once. It bounds the bytes that are counted twice, yet is
+/// enough to saturate the socket.
 const TAKE_BYTES_MAX: usize = 1 << 20;
 
 /// Consecutive bytes of the stream.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// How many frames end in it.
+    /// The number of frames that end in this chunk.
     pub(super) frames: usize,
-    /// One of them ends with it.
+    /// Whether the chunk ends on a frame boundary.
     is_whole: bool,
 }
 
-/// What has left for the socket.
+/// The bytes and frames written to the socket.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Written {
     pub(super) bytes: usize,
@@ -39,21 +38,21 @@ pub(super) struct Written {
 
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    /// Leaves before all the rest; whole frames, or the rest of one that was begun and then whole ones.
+    /// Bytes that are sent first: urgent frames, possibly preceded by the rest of a partially written frame.
     urgent: BytesMut,
     urgent_frames: usize,
     sealed: VecDeque<Chunk>,
     gathering: BytesMut,
     gathering_frames: usize,
-    /// A frame is being pushed, and some of it has been.
+    /// Whether a frame is partially pushed.
     is_amid: bool,
-    /// Pushed and not yet reported as written.
+    /// The bytes that were pushed but not yet reported as written.
     bytes: usize,
     frames: usize,
 }
 
 impl SendQueue {
-    /// The bytes that are not written.
+    /// Returns the number of unwritten bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -62,7 +61,7 @@ impl SendQueue {
         self.frames
     }
 
-    /// As [`SendQueue::push`], for a frame that must not wait for others. All of it is copied.
+    /// Queues a frame ahead of all non-urgent frames. Copies the whole frame.
     pub(super) fn push_urgent(&mut self, header: Header, parts: &[Bytes]) {
         let body_bytes = parts.iter().map(Bytes::len).sum();
         self.urgent.extend_from_slice(&header.encode(body_bytes));
@@ -74,11 +73,11 @@ impl SendQueue {
         self.frames += 1;
     }
 
-    /// `parts` are the pieces of the body, which together have at most `BODY_BYTES_MAX` bytes.
+    /// Queues a frame. `parts` form its body, and total at most `BODY_BYTES_MAX` bytes.
     pub(super) fn push(&mut self, header: Header, parts: &[Bytes]) {
         let body_bytes = parts.iter().map(Bytes::len).sum();
         if self.sealed.back().is_some_and(|last| !last.is_whole) {
-            // The end of the frame before, so that `take` can stop there.
+            // Seal at the end of the previous frame, so that `take` can stop there.
             self.seal();
         }
         self.gather(&header.encode(body_bytes));
@@ -107,13 +106,13 @@ impl SendQueue {
         self.is_amid = false;
     }
 
-    /// Has `write` take the beginning of what waits, as far as it is in one piece, and returns what has left.
+    /// Passes the queued bytes to `write` if they are in a single buffer. Returns the amount written.
     pub(super) fn write_now(
         &mut self,
         write: impl FnOnce(&[u8]) -> io::Result<usize>,
     ) -> io::Result<Written> {
         if self.urgent.is_empty() && self.sealed.is_empty() {
-            // What is begun goes on before anything else: nothing may come between two halves of a frame.
+            // Move the bytes to `urgent`, so that no frame can interleave with a partial write.
             std::mem::swap(&mut self.urgent, &mut self.gathering);
             std::mem::swap(&mut self.urgent_frames, &mut self.gathering_frames);
         }
@@ -133,7 +132,7 @@ impl SendQueue {
         Ok(written)
     }
 
-    /// Moves what waits, or a bounded part of it, to the end of `out`.
+    /// Appends queued chunks to `out`, up to about `TAKE_BYTES_MAX` bytes.
     pub(super) fn take(&mut self, out: &mut VecDeque<Chunk>) {
         if !self.urgent.is_empty() {
             out.push_back(Chunk {
@@ -143,7 +142,7 @@ impl SendQueue {
             });
         }
         let mut taken = 0;
-        // Up to the end of a frame, since an urgent one may be the next to be taken.
+        // Stop only on a frame boundary, since an urgent frame may be taken next.
         let mut is_whole = true;
         while taken < TAKE_BYTES_MAX || !is_whole {
             let Some(chunk) = self.sealed.pop_front() else {
@@ -157,7 +156,7 @@ impl SendQueue {
         }
     }
 
-    /// What was taken and has left for the socket frees capacity.
+    /// Frees the capacity of data that has been written to the socket.
     pub(super) fn written(&mut self, written: Written) {
         self.bytes -= written.bytes;
         self.frames -= written.frames;
@@ -168,8 +167,8 @@ impl SendQueue {
             self.seal();
         }
         if self.gathering.capacity() - self.gathering.len() < bytes.len() {
-            // Nothing of a frame may stay behind in the old buffer's spare end, and a new one is
-            // taken whole: a buffer whose chunks have all been written is used again.
+            // Reserve a full buffer. `BytesMut` reuses the old allocation if all of its chunks have been
+            // written.
             self.gathering
                 .reserve(GATHER_BYTES.saturating_sub(self.gathering.len()));
         }

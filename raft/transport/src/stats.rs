@@ -1,4 +1,4 @@
-//! Counters of one transport: what went over the wire, and what was refused.
+//! Counters for traffic, connections and refusals.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,25 +7,25 @@ use accord_runtime::lock::lock;
 
 use super::hello::{Reason, Refusal};
 
-/// All links of one transport together, since its start. Handshakes are not counted as frames.
+/// Totals over all links since the transport started. Handshake messages do not count as frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransportStats {
     pub frames_in: u64,
     pub frames_out: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Outgoing connections that came up, and how many of them replaced a lost one.
+    /// The outgoing connections established. `reconnects` counts those that replaced a lost one.
     pub connects: u64,
     pub reconnects: u64,
-    /// Incoming connections that were agreed.
+    /// The incoming connections that completed the handshake.
     pub accepts: u64,
-    /// Connections that we or the other end refused, by reason.
+    /// The connections that either end rejected, by reason.
     pub refused: Refused,
-    /// The sentence that went with the latest of them.
+    /// The text of the latest refusal.
     pub last_refusal: Option<String>,
 }
 
-/// Numbers of refused connections.
+/// The number of rejected connections for each reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Refused([u64; Reason::ALL.len()]);
 
@@ -73,7 +73,7 @@ impl Counters {
     }
 }
 
-/// Only ever read as a number of its own, so no order with other memory is needed.
+/// A statistics counter. Relaxed ordering suffices, since it does not synchronise other data.
 #[derive(Debug, Default)]
 pub(super) struct Counter(AtomicU64);
 

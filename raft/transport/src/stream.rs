@@ -1,4 +1,4 @@
-//! A connection that may be encrypted. How it is encrypted is up to the user of the transport.
+//! A plaintext or encrypted connection. The user of the transport supplies the encryption.
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -9,30 +9,30 @@ use accord_runtime::TcpStream;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Encrypts new connections, and decides who belongs to the cluster. An error of the kind `InvalidData` says that
-/// the other end does not.
+/// Encrypts new connections and authenticates peers. An `InvalidData` error means that the other end is not a
+/// member of the cluster.
 pub trait Encryption: Debug + Send + Sync + 'static {
-    /// On a connection that was made to `addr`. `None` if that node does not encrypt yet and need not: it is
-    /// dialled again, in the clear.
+    /// Encrypts an outgoing connection to `addr`. Returns `None` if the peer does not encrypt yet and
+    /// plaintext is allowed; the transport then redials without encryption.
     fn dial<'a>(
         &'a self,
         addr: &'a str,
         tcp: TcpStream,
     ) -> BoxFuture<'a, io::Result<Option<Stream>>>;
 
-    /// On a connection that came in.
+    /// Encrypts an incoming connection.
     fn accept(&self, tcp: TcpStream) -> BoxFuture<'_, io::Result<Stream>>;
 }
 
-/// Anything that carries bytes both ways.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Duplex for T {}
 
-/// See the module.
+/// A plaintext or encrypted connection.
 pub enum Stream<E: ?Sized = dyn Duplex> {
     Plain(TcpStream),
-    /// May keep what is written until it is flushed.
+    /// An encrypted stream, which may buffer writes until it is flushed.
     Encrypted(Box<E>),
 }
 
@@ -52,7 +52,8 @@ impl<E: Duplex + ?Sized> AsyncRead for Stream<E> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.io().poll_read(context, buffer) {
-            // An end without a goodbye is an end: what is carried here says its own length.
+            // Treat a missing TLS `close_notify` as a normal EOF. Frames are length-prefixed, so truncation
+            // is safe.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Poll::Ready(Ok(()))
             }
