@@ -37,13 +37,13 @@ pub async fn lifelong(
 ) {
     self::task(name, task).await;
     if !may_end() {
-        end(name, "has ended");
+        end(name, "exited unexpectedly");
     }
 }
 
 fn end(name: &str, how: &str) {
-    let reason = format!("{name}, which this node cannot do without, {how}");
-    tracing::error!(reason, "the process ends");
+    let reason = format!("vital task {name} {how}");
+    tracing::error!(reason, "exiting after a fatal error");
     crate::fatal(&reason);
 }
 

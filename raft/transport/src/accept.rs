@@ -67,7 +67,7 @@ async fn accept_for_ever(
             }
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            let text = format!("{HANDSHAKES_MAX} connections are in their handshake already");
+            let text = format!("{HANDSHAKES_MAX} handshakes are already in progress");
             note(
                 shared,
                 from,
@@ -108,10 +108,7 @@ async fn agree(
         agreed = tokio::time::timeout(timeout, attempt) => agreed,
     };
     let too_late = |_| {
-        let text = format!(
-            "the handshake was not done after {} ms",
-            timeout.as_millis()
-        );
+        let text = format!("the handshake timed out after {} ms", timeout.as_millis());
         Err(Failure::Ours(Refusal::new(Reason::TimedOut, text)))
     };
     match agreed.unwrap_or_else(too_late) {
@@ -151,7 +148,7 @@ async fn serve(shared: &Arc<Shared>, agreement: Agreement, stream: Stream) {
         let _ = replaced.ended.await;
     }
     shared.counters.accepts.add(1);
-    debug!(peer = node, "serving a connection of peer");
+    debug!(peer = node, "accepted a peer connection");
     if let Some(peer) = shared.peers.get(&node).filter(|peer| !peer.is_up()) {
         // The peer is reachable, so skip the dial backoff.
         peer.redial.notify_one();
@@ -201,7 +198,7 @@ fn note(shared: &Shared, from: SocketAddr, failure: &Failure) {
         Failure::Broken(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
         Failure::Broken(error) => format!("a connection broke during its handshake: {error}"),
         Failure::Ours(refusal) => format!("refusing a connection: {refusal}"),
-        Failure::Theirs(refusal) => format!("a node that dialled us refuses: {refusal}"),
+        Failure::Theirs(refusal) => format!("a dialling node refused the connection: {refusal}"),
     };
     if let Some(refusal) = failure.refusal() {
         shared.counters.refused(refusal);

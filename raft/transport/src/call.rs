@@ -21,13 +21,13 @@ pub enum CallError {
     #[error("the link to the node is down")]
     Down,
     /// The request was not sent: the peer's queue is at its limit of bytes, frames or calls.
-    #[error("too much waits for the node already")]
+    #[error("the send queue for the node is full")]
     Full,
     /// The link broke, or the peer dropped the response from its send queue. The request may have run.
-    #[error("the answer was lost on its way")]
+    #[error("the response was lost")]
     Lost,
     /// The deadline passed. The request may have run, or may still run.
-    #[error("no answer came in time")]
+    #[error("the request timed out")]
     TimedOut,
     /// The peer rejected the request, or the request exceeds [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) and
     /// was not sent.
@@ -61,9 +61,11 @@ impl Future for Call {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            CallState::Ended(answer) => {
-                Poll::Ready(answer.take().expect("not polled after it has ended"))
-            }
+            CallState::Ended(answer) => Poll::Ready(
+                answer
+                    .take()
+                    .expect("the future is not polled after completion"),
+            ),
             // The sender is dropped without a result only when its link is lost.
             CallState::Waiting(answer) => Pin::new(answer)
                 .poll(context)

@@ -15,14 +15,14 @@ const CONFIG: config::Configuration = config::standard();
 pub struct Malformed(String);
 
 pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
-    bincode::encode_to_vec(value, CONFIG).expect("encoding into memory has no way to fail")
+    bincode::encode_to_vec(value, CONFIG).expect("encoding into memory cannot fail")
 }
 
 /// Decodes a value that must span all of `bytes`. Allocates at most `LIMIT` bytes.
 pub fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malformed> {
     let (value, used) = decode_some::<T, LIMIT>(bytes)?;
     if used != bytes.len() {
-        return Err(Malformed(format!("{} bytes too many", bytes.len() - used)));
+        return Err(Malformed(format!("{} trailing bytes", bytes.len() - used)));
     }
     Ok(value)
 }

@@ -177,7 +177,10 @@ fn note(shared: &Shared, peer: &PeerState, failure: &Failure) {
             format!("refusing node {} at {}: {refusal}", peer.node, peer.addr)
         }
         Failure::Theirs(refusal) => {
-            format!("node {} at {} refuses: {refusal}", peer.node, peer.addr)
+            format!(
+                "node {} at {} refused the connection: {refusal}",
+                peer.node, peer.addr
+            )
         }
     };
     if let Some(refusal) = failure.refusal() {

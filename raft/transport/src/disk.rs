@@ -38,8 +38,8 @@ impl Disk {
             Some(known) if known.incarnation < self.incarnation => Ok(Admitted::New),
             Some(known) if known.incarnation > self.incarnation => Err(format!(
                 "node {node} has rejoined with another disk since this one was made: its data \
-                 directory is an old copy or was emptied once more, or the clock stood wrong when \
-                 `accord rejoin` was run. Put the newer directory back, or stop the node, run `accord \
+                 directory is an old copy or was emptied again, or the clock was wrong when \
+                 `accord rejoin` was run. Restore the newer directory, or stop the node, run `accord \
                  rejoin --config FILE --node {node}`, and start it again"
             )
             .into()),
@@ -62,7 +62,7 @@ impl Disk {
     /// # Errors
     /// If the length is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Disk, Rejection> {
-        let invalid = || Rejection::from("what is remembered of the node's disk cannot be read");
+        let invalid = || Rejection::from("cannot decode the stored record of the node's disk");
         let (identity, rest) = bytes
             .split_first_chunk::<IDENTITY_BYTES>()
             .ok_or_else(invalid)?;

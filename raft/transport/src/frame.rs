@@ -51,19 +51,19 @@ pub(super) struct Frame {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
-    #[error("a frame of {0} bytes is over the bound of {FRAME_BYTES_MAX}")]
+    #[error("a frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     Oversize(usize),
-    #[error("a frame of {0} bytes is too short to be one")]
+    #[error("a frame of {0} bytes is shorter than its header")]
     Undersize(usize),
-    #[error("a frame of the unknown type {0}")]
+    #[error("unknown frame type {0}")]
     UnknownType(u8),
-    #[error("a frame that does not belong on this side of a connection")]
+    #[error("unexpected frame type for this side of the connection")]
     Misplaced,
-    #[error("a ping that is not a list of nodes")]
+    #[error("malformed node list in a ping")]
     BadPing,
     #[error("credit for bytes that were not sent")]
     BadCredit,
-    #[error("fragments of too many frames")]
+    #[error("too many incomplete fragmented frames")]
     TooManyFragments,
 }
 

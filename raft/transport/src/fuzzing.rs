@@ -23,7 +23,7 @@ pub fn settles<T, E: std::fmt::Debug>(
         return;
     };
     let canonical = encode(value);
-    let again = decode(&canonical).expect("what was written can be read");
+    let again = decode(&canonical).expect("an encoded value decodes");
     assert_eq!(encode(again), canonical);
 }
 
@@ -59,7 +59,10 @@ pub fn peer_frame(bytes: &[u8]) {
             assert_eq!(again, frame.body);
         }
     }
-    assert!(bytes.starts_with(&written), "a frame is what was sent");
+    assert!(
+        bytes.starts_with(&written),
+        "re-encoded frames match the input"
+    );
 }
 
 fn frames(pieces: &[&[u8]]) -> Result<Vec<Frame>, FrameError> {

@@ -163,8 +163,5 @@ async fn receive(stream: &mut Stream) -> Result<(Message, Prefix), Failure> {
 }
 
 fn out_of_order() -> Refusal {
-    Refusal::new(
-        Reason::Malformed,
-        "the messages of the handshake came out of order",
-    )
+    Refusal::new(Reason::Malformed, "handshake messages arrived out of order")
 }

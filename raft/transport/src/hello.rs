@@ -213,7 +213,10 @@ pub(super) fn may_begin(bytes: &[u8]) -> bool {
 }
 
 pub(super) fn bad_magic() -> Refusal {
-    Refusal::new(Reason::BadMagic, "what came is not Accord's peer protocol")
+    Refusal::new(
+        Reason::BadMagic,
+        "the other end does not use Accord's peer protocol",
+    )
 }
 
 pub(super) fn decode_prefix(bytes: &[u8; PREFIX_BYTES]) -> Result<Prefix, Refusal> {
@@ -263,7 +266,7 @@ fn agree(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
         return Ok(common);
     }
     let text = format!(
-        "the programs do not fit: one speaks protocol versions {} to {}, the other {} to {}",
+        "incompatible nodes: one supports protocol versions {} to {}, the other {} to {}",
         ours.lowest, ours.highest, theirs.lowest, theirs.highest
     );
     Err(Refusal::new(Reason::Version, text))
@@ -286,10 +289,7 @@ pub(super) fn judge_dialler(
         return Err(Refusal::new(Reason::OtherNode, text));
     }
     if dialler.node == own.node {
-        let text = format!(
-            "both ends of the connection say that they are node {}",
-            own.node
-        );
+        let text = format!("both ends of the connection claim to be node {}", own.node);
         return Err(Refusal::new(Reason::UnknownNode, text));
     }
     if !is_known(dialler.node) {
@@ -308,7 +308,7 @@ pub(super) fn judge_acceptor(own: &Hello, acceptor: &Hello) -> Result<(), Refusa
     judge_cluster(own, acceptor)?;
     if acceptor.node != own.target || acceptor.target != own.node {
         let text = format!(
-            "node {} dialled node {} but node {} answers, to node {}",
+            "node {} dialled node {} but got a response from node {} addressed to node {}",
             own.node, own.target, acceptor.node, acceptor.target
         );
         return Err(Refusal::new(Reason::OtherNode, text));
@@ -374,10 +374,7 @@ fn decode_hello(body: &[u8]) -> Result<Hello, Refusal> {
 }
 
 fn malformed() -> Refusal {
-    Refusal::new(
-        Reason::Malformed,
-        "a message of the handshake cannot be read",
-    )
+    Refusal::new(Reason::Malformed, "malformed handshake message")
 }
 
 #[cfg(test)]
@@ -501,7 +498,7 @@ mod tests {
             Hello { node: 2, ..hello() },
             Some((
                 Reason::UnknownNode,
-                "both ends of the connection say that they are node 2",
+                "both ends of the connection claim to be node 2",
             )),
         );
         check(

@@ -416,7 +416,7 @@ fn check(config: &Config) -> Result<(), Rejection> {
         return Err("silent_after must be at least three times ping_every".into());
     }
     if timing.redial_min.is_zero() || timing.redial_max < timing.redial_min {
-        return Err("redial_max must be at least redial_min, and that more than nothing".into());
+        return Err("redial_min must be positive and at most redial_max".into());
     }
     Ok(())
 }

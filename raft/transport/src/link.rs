@@ -60,13 +60,13 @@ pub(super) enum End {
     HungUp,
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
-    #[error("nothing was heard from the other end for too long")]
+    #[error("timed out waiting for data from the other end")]
     Silent,
     #[error("{0}")]
     BadFrame(#[from] FrameError),
-    #[error("the other end does not read the answers to its requests")]
+    #[error("the other end does not read the responses to its requests")]
     Overflowed,
-    #[error("this node panicked over what came")]
+    #[error("this node panicked while handling a frame")]
     Panicked,
 }
 
@@ -167,16 +167,16 @@ impl Link {
     fn round(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let now = Instant::now();
         let has_read = self.read(context, now)?;
-        let look = self.look(context, now);
-        match look.status {
+        let polled = self.look(context, now);
+        match polled.status {
             MailboxStatus::Open => {}
             MailboxStatus::Closed => return Err(self.flush_remaining(context, now)),
             MailboxStatus::Overflowed => return Err(End::Overflowed),
         }
-        let must_pause = look.must_pause_reading && self.serves();
+        let must_pause = polled.must_pause_reading && self.serves();
         let was_paused = std::mem::replace(&mut self.is_paused, must_pause);
         let has_written = self.write(context, now)?;
-        let has_ticked = self.tick(context, now, look.due)?;
+        let has_ticked = self.tick(context, now, polled.due)?;
         Ok(has_read || has_written || has_ticked || (was_paused && !must_pause))
     }
 
@@ -272,11 +272,11 @@ impl Link {
             heard_at: self.heard_at,
             due: self.liveness.due(),
         };
-        let look = self
+        let polled = self
             .mailbox
             .look(&mut self.output, progress, now, context.waker());
-        self.count(look.written_past);
-        look
+        self.count(polled.written_past);
+        polled
     }
 
     /// Returns a ping body if a ping is due or the sightings changed. Skips it while output is pending.

@@ -21,7 +21,10 @@ async fn check(adjust: impl Fn(&mut Config), reason: Reason, text: &str) {
     let trouble = node.peer(2).trouble().unwrap();
     assert_eq!(
         trouble,
-        format!("node 2 at {} refuses: {text}", other.transport.local_addr())
+        format!(
+            "node 2 at {} refused the connection: {text}",
+            other.transport.local_addr()
+        )
     );
     assert_eq!(
         (node.transitions(), other.transitions()),
@@ -138,7 +141,7 @@ async fn another_version_is_refused_with_a_reason() {
     assert_eq!(reason, Reason::Version);
     assert_eq!(
         text,
-        "the programs do not fit: one speaks protocol versions 4 to 5, the other 7 to 9"
+        "incompatible nodes: one supports protocol versions 4 to 5, the other 7 to 9"
     );
     dialler.closed().await;
     assert_eq!(node.refused(Reason::Version), 1);
@@ -254,7 +257,7 @@ async fn a_frame_that_breaks_a_rule_closes_its_connection() {
     }
     assert_eq!(
         node.transport.stats().last_refusal.as_deref(),
-        Some("a frame that does not belong on this side of a connection")
+        Some("unexpected frame type for this side of the connection")
     );
     node.transport.stop().await;
 }
