@@ -34,8 +34,8 @@ help: ## List the targets and variables
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 	@echo
 	@echo "Variables (also read from the environment), with defaults in brackets:"
-	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), cargo test (test),"
-	@echo "                    accord bench (bench), criterion (bench-micro), accord-jepsen (jepsen),"
+	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), cargo test (test, sim,"
+	@echo "                    same-lives), accord bench (bench), criterion (bench-micro), accord-jepsen (jepsen),"
 	@echo "                    accord-load (bench-channels, -distance, -gap, -overload, -timers, -users)"
 	@echo "                    or benches/peers (bench-peers). With ARGS, make test runs only cargo test"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"

@@ -50,7 +50,7 @@ async fn ends_with_a_panic_in(task: &str) {
         ..options(NODES)
     })
     .unwrap();
-    let reason = format!("{task}, which this node cannot do without, panicked");
+    let reason = format!("vital task {task} panicked");
     let has_panicked = |node: &u64| {
         let status = cluster.exit_status(*node);
         let log = cluster.log(*node);
