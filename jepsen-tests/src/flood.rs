@@ -28,7 +28,8 @@ const REFUSAL_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug, Clone, Copy)]
 pub struct FloodOptions {
     pub message_bytes: usize,
-    /// Unanswered messages on each socket, at most [`WINDOW_MAX`].
+    /// The maximum number of unanswered messages for each entry of `channels`. Above [`WINDOW_MAX`], several
+    /// sockets on the same node share it.
     pub window: usize,
     /// Messages per second of all sockets together. `None` keeps every window full.
     pub per_second: Option<f64>,
@@ -57,25 +58,30 @@ struct Counters {
 }
 
 impl Flood {
-    /// Opens one socket for each entry of `channels`, on a node drawn from `apis`.
+    /// Opens sockets for each entry of `channels`, on a node drawn from `apis`.
     pub fn start(apis: &[Api], channels: &[ChannelRef], options: FloodOptions) -> Self {
         let counters = Arc::new(Counters::default());
         let mut senders = JoinSet::new();
         // Leaders are placed in turns, so nodes in turns would send all messages by the same route.
         let mut rng = Rng::new(1);
-        let sockets = channels.len() as f64;
-        for (place, channel) in channels.iter().enumerate() {
-            let share = place as f64 / sockets;
-            let pace = |rate| Pace::new(rate / sockets, share, Instant::now());
-            let sender = Sender {
-                api: rng.pick(apis).clone(),
-                channel: channel.clone(),
-                text: random_text(options.message_bytes, &mut rng),
-                window: options.window.min(WINDOW_MAX),
-                pace: options.per_second.map(pace),
-                counters: Arc::clone(&counters),
-            };
-            senders.spawn(Box::pin(sender.run()));
+        let sockets_per_channel = options.window.div_ceil(WINDOW_MAX);
+        let sockets = (channels.len() * sockets_per_channel) as f64;
+        for channel in channels {
+            let api = rng.pick(apis);
+            let text = random_text(options.message_bytes, &mut rng);
+            for _ in 0..sockets_per_channel {
+                let share = senders.len() as f64 / sockets;
+                let pace = |rate| Pace::new(rate / sockets, share, Instant::now());
+                let sender = Sender {
+                    api: api.clone(),
+                    channel: channel.clone(),
+                    text: text.clone(),
+                    window: options.window / sockets_per_channel,
+                    pace: options.per_second.map(pace),
+                    counters: Arc::clone(&counters),
+                };
+                senders.spawn(Box::pin(sender.run()));
+            }
         }
         Self {
             counters,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use accord_jepsen::flood::{Flood, FloodOptions, WINDOW_MAX};
+use accord_jepsen::flood::{Flood, FloodOptions};
 use accord_jepsen::run::Say;
 use accord_jepsen::wait::moment;
 use accord_jepsen::world::{LinkProfile, World, WorldOptions};
@@ -21,6 +21,8 @@ const QUIET_EVERY: Duration = Duration::from_millis(200);
 /// Messages in flight for each channel. The best of them gives the peak rate.
 const PEAK_WINDOWS: [usize; 3] = [2, 4, 8];
 const OVERLOAD_FACTOR: f64 = 10.0;
+/// A node answers every message within this time, so a window that covers it never slows the senders down.
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Links are idle if together they use less than this share of one link's bandwidth.
 const IDLE_SHARE: f64 = 0.05;
 const IDLE_SAMPLE: Duration = Duration::from_millis(250);
@@ -84,8 +86,9 @@ async fn overload(binary: &Path, links: LinkProfile, say: Say<'_>) -> Result<(),
         .await
         .ok_or("no recovery from the peak rate")?;
 
-    let offered = Some(peak * OVERLOAD_FACTOR);
-    let flood = Flood::start(&apis, loud, large_messages(WINDOW_MAX, offered));
+    let offered = peak * OVERLOAD_FACTOR;
+    let window = (offered * ANSWER_WAIT_MAX.as_secs_f64() / loud.len() as f64).ceil() as usize;
+    let flood = Flood::start(&apis, loud, large_messages(window, Some(offered)));
     let loading = async {
         let rates = super::rates(&flood, SECOND * 5, SECOND * 10).await;
         drop(flood);
