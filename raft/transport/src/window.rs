@@ -5,6 +5,8 @@
 //! the round trip settles at one span, which bounds the queue. Pure: time is an argument.
 //!
 //! The base round trip is measured only behind a short queue. A path that stays full keeps its old value.
+//! Periodic drains, as in BBR, would do harm: acknowledgements wait behind the peer's data, so on a link that is full
+//! in both directions each sender would measure the other's queue as distance, and both queues would grow.
 
 use std::collections::VecDeque;
 use std::time::Duration;
