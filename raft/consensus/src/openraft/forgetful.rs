@@ -242,6 +242,7 @@ impl Cluster {
             heartbeat: NEVER,
             snapshot_after_entries: 10_000,
             snapshot_keep_entries: 10_000,
+            fast_path: true,
         };
         let applier = Applier::load(
             Kind::Channel,
