@@ -17,7 +17,8 @@ const (
 
 // Case is one of those of `accord bench`.
 type Case struct {
-	Letter   string
+	Name     string
+	Letter   string // an alias of the name
 	Channels int
 	Senders  int           // on each channel, with a connection each
 	InFlight int           // of each sender, when it has no rate
@@ -26,10 +27,10 @@ type Case struct {
 }
 
 var allCases = []Case{
-	{Letter: "a", Channels: 1, Senders: 1, InFlight: 1},
-	{Letter: "f", Channels: 1, Senders: 4, InFlight: 64},
-	{Letter: "g", Channels: 100, Senders: 1, InFlight: 8},
-	{Letter: "j", Channels: 1, Senders: 1, Every: 2 * time.Millisecond, Readers: 2},
+	{Name: "single-sender", Letter: "a", Channels: 1, Senders: 1, InFlight: 1},
+	{Name: "pipelined-writes", Letter: "f", Channels: 1, Senders: 4, InFlight: 64},
+	{Name: "pipelined-channels", Letter: "g", Channels: 100, Senders: 1, InFlight: 8},
+	{Name: "small-channel", Letter: "j", Channels: 1, Senders: 1, Every: 2 * time.Millisecond, Readers: 2},
 }
 
 // Channel is an ordered log with a leader.

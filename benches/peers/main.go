@@ -2,7 +2,7 @@
 // and the load share this machine, every write is synced to a majority's disks, messages have 128
 // bytes. It makes its clusters itself and removes their data.
 //
-// The peers get what favours them: no socket checks what it receives, and in case a nobody receives.
+// The peers get what favours them: no socket checks what it receives, and single-sender has no receiver.
 package main
 
 import (
@@ -32,12 +32,13 @@ type System interface {
 
 func main() {
 	log.SetFlags(0)
-	accord := flag.String("accord", "accord", "the program to compare with")
-	data := flag.String("data-dir", os.TempDir(), "where the clusters' data lies meanwhile: on the disk that is to be measured")
-	rounds := flag.Int("rounds", 3, "how often each case is run")
-	measured := flag.Duration("measured", 10*time.Second, "for how long")
+	accord := flag.String("accord", "accord", "the accord binary to measure")
+	data := flag.String("data-dir", os.TempDir(), "directory for the clusters' data, on the disk that you want to measure")
+	rounds := flag.Int("rounds", 3, "number of rounds")
+	measured := flag.Duration("measured", 10*time.Second, "time to measure each case")
 	flag.Usage = func() {
-		fmt.Fprintln(flag.CommandLine.Output(), "usage: peers [flags] [CASE]...   of a, f, g and j, as `accord bench --help` tells them")
+		fmt.Fprintln(flag.CommandLine.Output(), "usage: peers [flags] [CASE]...")
+		fmt.Fprintln(flag.CommandLine.Output(), "cases, described by `accord bench --help`:", caseList())
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -47,7 +48,7 @@ func main() {
 		log.Fatal(err)
 	}
 	if *rounds < 1 || *measured < time.Second {
-		log.Fatal("it takes at least one round and one second")
+		log.Fatal("-rounds must be at least 1, and -measured at least 1s")
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -66,9 +67,9 @@ func main() {
 				system := systems[(turn+round)%len(systems)]
 				result, err := measure(system, c, *data, *measured)
 				if err != nil {
-					log.Fatalf("%s, case %s: %v", system.Name(), c.Letter, err)
+					log.Fatalf("%s, case %s: %v", system.Name(), c.Name, err)
 				}
-				log.Printf("round %d, case %s, %s: %.0f/s", round+1, c.Letter, system.Name(), result.AckedPerSecond)
+				log.Printf("round %d, case %s, %s: %.0f/s", round+1, c.Name, system.Name(), result.AckedPerSecond)
 				table.Add(c, system, result)
 			}
 		}
@@ -85,20 +86,28 @@ func measure(system System, c Case, data string, measured time.Duration) (Result
 	return system.Measure(c, dir, measured)
 }
 
-func casesNamed(letters []string) ([]Case, error) {
-	if len(letters) == 0 {
+func caseList() string {
+	var names []string
+	for _, c := range allCases {
+		names = append(names, fmt.Sprintf("%s (%s)", c.Name, c.Letter))
+	}
+	return strings.Join(names, ", ")
+}
+
+func casesNamed(names []string) ([]Case, error) {
+	if len(names) == 0 {
 		return allCases, nil
 	}
 	var chosen []Case
-	for _, letter := range letters {
+	for _, name := range names {
 		found := false
 		for _, c := range allCases {
-			if c.Letter == strings.ToLower(letter) {
+			if wanted := strings.ToLower(name); wanted == c.Name || wanted == c.Letter {
 				chosen, found = append(chosen, c), true
 			}
 		}
 		if !found {
-			return nil, fmt.Errorf("there is no case %q for peers: a, f, g and j", letter)
+			return nil, fmt.Errorf("unknown case %q: expected one of %s", name, caseList())
 		}
 	}
 	return chosen, nil

@@ -9,7 +9,7 @@ import (
 // Table has the results of each case and system.
 type Table map[string][]Result
 
-func key(c Case, system System) string { return c.Letter + " " + system.Name() }
+func key(c Case, system System) string { return c.Name + " " + system.Name() }
 
 // Add takes one round's result.
 func (t Table) Add(c Case, system System, result Result) {
@@ -32,7 +32,7 @@ func (t Table) Print(to io.Writer, cases []Case, systems []System) {
 				middle := (figures[(len(figures)-1)/2] + figures[len(figures)/2]) / 2
 				return fmt.Sprintf(format+" ("+format+"–"+format+")", middle, figures[0], figures[len(figures)-1])
 			}
-			fmt.Fprintf(to, "| %s | %s | %s | %s | %s | %s |\n", c.Letter, system.Name(),
+			fmt.Fprintf(to, "| %s | %s | %s | %s | %s | %s |\n", c.Name, system.Name(),
 				column("%.0f", func(r Result) float64 { return r.AckedPerSecond }),
 				column("%.1f", func(r Result) float64 { return r.ServerMicros }),
 				column("%.2f", func(r Result) float64 { return r.P50.Seconds() * 1000 }),

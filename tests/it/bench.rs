@@ -31,17 +31,21 @@ fn a_cluster_of_its_own_is_measured_and_gone_afterwards() {
         let dir = tempfile::tempdir().unwrap();
         let (data, json) = (dir.path().join("data"), dir.path().join("json"));
         let [data_dir, file] = [&data, &json].map(|path| path.to_str().unwrap());
-        let output = bench(&["--data-dir", data_dir, "--json", file, "a", "h"]).await;
+        let output = bench(&["--data-dir", data_dir, "--json", file, "a", "busy-channel"]).await;
         assert!(output.status.success(), "{output:?}");
         assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
         let table = String::from_utf8(output.stdout).unwrap();
-        assert!(table.contains("| a ") && table.contains("| h "), "{table}");
+        assert!(
+            table.contains("| single-sender ") && table.contains("| busy-channel "),
+            "{table}"
+        );
         let lines = lines(&json);
         let cases: Vec<&str> = lines
             .iter()
             .filter_map(|line| line["case"].as_str())
             .collect();
         assert_eq!(cases, ["a", "h"]);
+        assert_eq!(lines[0]["name"], "single-sender");
         for line in &lines[..2] {
             for name in [
                 "acked_per_s",

@@ -1,48 +1,42 @@
-//! An HTTP client that costs little: a GET, or a POST with a JSON body.
+//! The HTTP client of the load programs: a GET, or a POST with a JSON body.
 //!
-//! The load program shares its processors with the nodes that it measures. This client keeps
-//! connections open, writes each request in one piece, and reads nothing of an answer but its
-//! status, its length and its body. It does not repeat anything by itself.
+//! The client pools its connections. It never retries a request that it has sent, follows no redirect and uses no
+//! proxy, since each of these would distort a measurement.
 
-use std::fmt::Debug;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::Instant;
+use reqwest::RequestBuilder;
+use reqwest::header::CONTENT_TYPE;
 
 use crate::tls::Trust;
 
-/// A node closes a connection on which nothing comes for 30 s; one that lay idle for nearly as long
-/// is not used again, because its end could cross with the request.
-const IDLE_MAX: Duration = Duration::from_secs(20);
-/// Idle connections that are kept; as many as can be in use at once.
+/// A node closes an idle connection after 30 s. The client drops it earlier, so that no request races with the close.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The size of the pool: as many connections as can be in use at once.
 pub const IDLE_CONNECTIONS_MAX: usize = 2_000;
-/// The answers that a load needs are short; a longer one is none.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-const READ_BYTES: usize = 2_048;
-/// The product answers or refuses within 5 s; this leaves a margin for a slow machine.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// The maximum size of a response body. The load programs read only short responses.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// A node responds within 5 s. The rest is a margin for slow machines.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why a request was not acknowledged.
+/// The reason why a request was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// Nothing was sent.
     #[error("no connection: {0}")]
     NotConnected(String),
-    /// It may have happened.
+    /// The write may have committed.
     #[error("the connection failed: {0}")]
     Broken(String),
-    /// It may have happened.
-    #[error("no answer in time")]
+    /// The write may have committed.
+    #[error("the request timed out")]
     Late,
     #[error("refused with {status}: {body}")]
     Refused { status: u16, body: String },
 }
 
 impl Failure {
-    /// What it is counted as.
+    /// Returns the label under which the failure is counted.
     pub fn label(&self) -> String {
         match self {
             Self::NotConnected(_) => "no connection".to_owned(),
@@ -52,8 +46,8 @@ impl Failure {
         }
     }
 
-    /// Whether another attempt, perhaps at another node, may succeed.
-    pub fn is_curable(&self) -> bool {
+    /// Returns whether a retry, perhaps on another node, may succeed.
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::NotConnected(_) | Self::Broken(_) | Self::Late => true,
             Self::Refused { status, .. } => matches!(status, 429 | 503),
@@ -61,226 +55,114 @@ impl Failure {
     }
 }
 
-/// One node. Shared by everybody who posts to it.
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Self {
+        let mut cause: &dyn std::error::Error = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        match error.is_connect() || error.is_builder() {
+            true => Self::NotConnected(cause.to_string()),
+            false => Self::Broken(cause.to_string()),
+        }
+    }
+}
+
+/// A client of one node, shared by all tasks that post to it.
 #[derive(Debug)]
 pub struct Client {
     node: u64,
-    /// `HOST:PORT`
-    address: String,
-    trust: Option<Trust>,
-    idle: Mutex<Vec<(Connection, Instant)>>,
+    /// `SCHEME://HOST:PORT`
+    origin: String,
+    http: reqwest::Client,
 }
 
 impl Client {
-    pub fn new(node: u64, address: impl ToString) -> Self {
+    /// Creates a client for `HOST:PORT`. It uses TLS if `trust` is given.
+    pub fn new(node: u64, address: impl std::fmt::Display, trust: Option<&Trust>) -> Self {
+        let (scheme, tls) = match trust {
+            Some(trust) => ("https", trust.config()),
+            // Without a configuration, reqwest would load the system's roots.
+            None => ("http", Trust::empty().config()),
+        };
+        let http = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .redirect(reqwest::redirect::Policy::none())
+            .retry(reqwest::retry::never())
+            .no_proxy()
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .build()
+            .expect("reqwest uses the same version of rustls");
         Self {
             node,
-            address: address.to_string(),
-            trust: None,
-            idle: Mutex::default(),
+            origin: format!("{scheme}://{address}"),
+            http,
         }
-    }
-
-    /// Speaks TLS if there is an authority to trust.
-    pub fn trusting(self, trust: Option<Trust>) -> Self {
-        Self { trust, ..self }
     }
 
     pub fn node(&self) -> u64 {
         self.node
     }
 
-    /// The body of the answer, if its status is 2xx.
+    /// Returns the body of a 2xx response.
     pub async fn post(
         &self,
         target: &str,
         body: &str,
         key: Option<&str>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, Failure> {
-        let request = self.request(target, body, key);
-        self.ask(&request, within).await
-    }
-
-    /// The body of the answer, if its status is 2xx.
-    pub async fn get(&self, target: &str, within: Duration) -> Result<Vec<u8>, Failure> {
-        let request = format!("GET {target} HTTP/1.1\r\nHost: {}\r\n\r\n", self.address);
-        self.ask(request.as_bytes(), within).await
-    }
-
-    async fn ask(&self, request: &[u8], within: Duration) -> Result<Vec<u8>, Failure> {
-        tokio::time::timeout(within, self.exchange(request))
-            .await
-            .unwrap_or(Err(Failure::Late))
-    }
-
-    async fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Failure> {
-        let mut connection = match self.take_idle() {
-            Some(connection) => connection,
-            None => Connection::open(&self.address, self.trust.as_ref())
-                .await
-                .map_err(|error| Failure::NotConnected(error.to_string()))?,
-        };
-        let answer = connection.exchange(request).await?;
-        if answer.keeps_open {
-            self.put_back(connection);
+        let mut request = self.http.post(format!("{}{target}", self.origin));
+        if let Some(key) = key {
+            request = request.header("idempotency-key", key);
         }
-        match answer.status {
-            200..=299 => Ok(answer.body),
+        let request = request.header(CONTENT_TYPE, "application/json");
+        send(request.body(body.to_owned()), timeout).await
+    }
+
+    /// Returns the body of a 2xx response.
+    pub async fn get(&self, target: &str, timeout: Duration) -> Result<Vec<u8>, Failure> {
+        send(self.http.get(format!("{}{target}", self.origin)), timeout).await
+    }
+}
+
+async fn send(request: RequestBuilder, timeout: Duration) -> Result<Vec<u8>, Failure> {
+    let exchange = Box::pin(async {
+        let mut response = request.send().await?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            body.extend_from_slice(&chunk);
+            if body.len() > RESPONSE_BYTES_MAX {
+                return Err(Failure::Broken("the response is too large".to_owned()));
+            }
+        }
+        match response.status().as_u16() {
+            200..=299 => Ok(body),
             status => Err(Failure::Refused {
                 status,
-                body: String::from_utf8_lossy(&answer.body).into_owned(),
+                body: String::from_utf8_lossy(&body).into_owned(),
             }),
         }
-    }
-
-    fn request(&self, target: &str, body: &str, key: Option<&str>) -> Vec<u8> {
-        let key = key.map_or_else(String::new, |key| format!("Idempotency-Key: {key}\r\n"));
-        format!(
-            "POST {target} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\n\
-             Content-Length: {}\r\n{key}\r\n{body}",
-            self.address,
-            body.len()
-        )
-        .into_bytes()
-    }
-
-    /// The one that was used last: the others may then grow old and go.
-    fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle();
-        let (connection, since) = idle.pop()?;
-        if since.elapsed() > IDLE_MAX {
-            idle.clear();
-            return None;
-        }
-        Some(connection)
-    }
-
-    fn put_back(&self, connection: Connection) {
-        let mut idle = self.idle();
-        if idle.len() < IDLE_CONNECTIONS_MAX {
-            idle.push((connection, Instant::now()));
-        }
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-trait Stream: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Stream for T {}
-
-#[derive(Debug)]
-struct Connection {
-    stream: Box<dyn Stream>,
-    received: Vec<u8>,
-}
-
-struct RawResponse {
-    status: u16,
-    body: Vec<u8>,
-    keeps_open: bool,
-}
-
-impl Connection {
-    async fn open(address: &str, trust: Option<&Trust>) -> std::io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let stream: Box<dyn Stream> = match trust {
-            Some(trust) => Box::new(Box::pin(trust.connect(stream)).await?),
-            None => Box::new(stream),
-        };
-        Ok(Self {
-            stream,
-            received: Vec::with_capacity(READ_BYTES),
-        })
-    }
-
-    async fn exchange(&mut self, request: &[u8]) -> Result<RawResponse, Failure> {
-        let broken = |error: std::io::Error| Failure::Broken(error.to_string());
-        self.received.clear();
-        self.stream.write_all(request).await.map_err(broken)?;
-        self.stream.flush().await.map_err(broken)?;
-        loop {
-            if let Some(head) = Head::parse(&self.received).map_err(Failure::Broken)? {
-                let end = head.bytes + head.body_bytes;
-                if self.received.len() >= end {
-                    return Ok(RawResponse {
-                        status: head.status,
-                        body: self.received[head.bytes..end].to_vec(),
-                        keeps_open: head.keeps_open && self.received.len() == end,
-                    });
-                }
-            }
-            if self.received.len() > ANSWER_BYTES_MAX {
-                return Err(Failure::Broken("the answer has no end".to_owned()));
-            }
-            self.received.reserve(READ_BYTES);
-            let read = self.stream.read_buf(&mut self.received);
-            if read.await.map_err(broken)? == 0 {
-                return Err(Failure::Broken("it ended before the answer did".to_owned()));
-            }
-        }
-    }
-}
-
-/// What matters of an answer's head.
-#[derive(Debug, PartialEq, Eq)]
-struct Head {
-    /// Of the head, its blank line included.
-    bytes: usize,
-    body_bytes: usize,
-    status: u16,
-    keeps_open: bool,
-}
-
-impl Head {
-    /// None while it is not complete.
-    fn parse(received: &[u8]) -> Result<Option<Self>, String> {
-        let Some(end) = received.windows(4).position(|four| four == b"\r\n\r\n") else {
-            return Ok(None);
-        };
-        let text = std::str::from_utf8(&received[..end]).map_err(|error| error.to_string())?;
-        let mut lines = text.split("\r\n");
-        let status = lines.next().and_then(status_of);
-        let status = status.ok_or_else(|| format!("not the head of an answer: {text}"))?;
-        let mut body_bytes = (status == 204).then_some(0);
-        let mut keeps_open = true;
-        for (name, value) in lines.filter_map(|line| line.split_once(':')) {
-            if name.eq_ignore_ascii_case("content-length") {
-                body_bytes = value.trim().parse().ok();
-            } else if name.eq_ignore_ascii_case("connection") {
-                keeps_open = !value.trim().eq_ignore_ascii_case("close");
-            }
-        }
-        let body_bytes = body_bytes.ok_or_else(|| format!("an answer without length: {text}"))?;
-        Ok(Some(Self {
-            bytes: end + 4,
-            body_bytes,
-            status,
-            keeps_open,
-        }))
-    }
-}
-
-fn status_of(line: &str) -> Option<u16> {
-    line.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()
+    });
+    tokio::time::timeout(timeout, exchange)
+        .await
+        .unwrap_or(Err(Failure::Late))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Gives each connection its list of answers, one for each request, then ends it; what was asked
-    /// comes back.
+    /// Sends each connection its list of responses, one per request, and then closes it. The task returns the
+    /// requests.
     async fn scripted(
         connections: Vec<Vec<&'static str>>,
     ) -> (Client, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = Client::new(1, listener.local_addr().unwrap());
+        let client = Client::new(1, listener.local_addr().unwrap(), None);
         let server = tokio::spawn(async move {
             let mut asked = Vec::new();
             for answers in connections {
@@ -306,7 +188,7 @@ mod tests {
 
     async fn post(client: &Client) -> Result<Vec<u8>, Failure> {
         client
-            .post("/x", "{\"a\":1}", Some("k"), ANSWER_WITHIN)
+            .post("/x", "{\"a\":1}", Some("k"), REQUEST_TIMEOUT)
             .await
     }
 
@@ -317,8 +199,9 @@ mod tests {
         post(&client).await.unwrap();
         let asked = server.await.unwrap();
         assert!(asked[0].starts_with("POST /x HTTP/1.1\r\n"), "{}", asked[0]);
-        assert!(asked[0].contains("Content-Length: 7\r\n"));
-        assert!(asked[0].ends_with("Idempotency-Key: k\r\n\r\n{\"a\":1}"));
+        assert!(asked[0].contains("content-length: 7\r\n"));
+        assert!(asked[0].contains("idempotency-key: k\r\n"));
+        assert!(asked[0].ends_with("\r\n\r\n{\"a\":1}"));
         assert_eq!(asked.len(), 2);
     }
 
@@ -328,7 +211,7 @@ mod tests {
                        Content-Length: 4\r\n\r\nbusy";
         let (client, _server) = scripted(vec![vec![closing], vec![CREATED]]).await;
         let refused = post(&client).await.unwrap_err();
-        assert!(refused.is_curable());
+        assert!(refused.is_retryable());
         assert_eq!(refused.label(), "503");
         post(&client).await.unwrap();
     }
@@ -345,14 +228,10 @@ mod tests {
         assert_eq!(post(&client).await.unwrap_err().label(), "no connection");
     }
 
-    #[test]
-    fn heads_are_read_for_what_matters() {
-        let head = |text: &str| Head::parse(text.as_bytes());
-        assert_eq!(head("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n"), Ok(None));
-        let whole = head("HTTP/1.1 204 No Content\r\nX: y\r\n\r\n").unwrap();
-        let whole = whole.unwrap();
-        assert_eq!((whole.status, whole.body_bytes), (204, 0));
-        assert!(head("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").is_err());
-        assert!(head("SSH-2.0\r\n\r\n").is_err());
+    #[tokio::test]
+    async fn a_redirect_is_a_failure() {
+        let moved = "HTTP/1.1 307 Moved\r\nLocation: /y\r\nContent-Length: 0\r\n\r\n";
+        let (client, _server) = scripted(vec![vec![moved, CREATED]]).await;
+        assert_eq!(post(&client).await.unwrap_err().label(), "307");
     }
 }

@@ -9,7 +9,6 @@ pub mod bench;
 pub mod channels;
 #[cfg(feature = "scenarios")]
 pub mod gap;
-pub mod histogram;
 pub mod host;
 pub mod http;
 #[cfg(feature = "scenarios")]

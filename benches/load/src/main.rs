@@ -22,21 +22,21 @@ use cli::links::{Distance, Overload};
 use cli::timers::Timers;
 use cli::users::Users;
 
-/// Measures real Accord clusters; for throughput and latency there is `accord bench`
+/// Runs load scenarios on temporary Accord clusters; use `accord bench` for throughput and latency
 #[derive(Debug, Parser)]
 #[command(name = "accord-load", version)]
 enum Command {
-    /// Measure how long channels cannot be written to after their leader was lost
+    /// Measure how long channels are unavailable for writes after losing their leader
     Gap(Gap),
-    /// Measure what many channels cost: made, asleep, woken, with sockets, after the loss of a node
+    /// Measure the cost of many channels: creation, hibernation, waking, sockets and node failure
     Channels(Box<Channels>),
-    /// Measure latency, throughput and failover with a round trip between the nodes
+    /// Measure latency, throughput and failover with network delay between the nodes
     Distance(Distance),
     /// Measure overload, catch-up and a slow node on links of limited bandwidth
     Overload(Overload),
-    /// Measure how punctual scheduled messages are over many sleeping channels
+    /// Measure the delay of scheduled messages in many hibernating channels
     Timers(Timers),
-    /// Measure what connected users cost, with one channel on a socket and with many
+    /// Measure the cost of connected users, with one channel per socket and with many
     Users(Users),
 }
 

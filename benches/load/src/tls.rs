@@ -1,4 +1,4 @@
-//! The client's side of TLS: for tasks, and for threads that do their own reading and writing.
+//! Client-side TLS for the HTTP client and for the threads that do their own socket I/O.
 
 use std::io;
 use std::io::BufRead as _;
@@ -8,8 +8,6 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::ClientConnection;
@@ -29,23 +27,26 @@ impl Trust {
         let authority = CertificateDer::from_pem_file(ca_file).map_err(io::Error::other)?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(authority).map_err(io::Error::other)?;
+        Ok(Trust::with_roots(roots))
+    }
+
+    /// Trusts no certificate.
+    pub fn empty() -> Trust {
+        Trust::with_roots(rustls::RootCertStore::empty())
+    }
+
+    fn with_roots(roots: rustls::RootCertStore) -> Trust {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
+            .expect("ring supports the default protocol versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Trust(Arc::new(config)))
+        Trust(Arc::new(config))
     }
 
-    pub async fn connect(
-        &self,
-        stream: tokio::net::TcpStream,
-    ) -> io::Result<TlsStream<tokio::net::TcpStream>> {
-        let name = stream.peer_addr()?.ip().into();
-        TlsConnector::from(self.0.clone())
-            .connect(name, stream)
-            .await
+    pub fn config(&self) -> ClientConfig {
+        ClientConfig::clone(&self.0)
     }
 
     pub fn cipher(&self, stream: &TcpStream) -> io::Result<Cipher> {

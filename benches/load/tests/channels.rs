@@ -84,7 +84,7 @@ async fn channels_are_made_once_and_measured_often() {
 
     let file = parent.path().join("channels.jsonl");
     figures.append_to(&file).unwrap();
-    assert_eq!(Figures::read_from(&file).unwrap().len(), 1);
+    assert_eq!(std::fs::read_to_string(&file).unwrap().lines().count(), 1);
 }
 
 fn every_step_was_done(figures: &Figures) {

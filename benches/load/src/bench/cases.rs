@@ -1,4 +1,4 @@
-//! The cases, by letter.
+//! The benchmark cases.
 
 use std::time::Duration;
 
@@ -7,7 +7,9 @@ use super::workload::Workload;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Case {
+    /// An alias of the name. The JSON output identifies a case by it.
     pub letter: char,
+    pub name: &'static str,
     pub about: &'static str,
     pub kind: Kind,
 }
@@ -15,24 +17,26 @@ pub struct Case {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     Load(Workload),
-    /// All crews but the last by themselves, then beside it.
+    /// Runs all crews except the last, and then all crews together.
     Beside(Workload),
-    /// The leader of the first channel is killed when the warm-up is over, so many times, each time
-    /// with new channels. All sockets are on other nodes.
+    /// Kills the first channel's leader after the warm-up, `times` times, with new channels each time. All
+    /// sockets are on other nodes.
     Kill {
         load: Workload,
         times: u32,
     },
 }
 
-/// Kills of cases k and m: for a median and a range, and for a tail.
+/// The number of kills in `leader-kill`, which reports a median and a range, and in `chat-node-kill`, which
+/// reports tail latency.
 const KILLS: u32 = 10;
 const KILLS_OF_MANY: u32 = 3;
 
-/// All there are, in order.
+/// Returns all cases in order.
 pub fn all() -> Vec<Case> {
-    let load = |letter, about, workload| Case {
+    let load = |letter, name, about, workload| Case {
         letter,
+        name,
         about,
         kind: Kind::Load(workload),
     };
@@ -48,46 +52,55 @@ pub fn all() -> Vec<Case> {
     vec![
         load(
             'a',
+            "single-sender",
             "one channel, one closed-loop sender",
             Workload::new(Crew::talkers(1, 1)),
         ),
         load(
             'b',
+            "many-senders",
             "one channel, 64 closed-loop senders, all receive",
             Workload::new(Crew::talkers(1, 64)),
         ),
         load(
             'c',
+            "chat",
             "20 channels of 50 users, 5 messages/s each",
             everyday.clone().measured(30),
         ),
         load(
             'd',
+            "large-channel",
             "one channel, 1,000 receivers, 10 messages/s",
             Workload::new(Crew::talkers(1, 1_000).sending(10).at_rate(10.0)).measured(15),
         ),
         load(
             'e',
+            "many-channels",
             "100 channels, one closed-loop sender each",
             Workload::new(Crew::talkers(100, 1)),
         ),
         load(
             'f',
+            "pipelined-writes",
             "one channel, 4 publish-only senders, 64 in flight each",
             Workload::new(loud.clone()),
         ),
         load(
             'g',
+            "pipelined-channels",
             "100 channels, one publish-only sender with 8 in flight each",
             Workload::new(Crew::talkers(100, 1).with_window(8).publish_only()),
         ),
         load(
             'h',
+            "busy-channel",
             "one channel, 64 receivers, 4 of them send 200 messages/s",
             Workload::new(Crew::talkers(1, 64).sending(4).at_rate(200.0)),
         ),
         Case {
             letter: 'i',
+            name: "noisy-neighbor",
             about: "20 quiet channels, 1 message/s each, alone and beside f",
             kind: Kind::Beside(Workload {
                 crews: [quiet, vec![loud]].concat(),
@@ -96,11 +109,13 @@ pub fn all() -> Vec<Case> {
         },
         load(
             'j',
+            "small-channel",
             "one channel, 6 receivers, one of them sends 500 messages/s",
             Workload::new(Crew::talkers(1, 6).sending(1).at_rate(500.0)),
         ),
         Case {
             letter: 'k',
+            name: "leader-kill",
             about: "the leader killed ten times under 1,000 messages/s",
             kind: Kind::Kill {
                 load: killed,
@@ -109,11 +124,13 @@ pub fn all() -> Vec<Case> {
         },
         load(
             'l',
+            "saturated-fanout",
             "one channel, 1,000 receivers, one sender with 64 in flight",
             Workload::new(Crew::talkers(1, 1_000).sending(1).with_window(64)),
         ),
         Case {
             letter: 'm',
+            name: "chat-node-kill",
             about: "c, with a node killed three times that leads some of the channels",
             kind: Kind::Kill {
                 load: Workload {
@@ -126,13 +143,24 @@ pub fn all() -> Vec<Case> {
     ]
 }
 
-/// Those that are named, in the order of the alphabet; all that the cluster can be put to if none is.
+/// Returns the cases with these letters, in order. If `letters` is empty, returns all that the cluster can run.
 pub fn named(letters: &[char], own_cluster: bool) -> Vec<Case> {
     let wanted = |case: &Case| match letters {
         [] => own_cluster || !case.kills(),
         letters => letters.contains(&case.letter),
     };
     all().into_iter().filter(wanted).collect()
+}
+
+/// Parses a case's name or letter, and returns the letter.
+pub fn parse(text: &str) -> Result<char, String> {
+    let cases = all();
+    let is_named = |case: &&Case| case.name == text || text.chars().eq([case.letter]);
+    let letter = cases.iter().find(is_named).map(|case| case.letter);
+    letter.ok_or_else(|| {
+        let names: Vec<_> = cases.iter().map(|case| case.name).collect();
+        format!("expected one of {}", names.join(", "))
+    })
 }
 
 impl Case {
@@ -142,14 +170,14 @@ impl Case {
         }
     }
 
-    /// Only a cluster of our own is harmed.
+    /// Returns whether the case kills nodes, which only a temporary cluster allows.
     pub fn kills(&self) -> bool {
         matches!(self.kind, Kind::Kill { .. })
     }
 
-    /// About how long one round of it takes.
+    /// Estimates the duration of one round.
     pub fn estimate(&self) -> Duration {
-        /// A node that was killed starts, and its cluster is whole again.
+        /// The time that a killed node needs to restart and reconnect.
         const RESTART: Duration = Duration::from_secs(3);
         match &self.kind {
             Kind::Load(load) => load.estimate(),
@@ -169,6 +197,21 @@ mod tests {
         assert_eq!(letters(&all()), "abcdefghijklm");
         assert_eq!(letters(&named(&[], false)), "abcdefghijl");
         assert_eq!(letters(&named(&['f', 'a', 'z'], true)), "af");
+    }
+
+    #[test]
+    fn names_and_letters_are_parsed_and_listed_in_the_help() {
+        let mut command =
+            <crate::bench::Options as clap::Args>::augment_args(clap::Command::new("bench"));
+        let help = command.render_long_help().to_string();
+        for Case { letter, name, .. } in all() {
+            assert_eq!(parse(name), Ok(letter));
+            assert_eq!(parse(&letter.to_string()), Ok(letter));
+            assert!(help.contains(&format!("{name} ({letter})")), "{help}");
+        }
+        for unknown in ["", "z", "ab", "single"] {
+            assert!(parse(unknown).unwrap_err().contains("single-sender"));
+        }
     }
 
     #[test]

@@ -25,8 +25,8 @@ use super::product::NodeEvent;
 use super::product::Product;
 use super::progress::note;
 use super::workload::Crew;
-use crate::http::ANSWER_WITHIN;
 use crate::http::Client;
+use crate::http::REQUEST_TIMEOUT;
 use crate::tls::Trust;
 
 const NODES: u16 = 3;
@@ -179,7 +179,7 @@ impl Cluster {
             why,
         };
         let client = self.client(0);
-        let answer = client.post(path, r#"{"name":"bench"}"#, None, ANSWER_WITHIN);
+        let answer = client.post(path, r#"{"name":"bench"}"#, None, REQUEST_TIMEOUT);
         let body = answer.await.map_err(|error| fail(error.to_string()))?;
         serde_json::from_slice(&body).map_err(|error| fail(error.to_string()))
     }
@@ -195,7 +195,7 @@ impl Cluster {
 
     /// A new client for each request: a kept connection may be to a process that was killed since.
     fn client(&self, index: usize) -> Client {
-        Client::new(index as u64 + 1, &self.nodes[index]).trusting(self.trust.clone())
+        Client::new(index as u64 + 1, &self.nodes[index], self.trust.as_ref())
     }
 
     /// The index of the node that leads a channel; asks until a node knows. None if that is a node whose address was

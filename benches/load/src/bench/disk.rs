@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use rustix::fs::fstatfs;
 
-use crate::histogram::Histogram;
+use crate::percentiles::Histogram;
 
 /// Writes that are timed, and the size of each.
 const WRITES: u32 = 200;

@@ -8,7 +8,7 @@ use serde::ser::SerializeMap as _;
 use super::checks::Faults;
 use super::load::Outcome;
 use super::tally::CrewTally;
-use crate::histogram::Histogram;
+use crate::percentiles::Histogram;
 use crate::percentiles::Percentiles;
 
 const MIB: f64 = 1_048_576.0;
@@ -16,7 +16,9 @@ const MICROS: f64 = 1e6;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Figures {
+    /// The case's letter.
     pub case: char,
+    pub name: &'static str,
     /// From 1.
     pub round: u32,
     pub about: &'static str,
@@ -208,6 +210,7 @@ mod tests {
         values.put("ack_p50_ms", None);
         let figures = Figures {
             case: 'a',
+            name: "single-sender",
             round: 2,
             about: "x",
             values,
@@ -216,6 +219,7 @@ mod tests {
         let json = serde_json::to_value(&figures).unwrap();
         assert_eq!(json["acked_per_s"], 12_345.7);
         assert_eq!(json["case"], "a");
+        assert_eq!(json["name"], "single-sender");
         assert_eq!(json["faults"]["gaps"], 0);
         assert!(json.get("ack_p50_ms").is_none());
     }

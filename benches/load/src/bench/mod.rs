@@ -1,12 +1,11 @@
-//! `accord bench`: what a cluster does in a second, how long it takes over a message, and what that
-//! costs, seen from outside through its sockets.
+//! `accord bench`: measures a cluster's throughput, latency and resource use through its sockets.
 //!
-//! Every message carries who sent it, its number and when it was due, so each socket also checks that
-//! nothing is missing, repeated or out of order, and that all receivers saw one order. A figure of a
-//! run in which that failed is not a figure: the exit status is then 1.
+//! Every message carries its sender, its number and its scheduled time. Each socket uses them to check that no
+//! message is missing, duplicated or reordered, and that all receivers saw the same order. If a check fails, the
+//! results are invalid and the exit status is 1.
 //!
-//! `cases` says what is measured and `rounds` runs it; `load` makes one load, `worker` is a thread of it and
-//! `connection` a socket; `cluster` is what is measured, `figures` and `table` are what is reported about it.
+//! `cases` defines the workloads, and `rounds` runs them against a `cluster`. `load` generates one workload with
+//! `worker` threads, which own the sockets (`connection`). `figures` and `table` report the results.
 
 mod affinity;
 mod cases;
@@ -46,74 +45,73 @@ use workload::BODY_BYTES_MAX;
 use workload::BODY_BYTES_MIN;
 use workload::Pace;
 
-/// How long a cluster of our own takes to start and to stop, for the progress bar.
+/// The estimated time to start and stop a temporary cluster, for the progress bar.
 const CLUSTER_ESTIMATE: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Cases to run, by letter; all that can be run, if none is named
+    /// Cases to run, by name or letter [default: all that the cluster can run]
     ///
-    /// Of 128-byte messages, measured for 10 s after 2 s unless noted.
-    /// a: one channel, one closed-loop sender: the latency of a commit.
-    /// b: one channel, 64 closed-loop senders, all receive: fan-out at saturation.
-    /// c: 20 channels of 50 users, 5 messages/s each, 30 s: everyday chat.
-    /// d: one channel, 1,000 receivers, 10 messages/s, 15 s: wide fan-out.
-    /// e: 100 channels, one closed-loop sender each: many groups at once.
-    /// f: one channel, 4 publish-only senders, 64 in flight each: commits of one channel.
-    /// g: 100 channels, one publish-only sender with 8 in flight each: commits of many.
-    /// h: one channel, 64 receivers, 4 of them send 200 messages/s together.
-    /// i: 20 quiet channels, 1 message/s each, 30 s alone and 30 s beside f: fairness.
-    /// j: one channel, 6 receivers, 500 messages/s: receipt on another node.
-    /// k: the channel's leader killed ten times under 1,000 messages/s: failover (own cluster only).
-    /// l: one channel, 1,000 receivers, one sender with 64 in flight: wide fan-out at saturation.
-    /// m: c, with a node killed three times that leads some of the channels (own cluster only).
-    #[arg(value_name = "CASE", verbatim_doc_comment, value_parser = letter)]
+    /// Unless noted, a case warms up for 2 s and measures for 10 s.
+    /// A closed-loop sender waits for each acknowledgement before it sends the next message.
+    ///
+    /// single-sender (a)       1 channel, 1 closed-loop sender: commit latency
+    /// many-senders (b)        1 channel, 64 closed-loop senders that all receive
+    /// chat (c)                20 channels of 50 users, 5 messages/s per channel, 30 s
+    /// large-channel (d)       1 channel, 1,000 receivers, 10 messages/s, 15 s
+    /// many-channels (e)       100 channels with 1 closed-loop sender each
+    /// pipelined-writes (f)    1 channel, 4 publish-only senders with 64 in flight each
+    /// pipelined-channels (g)  100 channels, each with 1 publish-only sender and 8 in flight
+    /// busy-channel (h)        1 channel, 64 receivers, 4 senders, 200 messages/s in total
+    /// noisy-neighbor (i)      20 channels at 1 message/s, 30 s alone and 30 s with pipelined-writes
+    /// small-channel (j)       1 channel, 6 receivers, 500 messages/s: delivery latency across nodes
+    /// leader-kill (k)         kills the leader 10 times at 1,000 messages/s (not with --urls)
+    /// saturated-fanout (l)    1 channel, 1,000 receivers, 1 sender with 64 in flight
+    /// chat-node-kill (m)      chat, while a node that leads channels is killed 3 times (not with --urls)
+    #[arg(value_name = "CASE", verbatim_doc_comment, value_parser = cases::parse)]
     cases: Vec<char>,
-    /// A running cluster's nodes, http://HOST:PORT, with commas [default: a cluster of its own]
+    /// Comma-separated nodes of a running cluster, as http://HOST:PORT [default: start a temporary cluster]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     urls: Vec<String>,
-    /// Processes of the nodes of that cluster, whose processor time and memory are reported
+    /// Process ids of those nodes, for reporting their CPU time and memory
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "urls")]
     pids: Vec<u32>,
-    /// How often each case is run, each time on a new cluster if it is its own; k and m are run once
+    /// Number of rounds, each on a new temporary cluster unless --urls is given; cases that kill nodes run once
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Seconds measured, instead of those of each case
+    /// Seconds to measure [default: depends on the case]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
-    /// Messages in flight, instead of those of each case whose senders are closed loops
+    /// Messages in flight per closed-loop sender [default: depends on the case]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     window: Option<u32>,
-    /// Bytes of a message
+    /// Message size in bytes
     #[arg(long, value_name = "COUNT", default_value_t = BODY_BYTES, value_parser = body_bytes)]
     bytes: usize,
-    /// Threads that make the load; otherwise one, or for senders with a rate one for every 500 sockets, up to the
-    /// number of cores
+    /// Threads that generate load [default: 1; for fixed-rate cases 1 per 500 sockets, up to the number of cores]
     #[arg(long, value_name = "COUNT", value_parser = threads)]
     threads: Option<usize>,
-    /// Where the data of a cluster of its own lies meanwhile; on the disk that is to be measured
+    /// Directory for the temporary cluster's data, on the disk that you want to measure
     #[arg(long, value_name = "DIR", conflicts_with = "urls")]
     data_dir: Option<PathBuf>,
-    /// Give a cluster of its own certificates: TLS towards the load and between the nodes
+    /// Use TLS for the temporary cluster's client and peer connections
     #[arg(long, conflicts_with = "urls")]
     tls: bool,
-    /// Add what was measured to this file: a line of JSON for each case and round, and a summary
+    /// Append the results to this file: one JSON line per case and round, and a summary
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
-/// Why there are no figures; each is a sentence.
+/// The reason why a benchmark produced no valid results.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error("{0} is not a node's address: http://HOST:PORT")]
     Url(String),
-    #[error(
-        "cases k and m kill nodes, and only those of a cluster of their own: leave --urls away"
-    )]
+    #[error("leader-kill and chat-node-kill kill nodes, so they cannot run with --urls")]
     NotOwn,
-    #[error("no six ports in a row are free on this machine")]
+    #[error("cannot find six consecutive free ports")]
     Ports,
-    #[error("cannot make {path}: {source}")]
+    #[error("cannot create {path}: {source}")]
     Directory { path: PathBuf, source: io::Error },
     #[error("{0}")]
     Layout(Box<dyn std::error::Error>),
@@ -121,23 +119,23 @@ pub enum BenchError {
     Tls(io::Error),
     #[error("cannot start a node: {0}")]
     Start(io::Error),
-    #[error("node {node} was waited for {what} in vain; it said:\n{lines}")]
+    #[error("timed out waiting for node {node} {what}; its log:\n{lines}")]
     Node {
         node: u64,
         what: &'static str,
         lines: String,
     },
-    #[error("the nodes did not find each other")]
+    #[error("the nodes did not connect to each other")]
     NotWhole,
-    #[error("nobody leads the channel")]
+    #[error("the channel has no leader")]
     NoLeader,
-    #[error("{node} does not do POST {path}: {why}")]
+    #[error("POST {path} to {node} failed: {why}")]
     Request {
         node: String,
         path: String,
         why: String,
     },
-    #[error("the load cannot be made: {0}")]
+    #[error("cannot generate load: {0}")]
     Load(io::Error),
     #[error("cannot write {path}: {source}")]
     Json { path: PathBuf, source: io::Error },
@@ -149,7 +147,7 @@ pub enum BenchError {
     Checks(String),
 }
 
-/// Measures, and prints what was found.
+/// Runs the benchmark and prints the results.
 pub async fn run(options: Options, product: &'static dyn Product) -> Result<(), BenchError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(BenchError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(BenchError::Signals)?;
@@ -168,9 +166,7 @@ async fn measure(options: &Options, product: &'static dyn Product) -> Result<(),
         return Err(BenchError::NotOwn);
     }
     if !options.urls.is_empty() {
-        progress::note(
-            "what is written stays in that cluster, in servers named \"bench\": nothing is deleted there yet",
-        );
+        progress::note("the benchmark data stays in that cluster, in servers named \"bench\"");
     }
     let mut bench = Bench::new(options, product, Progress::new(estimate(&cases, options)));
     for round in 1..=options.rounds {
@@ -179,7 +175,7 @@ async fn measure(options: &Options, product: &'static dyn Product) -> Result<(),
     bench.finish()
 }
 
-/// The cases that are asked for, with what is asked of them.
+/// Returns the selected cases with the options applied.
 fn chosen(options: &Options) -> Vec<Case> {
     let mut cases = cases::named(&options.cases, options.urls.is_empty());
     for case in &mut cases {
@@ -206,15 +202,6 @@ fn estimate(cases: &[Case], options: &Options) -> Duration {
     match options.urls.is_empty() {
         true => loads + CLUSTER_ESTIMATE * options.rounds,
         false => loads,
-    }
-}
-
-fn letter(text: &str) -> Result<char, String> {
-    let known: String = cases::all().iter().map(|case| case.letter).collect();
-    let mut letters = text.chars();
-    match (letters.next(), letters.next()) {
-        (Some(letter), None) if known.contains(letter) => Ok(letter),
-        _ => Err(format!("the cases are {known}, one letter each")),
     }
 }
 

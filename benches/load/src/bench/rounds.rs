@@ -55,11 +55,12 @@ impl Bench {
         let mut cluster = self.cluster(round).await?;
         for case in cases.iter().filter(|case| round == 1 || !case.kills()) {
             let rounds = self.options.rounds;
-            let what = format!("round {round} of {rounds}, {}: {}", case.letter, case.about);
+            let what = format!("round {round} of {rounds}, {}: {}", case.name, case.about);
             self.progress.begin(what, case.estimate());
             let (values, faults) = self.case(case, &mut cluster).await?;
             let figures = Figures {
                 case: case.letter,
+                name: case.name,
                 round,
                 about: case.about,
                 values,
@@ -87,7 +88,7 @@ impl Bench {
             if disk.is_memory {
                 let dir = dir.display();
                 self.progress.say(&format!(
-                    "{dir} is in memory: syncing costs nothing there; --data-dir says where else"
+                    "{dir} is in memory: fsync costs nothing there; choose a disk with --data-dir"
                 ));
             }
             self.disks.push(disk);
@@ -207,7 +208,7 @@ impl Bench {
 
     fn report(&self, figures: &Figures) {
         let number = |name: &str| figures.values.get(name);
-        let mut line = format!("{} (round {})", figures.case, figures.round);
+        let mut line = format!("{} (round {})", figures.name, figures.round);
         for (name, what) in HEADLINES {
             if let Some(value) = number(name) {
                 line.push_str(&format!("  {what} {}", table::number(value)));

@@ -107,17 +107,20 @@ fn spread(all: &[Figures], case: char, name: &str) -> Option<Spread> {
 fn table(all: &[Figures], columns: &[Column]) -> Vec<Vec<String>> {
     let headings = columns.iter().map(|(heading, _)| (*heading).to_owned());
     let mut rows = vec![[vec!["case".to_owned()], headings.collect()].concat()];
-    let mut cases: Vec<char> = all.iter().map(|figures| figures.case).collect();
+    let mut cases: Vec<_> = all
+        .iter()
+        .map(|figures| (figures.case, figures.name))
+        .collect();
     cases.sort_unstable();
     cases.dedup();
     let (_, first) = columns[0];
-    for case in cases {
+    for (case, case_name) in cases {
         if spread(all, case, first).is_none() {
             continue;
         }
         let cell = |(_, name): &Column| spread(all, case, name).map_or("–".to_owned(), show);
         let cells = columns.iter().map(cell).collect();
-        rows.push([vec![case.to_string()], cells].concat());
+        rows.push([vec![case_name.to_owned()], cells].concat());
     }
     rows
 }
@@ -185,6 +188,7 @@ mod tests {
         values.put("acked_per_s", acked);
         Figures {
             case,
+            name: if case == 'a' { "one" } else { "many" },
             round,
             about: "",
             values,
@@ -203,9 +207,9 @@ mod tests {
         let text = render(&all);
         let rows: Vec<&str> = text.lines().collect();
         assert_eq!(rows.len(), 5, "{text}");
-        assert!(rows[2].starts_with("| a    | 9.88 "), "{text}");
+        assert!(rows[2].starts_with("| one  | 9.88 "), "{text}");
         assert!(
-            rows[3].starts_with("| f    | 100 (100.0–1,234,567) | –"),
+            rows[3].starts_with("| many | 100 (100.0–1,234,567) | –"),
             "{text}"
         );
         let summary = summary(&all);

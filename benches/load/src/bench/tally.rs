@@ -2,7 +2,7 @@
 
 use super::checks::Faults;
 use super::plan::Plan;
-use crate::histogram::Histogram;
+use crate::percentiles::Histogram;
 
 /// Of one crew, within the measured time.
 #[derive(Clone, Debug, Default)]

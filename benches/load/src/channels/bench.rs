@@ -37,7 +37,7 @@ impl Bench {
         let options = options(settings, data);
         let nodes = 1..=options.nodes;
         let cluster = Box::pin(Cluster::start(options)).await?;
-        let clients = nodes.map(|node| Arc::new(Client::new(node, cluster.api_addr(node))));
+        let clients = nodes.map(|node| Arc::new(Client::new(node, cluster.api_addr(node), None)));
         let mut bench = Self {
             clients: clients.collect(),
             apis: cluster.apis(&cluster.ids()),

@@ -6,7 +6,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::BenchError;
 use super::catalogue::Stage;
@@ -15,7 +15,7 @@ use crate::percentiles::Percentiles;
 pub const VERSION: u32 = 1;
 
 /// One run.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Figures {
     pub version: u32,
     /// Unix time, of the end.
@@ -36,20 +36,17 @@ pub struct Figures {
     pub saturation: Option<Wake>,
     pub sockets: Option<Sockets>,
     pub kill: Option<Kill>,
-    #[serde(default)]
     pub lists: Option<Lists>,
     /// A node that comes back after more than the others keep of the directory's log.
-    #[serde(default)]
     pub away: Option<Absence>,
     /// A node that comes back with an empty disk.
-    #[serde(default)]
     pub rejoin: Option<Absence>,
     /// Memory at the end of each step, after the wait for sleep.
     pub moments: Vec<Moment>,
 }
 
 /// How a wait for sleep ended.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Sleep {
     pub reached: bool,
     pub waited_ms: u64,
@@ -58,7 +55,7 @@ pub struct Sleep {
 }
 
 /// A cluster that nobody asks for anything.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Idle {
     pub sleep: Sleep,
     pub seconds: f64,
@@ -69,7 +66,7 @@ pub struct Idle {
     pub nodes: Vec<IdleNode>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct IdleNode {
     pub node: u64,
     pub resident_bytes: u64,
@@ -82,7 +79,7 @@ pub struct IdleNode {
 }
 
 /// A node that is stopped by SIGTERM and started again.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Restart {
     pub node: u64,
     pub stop_ms: f64,
@@ -93,7 +90,7 @@ pub struct Restart {
 }
 
 /// What became of the requests of one load.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Outcomes {
     pub asked: u64,
     pub acknowledged: u64,
@@ -105,7 +102,7 @@ pub struct Outcomes {
 }
 
 /// First writes to sleeping channels, at a fixed rate.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Wake {
     pub sleep_before: Sleep,
     pub per_s: f64,
@@ -122,7 +119,7 @@ pub struct Wake {
 }
 
 /// Sockets on sleeping channels.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Sockets {
     pub asked: u64,
     pub attached: u64,
@@ -143,7 +140,7 @@ pub struct Sockets {
 }
 
 /// A node that is killed while some channels are written to and the others sleep.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Kill {
     pub node: u64,
     /// Channels that are written to each second.
@@ -167,7 +164,7 @@ pub struct Kill {
 }
 
 /// All lists of channels, paged to their ends.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Lists {
     pub channels: u64,
     /// Channels that were made and are in no list.
@@ -178,7 +175,7 @@ pub struct Lists {
 }
 
 /// A node that others have to bring up, and what their clients notice of that.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Absence {
     pub node: u64,
     /// Channels that were made while it was away.
@@ -197,7 +194,7 @@ pub struct Absence {
 }
 
 /// A load on the nodes that stay.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Beside {
     pub creations: Outcomes,
     /// First writes to sleeping channels.
@@ -205,7 +202,7 @@ pub struct Beside {
 }
 
 /// Memory of the nodes after a step.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Moment {
     pub after: String,
     pub asleep: bool,
@@ -224,27 +221,6 @@ impl Figures {
             file.write_all(line.as_bytes())
         };
         written().map_err(|error| BenchError::io(file, error))
-    }
-
-    /// Every run of a file.
-    pub fn read_from(file: &Path) -> Result<Vec<Self>, BenchError> {
-        let text = fs::read_to_string(file).map_err(|error| BenchError::io(file, error))?;
-        let lines = text.lines().enumerate();
-        let runs = lines.filter(|(_, line)| !line.trim().is_empty());
-        runs.map(|(place, line)| {
-            Self::parse(line).map_err(|why| {
-                BenchError::Unfit(format!("{}, line {}: {why}", file.display(), place + 1))
-            })
-        })
-        .collect()
-    }
-
-    fn parse(line: &str) -> Result<Self, String> {
-        let figures: Self = serde_json::from_str(line).map_err(|error| error.to_string())?;
-        match figures.version {
-            VERSION => Ok(figures),
-            other => Err(format!("version {other} is not known")),
-        }
     }
 }
 
@@ -385,27 +361,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_are_added_to_a_file_and_read_again() {
+    fn runs_are_appended_to_a_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("new/channels.jsonl");
         let runs = [example(1_000), example(1_000_000)];
         for run in &runs {
             run.append_to(&file).unwrap();
         }
-        assert_eq!(Figures::read_from(&file).unwrap(), runs);
-    }
-
-    #[test]
-    fn a_line_that_is_not_ours_is_named() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("channels.jsonl");
-        example(1).append_to(&file).unwrap();
-        let later = Figures {
-            version: 99,
-            ..example(2)
-        };
-        later.append_to(&file).unwrap();
-        let error = Figures::read_from(&file).unwrap_err().to_string();
-        assert!(error.contains("line 2: version 99"), "{error}");
+        let lines = runs.map(|run| serde_json::to_string(&run).unwrap() + "\n");
+        assert_eq!(fs::read_to_string(&file).unwrap(), lines.concat());
     }
 }

@@ -7,8 +7,6 @@
 mod absence;
 mod bench;
 mod catalogue;
-mod chart;
-pub mod charts;
 pub mod figures;
 mod idle;
 mod kill;

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::bench::Bench;
 use super::catalogue::{Catalogue, ChannelId, Stage};
 use super::{BenchError, Settings};
-use crate::http::{ANSWER_WITHIN, Client, Failure};
+use crate::http::{Client, Failure, REQUEST_TIMEOUT};
 
 /// Channels that are written down together.
 const CHUNK: u64 = 2_000;
@@ -262,7 +262,7 @@ pub async fn persist(
     let started = Instant::now();
     for (attempt, repeated) in (node..).zip(0..) {
         let client = &clients[attempt % clients.len()];
-        match client.post(target, body, None, ANSWER_WITHIN).await {
+        match client.post(target, body, None, REQUEST_TIMEOUT).await {
             Ok(answer) => return Ok((answer, repeated)),
             Err(failure) if may_try_again(&failure, started) => {}
             Err(failure) => return Err(BenchError::request(what, &failure)),
@@ -273,7 +273,7 @@ pub async fn persist(
 }
 
 fn may_try_again(failure: &Failure, started: Instant) -> bool {
-    failure.is_curable() && started.elapsed() < SUCCEED_WITHIN
+    failure.is_retryable() && started.elapsed() < SUCCEED_WITHIN
 }
 
 fn gets_messages(rng: &mut Rng, share: f64) -> bool {

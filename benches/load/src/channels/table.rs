@@ -1,13 +1,9 @@
-//! What was measured, as a table: one row for each thing, one column for each number of channels.
-//! Pure.
+//! Formats the results of a run as a table with one row per measurement. No I/O.
 
-use super::chart::number;
-use super::charts::{last_of_each_size, resident_mib};
 use super::figures::{Absence, Beside, Figures, Kill, Outcomes, Sleep, Sockets, Wake};
 use crate::percentiles::Percentiles;
 
-/// Where nothing was measured.
-const NONE: &str = "–";
+const MIB: f64 = 1_048_576.0;
 
 type Cell = fn(&Figures) -> Option<String>;
 
@@ -185,28 +181,36 @@ pub fn lines(run: &Figures) -> Vec<String> {
     lines
 }
 
-/// For a document; a size that was measured twice stands there as it was measured last.
-pub fn markdown(runs: &[Figures]) -> String {
-    let runs = last_of_each_size(runs);
-    let sizes = runs.iter().map(|run| number(run.channels as f64));
-    let mut text = row("channels", sizes);
-    text.push_str(&"|---".repeat(runs.len() + 1));
-    text.push_str("|\n");
-    for (label, cell) in ROWS {
-        let cells = runs
-            .iter()
-            .map(|run| cell(run).unwrap_or_else(|| NONE.to_owned()));
-        text.push_str(&row(label, cells));
+/// Formats a number with about three significant digits and thousands separators.
+fn number(value: f64) -> String {
+    let digits = match value.abs() {
+        large if large >= 100.0 => 0,
+        middle if middle >= 10.0 => 1,
+        small if small >= 0.1 || small == 0.0 => 2,
+        _ => 4,
+    };
+    let text = format!("{value:.digits$}");
+    let text = match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.'),
+        false => &text,
+    };
+    let (whole, fraction) = text.split_at(text.find('.').unwrap_or(text.len()));
+    let mut out = String::new();
+    let count = whole.trim_start_matches('-').len();
+    for (place, digit) in whole.chars().enumerate() {
+        let left = whole.len() - place;
+        if digit.is_ascii_digit() && left % 3 == 0 && left < count {
+            out.push(',');
+        }
+        out.push(digit);
     }
-    text
+    out + fraction
 }
 
-fn row(label: &str, cells: impl Iterator<Item = String>) -> String {
-    let mut text = format!("| {label} |");
-    for cell in cells {
-        text.push_str(&format!(" {cell} |"));
-    }
-    text + "\n"
+/// Returns the mean of the nodes' memory use in MiB.
+fn resident_mib(bytes: impl ExactSizeIterator<Item = u64>) -> f64 {
+    let count = bytes.len().max(1) as f64;
+    bytes.map(|bytes| bytes as f64).sum::<f64>() / count / MIB
 }
 
 fn slept(sleep: &Sleep) -> String {
@@ -357,19 +361,20 @@ mod tests {
     }
 
     #[test]
-    fn a_document_has_a_column_for_each_size() {
-        let bare = Figures {
-            idle: None,
-            ..example(50)
-        };
-        let text = markdown(&[example(1_000), bare]);
-        let rows: Vec<&str> = text.lines().collect();
-        assert_eq!(rows[0], "| channels | 50 | 1,000 |");
-        assert_eq!(rows[1], "|---|---|---|");
-        assert_eq!(rows.len(), ROWS.len() + 2);
-        assert!(rows.iter().all(|row| row.matches('|').count() == 4));
-        let disk = rows.iter().find(|row| row.starts_with("| disk")).unwrap();
-        assert_eq!(*disk, "| disk of a node | – | 0.98 MiB |");
+    fn numbers_are_read_easily() {
+        for (value, text) in [
+            (0.0, "0"),
+            (0.05, "0.05"),
+            (0.1, "0.1"),
+            (1.25, "1.25"),
+            (12.345, "12.3"),
+            (999.6, "1,000"),
+            (1_000_000.0, "1,000,000"),
+            (-1_234.0, "-1,234"),
+            (-123.0, "-123"),
+        ] {
+            assert_eq!(number(value), text);
+        }
     }
 
     #[test]

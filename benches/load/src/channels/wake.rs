@@ -15,7 +15,7 @@ use super::picks::Picks;
 use super::prepare::{body, text};
 use super::schedule::{Ended, Schedule, Shot, Slots, open_loop};
 use super::{BenchError, Settings, Stage, usage};
-use crate::http::{ANSWER_WITHIN, Client};
+use crate::http::{Client, REQUEST_TIMEOUT};
 use crate::percentiles::Percentiles;
 
 /// A rate is sustained if at least this share of it was acknowledged, the time of the last answers
@@ -66,7 +66,7 @@ impl Post {
     pub async fn send(self) -> Ended {
         let sent = self
             .client
-            .post(&self.target, &self.body, None, ANSWER_WITHIN);
+            .post(&self.target, &self.body, None, REQUEST_TIMEOUT);
         match sent.await {
             Ok(_) => Ended::Acknowledged,
             Err(failure) => Ended::Failed(failure),

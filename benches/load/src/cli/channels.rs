@@ -7,101 +7,81 @@ use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, new_seed, rate};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::workload::names;
 use accord_load::channels::figures::Figures;
-use accord_load::channels::{self, Data, Mode, Settings, Stage, charts, table};
-use clap::{Args, Subcommand};
+use accord_load::channels::{self, Data, Mode, Settings, Stage, table};
+use clap::Args;
 
 /// A message body's greatest length unless the cluster file says otherwise.
 const MESSAGE_BYTES_MAX: u64 = 16_384;
 
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub struct Channels {
-    #[command(subcommand)]
-    command: Option<Command>,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Draw how what was measured grows with the number of channels, and print it as a table
-    Chart {
-        /// What --json wrote
-        file: PathBuf,
-        /// Where the pictures go
-        #[arg(long, default_value = ".")]
-        out: PathBuf,
-    },
-}
-
-#[derive(Debug, Args)]
-struct Options {
-    /// How many; those that are in the data directory already count
+    /// Number of channels, including those already in the data directory
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     channels: u64,
-    /// Servers that they are spread over
+    /// Number of servers to spread the channels over
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     servers: u64,
-    /// Messages in each channel that gets any
+    /// Messages per non-empty channel
     #[arg(long, default_value_t = 10)]
     messages: u64,
-    /// Length of a message
+    /// Message size in bytes
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(1..=MESSAGE_BYTES_MAX))]
     bytes: u64,
-    /// Part of the channels that get messages, from 0 to 1
+    /// Fraction of the channels that get messages, from 0 to 1
     #[arg(long, default_value_t = 1.0, value_parser = share)]
     share: f64,
-    /// Requests at a time while channels are made and filled
+    /// Concurrent requests while creating and filling channels
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     at_once: u64,
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=NODES_MAX))]
     nodes: u64,
-    /// Repeats the choices of an earlier run; chosen if it is not given
+    /// Random seed, for repeating an earlier run [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// Where the nodes' data lies, and stays [default: a new directory, which goes]
+    /// Directory for the nodes' data, kept after the run [default: a temporary directory]
     #[arg(long)]
     data: Option<PathBuf>,
-    /// Remove it at the end
+    /// Remove the --data directory after the run
     #[arg(long, requires = "data", conflicts_with = "prepare_only")]
     remove: bool,
-    /// Keep the new directory
+    /// Keep the temporary directory
     #[arg(long, conflicts_with = "data")]
     keep: bool,
-    /// Make the channels and measure nothing
+    /// Create the channels without measuring
     #[arg(long, requires = "data", conflicts_with = "measure_only")]
     prepare_only: bool,
-    /// Measure the channels that are there and make none
+    /// Measure the existing channels without creating any
     #[arg(long, requires = "data")]
     measure_only: bool,
-    /// idle, lists, sockets, wake, saturate, kill, restart, away, rejoin, with commas between them, or all
+    /// Comma-separated steps: idle, lists, sockets, wake, saturate, kill, restart, away, rejoin; or all
     #[arg(long, default_value = "all", value_parser = steps)]
     steps: Steps,
-    /// How long to wait for all channels to sleep before each step
+    /// How long to wait for all channels to hibernate before each step
     #[arg(long, default_value = "120s", value_parser = names::duration)]
     sleep_within: Duration,
-    /// How long the idle cluster is watched
+    /// Duration of the idle step
     #[arg(long, default_value = "60s", value_parser = names::duration)]
     idle_time: Duration,
-    /// Channels that are woken each second
+    /// Channels woken per second in the wake step
     #[arg(long, default_value_t = 200.0, value_parser = rate)]
     wake_rate: f64,
-    /// The same, for the step that looks for the limit
+    /// Channels woken per second in the saturate step
     #[arg(long, default_value_t = 2_000.0, value_parser = rate)]
     saturate_rate: f64,
-    /// How long channels are woken in each of the two
+    /// Duration of the wake step and of the saturate step
     #[arg(long, default_value = "30s", value_parser = names::duration)]
     wake_time: Duration,
-    /// Sockets on as many channels
+    /// Number of sockets, each on a different channel
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     sockets: u64,
-    /// Channels that are written to each second while a node is killed
+    /// Channels that get one write per second while a node is killed
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     active: u64,
-    /// How long a node is watched that comes back after long (away) or with an empty disk (rejoin)
+    /// How long to observe a node that returns after a long outage (away) or with an empty disk (rejoin)
     #[arg(long, default_value = "300s", value_parser = names::duration)]
     return_within: Duration,
-    /// Add what was measured to this file, as a line of JSON
+    /// Append the results to this file as one JSON line
     #[arg(long)]
     json: Option<PathBuf>,
     /// KEY=VALUE for the nodes' environment; may be repeated
@@ -115,14 +95,7 @@ struct Options {
 #[derive(Debug, Clone)]
 struct Steps(Vec<Stage>);
 
-pub async fn perform(channels: Channels) -> Result<Verdict, String> {
-    match channels.command {
-        Some(Command::Chart { file, out }) => chart(&file, &out),
-        None => measure(channels.options).await,
-    }
-}
-
-async fn measure(options: Options) -> Result<Verdict, String> {
+pub async fn perform(options: Channels) -> Result<Verdict, String> {
     let json = options.json.clone();
     let settings = options.settings()?;
     SAY(&format!("seed {}", settings.seed));
@@ -158,19 +131,7 @@ fn verdict(figures: &Figures) -> Verdict {
     }
 }
 
-fn chart(file: &std::path::Path, out: &std::path::Path) -> Result<Verdict, String> {
-    let runs = Figures::read_from(file).map_err(|error| error.to_string())?;
-    let io = |error: std::io::Error| format!("{}: {error}", out.display());
-    std::fs::create_dir_all(out).map_err(io)?;
-    for (name, picture) in charts::charts(&runs) {
-        std::fs::write(out.join(name), picture).map_err(io)?;
-        SAY(&format!("drawn: {}", out.join(name).display()));
-    }
-    SAY(&table::markdown(&runs));
-    Ok(Verdict::Passed)
-}
-
-impl Options {
+impl Channels {
     fn settings(self) -> Result<Settings, String> {
         let mode = match (self.prepare_only, self.measure_only) {
             (true, _) => Mode::PrepareOnly,
@@ -240,7 +201,7 @@ mod tests {
     }
 
     fn settings(words: &[&str]) -> Settings {
-        parsed(words).unwrap().options.settings().unwrap()
+        parsed(words).unwrap().settings().unwrap()
     }
 
     #[test]
@@ -280,14 +241,5 @@ mod tests {
         ] {
             assert!(parsed(odd).is_err(), "{odd:?}");
         }
-    }
-
-    #[test]
-    fn charts_are_drawn_from_a_file() {
-        let words = ["channels", "chart", "f.jsonl", "--out", "docs"];
-        let command = Cli::try_parse_from(words).unwrap().channels.command;
-        assert!(
-            matches!(command, Some(Command::Chart { out, .. }) if out == std::path::Path::new("docs"))
-        );
     }
 }

@@ -9,18 +9,19 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct Gap {
-    /// Channels that are open
+    /// Number of open channels
     #[arg(long, default_value_t = 1)]
     channels: usize,
-    /// How a leader is lost: kill, pause or partition (no node is notified)
+    /// The fault that removes the leader: kill, pause or partition (which drops packets silently)
     #[arg(long, default_value_t = gap::Loss::Kill, value_parser = loss)]
     loss: gap::Loss,
-    /// How often
+    /// Number of faults
     #[arg(long, default_value_t = 10)]
     losses: u32,
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=NODES_MAX))]
     nodes: u64,
-    /// Which channels are sampled; chosen if it is not given
+    /// Random seed for sampling channels [default: random]
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct Distance {
-    /// Round trips between the nodes in milliseconds, with commas between them
+    /// Comma-separated round-trip times between the nodes, in milliseconds
     #[arg(long, default_value = "2,30,150", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=1_000))]
     round_trips: Vec<u64>,
     #[command(flatten)]
@@ -20,7 +20,7 @@ pub struct Overload {
     /// The bandwidth of each link in Mbit/s
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     mbit: u64,
-    /// The round trip between the nodes in milliseconds
+    /// The round-trip time between the nodes in milliseconds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(0..=1_000))]
     round_trip: u64,
     #[command(flatten)]

@@ -10,24 +10,25 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct Timers {
-    /// Each has one scheduled message
+    /// Number of channels, each with one scheduled message
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     channels: u32,
-    /// The stretch of time in which all messages are due
+    /// The period over which the delivery times are spread
     #[arg(long, default_value = "60s", value_parser = names::duration)]
     window: Duration,
-    /// From the first request for a message to the first message's time
+    /// The time from the first scheduling request to the first delivery
     #[arg(long, default_value = "120s", value_parser = names::duration)]
     lead: Duration,
-    /// Kill all nodes at once while the channels sleep, and start them again
+    /// Kill and restart all nodes while the channels hibernate
     #[arg(long)]
     restart: bool,
-    /// Requests at a time while channels are made and read
+    /// Concurrent requests while creating and reading channels
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     at_once: u16,
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     nodes: u64,
-    /// Which times are chosen; chosen itself if it is not given
+    /// Random seed for the delivery times [default: random]
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]

@@ -7,13 +7,13 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub struct Users {
-    /// Each has one socket; rounded up to a multiple of --members
+    /// Number of users, each with one socket; rounded up to a multiple of --members
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     users: u32,
-    /// Channels of each user
+    /// Channels per user
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     channels: u16,
-    /// Users of each channel
+    /// Users per channel
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(20..=100_000))]
     members: u32,
     #[command(flatten)]
