@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::config::endpoint::Endpoint;
 use crate::config::node::NodeConfig;
 use crate::config::rights::Right;
-use crate::net::outbound::Connector;
+use crate::net::outbound;
 use crate::net::tls;
 
 /// Holds the token or key that commands send. It has no flag, because every user of the machine can read flags.
@@ -29,7 +29,7 @@ pub fn token_from_environment() -> Option<String> {
 }
 
 pub struct Probe {
-    connector: Connector,
+    client: outbound::Client,
     scheme: &'static str,
     token: Option<String>,
 }
@@ -47,7 +47,7 @@ impl Probe {
             .as_ref()
             .and_then(|peer| tls::certificates(&peer.ca_file).ok());
         Probe {
-            connector: Connector::new(authorities.unwrap_or_default()),
+            client: outbound::Client::new(outbound::tls_config(authorities.unwrap_or_default())),
             scheme: config.tls.scheme(),
             token: token_from_environment().or_else(signed),
         }
@@ -59,7 +59,7 @@ impl Probe {
             .map_err(io::Error::other)?;
         for _ in 0..TRIES_MAX {
             match self
-                .connector
+                .client
                 .get(&url, self.token.as_deref(), ANSWER_MAX)
                 .await?
             {

@@ -210,6 +210,29 @@ fn send_keeps_its_key_and_names_it_if_any_outcome_is_unknown() {
 }
 
 #[test]
+fn commands_ignore_proxy_variables_and_redirects() {
+    run(120, async {
+        let room = Room::new(shared().await).await;
+        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        other.set_nonblocking(true).unwrap();
+        let other_url = format!("http://{}", other.local_addr().unwrap());
+        let mut command = room.command(&format!("send hi --urls {}", node.local_addr().unwrap()));
+        for variable in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
+            command.env(variable, &other_url);
+        }
+        let send = spawn(&mut command, "").await;
+        let mut stream = BufReader::new(node.accept().await.unwrap().0);
+        stream.read_until(b'}', &mut Vec::new()).await.unwrap();
+        let redirect =
+            format!("HTTP/1.1 307 Moved\r\nlocation: {other_url}\r\ncontent-length: 0\r\n\r\n");
+        stream.write_all(redirect.as_bytes()).await.unwrap();
+        assert_ends(&send.wait_with_output().await.unwrap(), 1, "307");
+        assert!(other.accept().is_err());
+    });
+}
+
+#[test]
 fn a_message_cannot_steer_the_terminal() {
     run(120, async {
         let room = Room::new(shared().await).await;

@@ -22,7 +22,7 @@ use crate::config::endpoint::Endpoint;
 use crate::config::error::ConfigError;
 use crate::config::error::invalid;
 use crate::config::key_file::read_key_file;
-use crate::net::outbound::Connector;
+use crate::net::outbound;
 use crate::telemetry::counters::Counter;
 
 /// As long as the output of SHA-256 (RFC 7518, section 3.2).
@@ -114,10 +114,10 @@ impl Keyring {
         let Some(url) = &self.url else {
             return;
         };
-        let connector = Connector::new([]);
+        let client = outbound::Client::new(outbound::tls_config([]));
         let (mut is_wanted, mut has_failed) = (false, false);
         loop {
-            let keys = fetch(&connector, url).await;
+            let keys = fetch(&client, url).await;
             if let Err(error) = &keys {
                 self.failures.one();
                 if !has_failed {
@@ -181,8 +181,8 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
     }
 }
 
-async fn fetch(connector: &Connector, url: &Endpoint) -> io::Result<Arc<[Key]>> {
-    let (status, body) = connector.get(url, None, FETCH_MAX).await?;
+async fn fetch(client: &outbound::Client, url: &Endpoint) -> io::Result<Arc<[Key]>> {
+    let (status, body) = client.get(url, None, FETCH_MAX).await?;
     match (status, Key::all_of_set(&body)) {
         (200, keys) if keys.is_empty() => Err(io::Error::other(
             "the answer has no key for signatures; the URL is the jwks_uri of the provider's openid-configuration",

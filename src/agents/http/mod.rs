@@ -30,12 +30,14 @@ use super::retry::retry_after;
 use super::retry::retry_after_ms;
 use crate::config::agents::Timeouts;
 use crate::config::endpoint::Endpoint;
-use crate::net::outbound::ConnectError;
-use crate::net::outbound::Connection;
-use crate::net::outbound::Connector;
-pub use crate::net::outbound::Link;
+use crate::net::outbound;
 use crate::net::outbound::USER_AGENT;
+use connection::ConnectError;
+use connection::ConnectionTask;
+use connection::Connector;
+pub use connection::Link;
 
+mod connection;
 #[cfg(test)]
 mod tests;
 
@@ -56,7 +58,7 @@ pub struct StreamingResponse {
     body: Incoming,
     waits: Waits,
     idle: Duration,
-    _connection: Connection,
+    _task: ConnectionTask,
 }
 
 /// Until when the next piece of an answer is waited for.
@@ -71,7 +73,7 @@ enum Waits {
 impl Client {
     /// Trusts the certificate authorities that this machine trusts.
     pub fn new() -> Client {
-        Client(Connector::new([]))
+        Client(Connector::new(outbound::tls_config([])))
     }
 
     /// Connects, and asks nothing yet.
@@ -93,10 +95,7 @@ impl Client {
         headers: Vec<(HeaderName, HeaderValue)>,
         body: Bytes,
     ) -> Result<StreamingResponse, Failure> {
-        let Link {
-            mut sender,
-            connection,
-        } = match link.filter(|link| !link.sender.is_closed()) {
+        let Link { mut sender, task } = match link.filter(|link| !link.sender.is_closed()) {
             Some(link) => link,
             None => self.connect(endpoint, timeouts).await?,
         };
@@ -121,7 +120,7 @@ impl Client {
             body,
             waits: Waits::FirstWord { until, whole },
             idle: timeouts.idle,
-            _connection: connection,
+            _task: task,
         };
         // 204 and 205 are successes that have nothing to say, and would have nothing the next time.
         if !status.is_success() || matches!(status.as_u16(), 204 | 205) {

@@ -9,6 +9,7 @@ use tokio::io::AsyncWrite;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
@@ -29,14 +30,19 @@ const TIMEOUTS: Timeouts = Timeouts {
     idle: Duration::from_secs(10),
 };
 
+fn trusting(roots: RootCertStore) -> Client {
+    let tls = ClientConfig::builder().with_root_certificates(roots);
+    Client(Connector::new(tls.with_no_client_auth()))
+}
+
 fn without_roots() -> Client {
-    Client(Connector::trusting(RootCertStore::empty()))
+    trusting(RootCertStore::empty())
 }
 
 fn with_roots() -> Client {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(CERTIFICATE)).unwrap();
-    Client(Connector::trusting(roots))
+    trusting(roots)
 }
 
 /// Answers one connection with `text`, whatever it asks.
@@ -91,10 +97,10 @@ async fn post(client: &Client, url: &str) -> Result<StreamingResponse, Failure> 
 
 async fn failure(text: &'static str) -> Failure {
     let address = server(text, false).await;
-    let answer = post(&without_roots(), &format!("http://{address}/")).await;
-    match answer {
+    let response = post(&without_roots(), &format!("http://{address}/")).await;
+    match response {
         Err(failure) => failure,
-        Ok(mut answer) => answer.whole(10).await.expect_err("it should fail"),
+        Ok(mut response) => response.whole(10).await.expect_err("it should fail"),
     }
 }
 
@@ -102,11 +108,11 @@ async fn failure(text: &'static str) -> Failure {
 async fn tls_is_spoken_with_those_who_are_trusted() {
     let text = "HTTP/1.1 200 OK\r\ncontent-type: Text/Plain; x=y\r\ncontent-length: 2\r\n\r\nhi";
     let address = server(text, true).await;
-    let mut answer = post(&with_roots(), &format!("https://{address}/"))
+    let mut response = post(&with_roots(), &format!("https://{address}/"))
         .await
         .unwrap();
-    assert_eq!(answer.media_type(), "text/plain");
-    assert_eq!(answer.whole(2).await.unwrap(), b"hi");
+    assert_eq!(response.media_type(), "text/plain");
+    assert_eq!(response.whole(2).await.unwrap(), b"hi");
 
     let port = server(text, true).await.port();
     let named = post(&with_roots(), &format!("https://localhost:{port}/")).await;

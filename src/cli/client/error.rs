@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::cli::probe::TOKEN_VARIABLE;
+use crate::net::outbound::RequestError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -105,9 +106,22 @@ impl Problem {
     }
 }
 
-impl From<hyper::Error> for Error {
-    fn from(error: hyper::Error) -> Error {
-        Error::Unavailable(error.to_string())
+impl From<RequestError> for Error {
+    fn from(error: RequestError) -> Error {
+        match error {
+            RequestError::Invalid(cause) => Error::Input(cause),
+            RequestError::Connect(_) => Error::Unreachable(error.to_string()),
+            RequestError::Tls(_) => {
+                Error::Unreachable(format!("{error} (--ca-file adds a certificate authority)"))
+            }
+            RequestError::Transfer(cause) => Error::Unavailable(cause),
+        }
+    }
+}
+
+impl From<reqwest::Error> for Error {
+    fn from(error: reqwest::Error) -> Error {
+        RequestError::from(error).into()
     }
 }
 

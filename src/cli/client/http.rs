@@ -1,46 +1,42 @@
-//! Requests to one node, over connections that are kept open. Nothing is retried here.
+//! Sends requests to one node over pooled connections. `nodes` handles retries and failover.
 
 use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use http_body_util::BodyExt as _;
-use http_body_util::Full;
-use http_body_util::Limited;
-use hyper::Method;
-use hyper::Request;
 use hyper::Response;
-use hyper::body::Incoming;
-use hyper::header;
-use hyper::header::HeaderValue;
+use reqwest::Method;
+use reqwest::header;
+use reqwest::header::HeaderValue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
+use tokio_rustls::rustls::ClientConfig;
 
 use super::error::Error;
 use super::error::Problem;
 use crate::config::endpoint::Endpoint;
-use crate::net::outbound::ConnectError;
-use crate::net::outbound::Connector;
-use crate::net::outbound::Link;
-use crate::net::outbound::USER_AGENT;
+use crate::net::outbound;
 
-/// A machine that is switched off does not refuse a connection; it stays silent.
-const CONNECT_MAX: Duration = Duration::from_secs(4);
-/// Longer than a node waits for a leader, so that its explanation arrives.
-const ANSWER_MAX: Duration = Duration::from_secs(8);
-/// For a full page of history over a slow line.
-const BODY_MAX: Duration = Duration::from_secs(60);
-/// Holds a page of 1,000 messages of the default size limit, even if every byte is escaped.
+/// Detects a machine that is switched off: it drops packets instead of refusing the connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time until the response head, including any connect. Longer than a node waits for a leader, so that the
+/// node's own error arrives first.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Allows for a full page of history over a slow link.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Fits a page of 1,000 messages of the default size limit, even if every byte is escaped.
 pub const BODY_BYTES_MAX: usize = 128 << 20;
-/// How much is shown of an error page that is not Accord's.
+/// The maximum number of concurrent requests, and so of pooled connections. Far below a node's limit per address.
+pub const CONNECTIONS_MAX: usize = 64;
+/// The maximum length of the excerpt from an error page that is not Accord's.
 const EXCERPT_CHARS_MAX: usize = 120;
 
 /// A request that can be sent to any node, any number of times.
 pub struct Call {
     method: Method,
-    /// Relative to a node's URL, without a leading slash.
+    /// The path relative to a node's URL, without a leading slash.
     path: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
@@ -57,13 +53,14 @@ impl Call {
     }
 
     pub fn post(path: impl Into<String>, key: &str, body: &impl Serialize) -> Call {
-        let body = serde_json::to_vec(body).expect("texts and numbers have a JSON form");
-        let call = Call {
+        let body = serde_json::to_vec(body).expect("strings and numbers serialize to JSON");
+        let request = Call {
             method: Method::POST,
             body: body.into(),
             ..Call::get(path)
         };
-        call.header("content-type", "application/json")
+        request
+            .header("content-type", "application/json")
             .header("idempotency-key", key)
     }
 
@@ -75,130 +72,93 @@ impl Call {
 
 pub struct Node {
     pub url: Endpoint,
-    connector: Connector,
+    tls: ClientConfig,
     authorization: Option<HeaderValue>,
-    /// At most as many as requests were in flight at once.
-    idle: RefCell<Vec<Link>>,
+    client: RefCell<reqwest::Client>,
 }
 
 impl Node {
-    pub fn new(url: Endpoint, connector: Connector, authorization: Option<HeaderValue>) -> Node {
+    pub fn new(url: Endpoint, tls: ClientConfig, authorization: Option<HeaderValue>) -> Node {
         Node {
             url,
-            connector,
+            client: RefCell::new(new_client(&tls)),
+            tls,
             authorization,
-            idle: RefCell::default(),
         }
     }
 
-    /// A successful answer, read whole.
-    pub async fn fetch<T: DeserializeOwned>(&self, call: &Call) -> Result<Response<T>, Error> {
-        self.fetch_on(self.link().await?, call).await
+    /// Sends the request and parses the JSON body of a 2xx response.
+    pub async fn fetch<T: DeserializeOwned>(&self, request: &Call) -> Result<Response<T>, Error> {
+        let mut response = self.send(request).await?;
+        let headers = std::mem::take(response.headers_mut());
+        let mut parsed = Response::new(serde_json::from_slice(&read_body(response).await?)?);
+        *parsed.headers_mut() = headers;
+        Ok(parsed)
     }
 
-    /// Sends the calls together, each on its own connection, and in their order.
+    /// Sends the requests concurrently. The first ones take the pooled connections and are written in order; the
+    /// rest are written as their new connections open.
     pub async fn fetch_all<T: DeserializeOwned>(
         &self,
-        calls: &[Call],
+        requests: &[Call],
     ) -> Vec<Result<Response<T>, Error>> {
-        // A call that still had to wait for its connection would be overtaken by all the others.
-        let links = join_all(calls.iter().map(|_| self.link())).await;
-        // The connections' tasks write in the order in which they are woken, so none may be awake yet.
+        // Connection tasks write in the order in which they are woken, so let all of them become idle first.
         tokio::task::yield_now().await;
-        let pairs = links.into_iter().zip(calls);
-        join_all(pairs.map(|(link, call)| async move { self.fetch_on(link?, call).await })).await
+        join_all(requests.iter().map(|request| self.fetch(request))).await
     }
 
-    /// A successful answer whose body arrives for as long as the link is kept.
-    pub async fn open(&self, call: &Call) -> Result<(Link, Response<Incoming>), Error> {
-        self.open_on(self.link().await?, call).await
-    }
-
-    pub fn disconnect(&self) {
-        self.idle.borrow_mut().clear();
-    }
-
-    async fn fetch_on<T: DeserializeOwned>(
-        &self,
-        link: Link,
-        call: &Call,
-    ) -> Result<Response<T>, Error> {
-        let (link, response) = self.open_on(link, call).await?;
-        let (head, body) = response.into_parts();
-        let body = self.finish(link, body).await?;
-        Ok(Response::from_parts(head, serde_json::from_slice(&body)?))
-    }
-
-    async fn open_on(
-        &self,
-        mut link: Link,
-        call: &Call,
-    ) -> Result<(Link, Response<Incoming>), Error> {
-        let request = self.request(call)?;
-        let response = timeout(ANSWER_MAX, link.sender.send_request(request)).await??;
-        if response.status().is_success() {
-            return Ok((link, response));
+    /// Sends the request and returns a 2xx response with its body unread.
+    pub async fn send(&self, request: &Call) -> Result<reqwest::Response, Error> {
+        let response = timeout(RESPONSE_TIMEOUT, self.build(request).send()).await??;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
         }
-        let (head, body) = response.into_parts();
-        let body = self.finish(link, body).await?;
+        let retry_after = response.headers().get(header::RETRY_AFTER);
+        let retry_after_s = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
+        let body = read_body(response).await?;
         let (kind, detail) = match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) => (problem.kind, problem.detail),
             Err(_) => {
                 let text = String::from_utf8_lossy(&body);
-                let detail = format!("{}: {:.EXCERPT_CHARS_MAX$}", head.status, text.trim());
+                let detail = format!("{status}: {:.EXCERPT_CHARS_MAX$}", text.trim());
                 (String::new(), detail)
             }
         };
-        let retry_after = head.headers.get(header::RETRY_AFTER);
-        let retry_after_s = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
         Err(Error::Refused(Problem {
-            status: head.status.as_u16(),
+            status: status.as_u16(),
             detail,
             kind,
             retry_after: retry_after_s.map(Duration::from_secs),
         }))
     }
 
-    fn request(&self, call: &Call) -> Result<Request<Full<Bytes>>, Error> {
-        let mut request = Request::builder()
-            .method(&call.method)
-            .uri(self.url.below(&call.path).target)
-            .header(header::HOST, &self.url.authority)
-            .header(header::USER_AGENT, USER_AGENT);
+    /// Closes the pooled connections.
+    pub fn disconnect(&self) {
+        self.client.replace(new_client(&self.tls));
+    }
+
+    fn build(&self, request: &Call) -> reqwest::RequestBuilder {
+        let url = self.url.below(&request.path).to_string();
+        let mut builder = self.client.borrow().request(request.method.clone(), url);
         if let Some(authorization) = &self.authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
+            builder = builder.header(header::AUTHORIZATION, authorization);
         }
-        for (name, value) in &call.headers {
-            request = request.header(*name, value);
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
         }
-        request
-            .body(Full::new(call.body.clone()))
-            .map_err(|error| Error::Input(error.to_string()))
+        builder.body(request.body.clone())
     }
+}
 
-    async fn link(&self) -> Result<Link, Error> {
-        let take_idle = || self.idle.borrow_mut().pop();
-        while let Some(mut link) = take_idle() {
-            if let Ok(Ok(())) = timeout(CONNECT_MAX, link.sender.ready()).await {
-                return Ok(link);
-            }
-        }
-        let reason = match timeout(CONNECT_MAX, Box::pin(self.connector.connect(&self.url))).await {
-            Ok(Ok(link)) => return Ok(link),
-            Ok(Err(error @ ConnectError::Tls(_))) => {
-                format!("{error} (--ca-file adds a certificate authority)")
-            }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no connection in time".to_owned(),
-        };
-        Err(Error::Unreachable(reason))
-    }
+fn new_client(tls: &ClientConfig) -> reqwest::Client {
+    outbound::build_client(tls.clone(), |builder| {
+        builder
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_max_idle_per_host(CONNECTIONS_MAX)
+    })
+}
 
-    /// Reads the body, which frees the link for the next request.
-    async fn finish(&self, link: Link, body: Incoming) -> Result<Bytes, Error> {
-        let body = timeout(BODY_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await?;
-        let body = body.map_err(|error| Error::Unavailable(error.to_string()))?;
-        self.idle.borrow_mut().push(link);
-        Ok(body.to_bytes())
-    }
+async fn read_body(response: reqwest::Response) -> Result<Bytes, Error> {
+    Ok(timeout(BODY_TIMEOUT, outbound::read_body(response, BODY_BYTES_MAX)).await??)
 }

@@ -21,7 +21,7 @@ use super::output::note;
 use crate::cli::probe::TOKEN_VARIABLE;
 use crate::cli::probe::token_from_environment;
 use crate::config::endpoint::Endpoint;
-use crate::net::outbound::Connector;
+use crate::net::outbound;
 use crate::net::tls;
 
 /// The nodes of `accord dev`.
@@ -65,7 +65,7 @@ impl Nodes {
             .map(tls::certificates)
             .transpose();
         let authorities = authorities.map_err(|error| Error::Input(error.to_string()))?;
-        let connector = Connector::new(authorities.unwrap_or_default());
+        let tls = outbound::tls_config(authorities.unwrap_or_default());
         let authorization = token_from_environment()
             .map(|token| HeaderValue::try_from(format!("Bearer {token}")))
             .transpose()
@@ -74,7 +74,7 @@ impl Nodes {
                     "{TOKEN_VARIABLE} must hold one token or key, on one line"
                 ))
             })?;
-        let node = |url| Node::new(url, connector.clone(), authorization.clone());
+        let node = |url| Node::new(url, tls.clone(), authorization.clone());
         Ok(Nodes {
             all: options.urls.into_iter().map(node).collect(),
             current: Cell::new(0),

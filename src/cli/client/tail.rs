@@ -11,8 +11,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use bytes::BytesMut;
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::timeout;
@@ -130,10 +128,10 @@ impl Follower<'_> {
     /// Prints the current node's stream until it fails.
     async fn stream(&mut self) -> Result<Infallible, Error> {
         let call = self.channel.events_call(self.cursor);
-        let (_link, mut response) = self.channel.nodes.current().open(&call).await?;
+        let mut response = self.channel.nodes.current().send(&call).await?;
         let mut buffer = BytesMut::new();
         while buffer.len() <= BODY_BYTES_MAX {
-            buffer.extend_from_slice(&self.next_chunk(response.body_mut()).await?);
+            buffer.extend_from_slice(&self.next_chunk(&mut response).await?);
             // A node writes each event's data on one line.
             while let Some(end) = memchr::memchr(b'\n', &buffer) {
                 if let Some(data) = buffer.split_to(end + 1).strip_prefix(b"data:") {
@@ -161,12 +159,14 @@ impl Follower<'_> {
         Ok(())
     }
 
-    async fn next_chunk(&mut self, body: &mut Incoming) -> Result<Bytes, Error> {
+    async fn next_chunk(&mut self, response: &mut reqwest::Response) -> Result<Bytes, Error> {
         let began = Instant::now();
         while began.elapsed() < SILENCE_MAX {
-            match timeout(OUTPUT_CHECK_INTERVAL, body.frame()).await {
-                Ok(Some(frame)) => return Ok(frame?.into_data().unwrap_or_default()),
-                Ok(None) => break,
+            match timeout(OUTPUT_CHECK_INTERVAL, response.chunk()).await {
+                Ok(chunk) => match chunk? {
+                    Some(chunk) => return Ok(chunk),
+                    None => break,
+                },
                 Err(_) => self.output.check_open()?,
             }
             if self.checked.elapsed() >= READY_CHECK_INTERVAL {

@@ -12,12 +12,10 @@ use super::plan::Plan;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::Message;
 use crate::cli::client::error::Error;
+use crate::cli::client::http::CONNECTIONS_MAX;
 use crate::cli::client::http::Call;
 use crate::cli::client::output::note;
 use crate::cli::client::progress::Progress;
-
-/// Posts in flight, and so connections: far below what a node allows one address.
-const WINDOW_MAX: usize = 64;
 
 pub async fn write(channel: &Channel<'_>, mut plan: Plan<'_>) -> Result<(), Error> {
     let total = plan.pending.len();
@@ -51,7 +49,7 @@ pub async fn write(channel: &Channel<'_>, mut plan: Plan<'_>) -> Result<(), Erro
             Some(error) if error.status() == Some(412) && !was_limited => window * 2,
             Some(_) => window.midpoint(written.len()),
         }
-        .clamp(1, WINDOW_MAX);
+        .clamp(1, CONNECTIONS_MAX);
         let Some(error) = failure else { continue };
         match error.status() {
             Some(412) if !written.is_empty() => continue,
