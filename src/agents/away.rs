@@ -1,9 +1,9 @@
-//! Agents that cannot be reached, and the jobs that wait for them. No I/O, no tasks.
+//! Tracks unreachable agents and the jobs that wait for them. No I/O.
 //!
-//! A job that found nobody holds no slot and has spent no attempt; it tries to connect again after a pause.
+//! A waiting job holds no slot and has used no attempt. It reconnects after a backoff.
 //!
-//! Invariants: at most [`JOBS_MAX`] jobs are here; a channel is notified once that an agent is away, and not at once:
-//! an operator who restarts a server need not explain it to everybody.
+//! Invariants: at most [`JOBS_MAX`] jobs wait; a channel is notified once per outage, and only after a delay,
+//! so that a quick restart of an agent goes unnoticed.
 
 use std::collections::HashMap;
 use std::collections::HashSet;
@@ -14,15 +14,15 @@ use uuid::Uuid;
 
 use super::slots::WAITING_MAX;
 
-/// As many as may wait for the slots of one agent. Others are refused, and offered again.
+/// The same limit as for one agent's queue. Further jobs are rejected and offered again later.
 const JOBS_MAX: usize = WAITING_MAX;
-/// Most channels that are remembered as notified. Beyond them a channel may be notified again.
+/// The maximum number of channels remembered as notified. Beyond it, a channel may be notified twice.
 const NOTIFIED_MAX: usize = 4 * JOBS_MAX;
 
-/// See the module; `J` is what is kept of a job.
+/// The current outages and the waiting jobs. `J` is the state stored for each job.
 #[derive(Debug)]
 pub struct Away<J> {
-    /// By the agents' places among all; `None` for those that were there the last time.
+    /// The outage of each agent, by index. `None` if the last connection succeeded.
     outages: Vec<Option<Outage>>,
     jobs: HashMap<Uuid, (usize, J)>,
 }
@@ -33,12 +33,12 @@ struct Outage {
     notified: HashSet<Uuid>,
 }
 
-/// What there is to say when nobody could be reached.
+/// The audience to notify of a failed connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// It is the first time: those who look after the agent.
+    /// The operators, through the log: this is the first failure of the outage.
     Operators,
-    /// People in the channel.
+    /// The users in the channel.
     Channel,
     Nobody,
 }
@@ -51,8 +51,9 @@ impl<J> Away<J> {
         }
     }
 
-    /// An agent could not be reached for a job of this channel, which is notified after so long.
-    pub fn missed(
+    /// Records a failed connection for a job in `channel`, and returns the audience to notify. A channel is
+    /// notified once the outage has lasted `notify_after`.
+    pub fn record_failure(
         &mut self,
         agent: usize,
         channel: Uuid,
@@ -78,30 +79,30 @@ impl<J> Away<J> {
         }
     }
 
-    /// An agent was reached. True if it had been away.
-    pub fn met(&mut self, agent: usize) -> bool {
+    /// Records a successful connection. Returns whether it ended an outage.
+    pub fn record_success(&mut self, agent: usize) -> bool {
         self.outages[agent].take().is_some()
     }
 
-    /// A job waits from now on. False if there is no place for it.
+    /// Adds a waiting job. Returns `false` if the limit is reached.
     pub fn wait(&mut self, job: Uuid, agent: usize, kept: J) -> bool {
-        let has_place = self.jobs.len() < JOBS_MAX;
-        if has_place {
+        let has_room = self.jobs.len() < JOBS_MAX;
+        if has_room {
             self.jobs.insert(job, (agent, kept));
         }
-        has_place
+        has_room
     }
 
     pub fn has(&self, job: Uuid) -> bool {
         self.jobs.contains_key(&job)
     }
 
-    /// A job waits no longer, if it did.
+    /// Removes a job and returns its state, if it was waiting.
     pub fn take(&mut self, job: Uuid) -> Option<J> {
         self.jobs.remove(&job).map(|(_, kept)| kept)
     }
 
-    /// How many jobs wait for an agent.
+    /// Returns the number of jobs that wait for an agent.
     pub fn waiting_for(&self, agent: usize) -> usize {
         self.jobs.values().filter(|(of, _)| *of == agent).count()
     }
@@ -121,7 +122,7 @@ mod tests {
         let (begin, minute) = (Instant::now(), Duration::from_secs(60));
         let mut missed = |agent, channel, seconds| {
             let now = begin + Duration::from_secs(seconds);
-            away.missed(agent, id(channel), minute, now)
+            away.record_failure(agent, id(channel), minute, now)
         };
         assert_eq!(missed(0, 1, 0), Audience::Operators);
         assert_eq!(missed(0, 1, 59), Audience::Nobody);
@@ -129,8 +130,11 @@ mod tests {
         assert_eq!(missed(0, 1, 70), Audience::Nobody);
         assert_eq!(missed(0, 2, 70), Audience::Channel);
         assert_eq!(missed(1, 1, 70), Audience::Operators, "another agent");
-        assert!(away.met(0) && !away.met(0));
-        assert_eq!(away.missed(0, id(1), minute, begin), Audience::Operators);
+        assert!(away.record_success(0) && !away.record_success(0));
+        assert_eq!(
+            away.record_failure(0, id(1), minute, begin),
+            Audience::Operators
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One agent, ready to be asked, and one attempt at asking it.
+//! A configured agent, and the execution of one attempt.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -34,13 +34,13 @@ use crate::config::agents::AgentKind;
 use crate::config::agents::CONTEXT_MESSAGES_MAX;
 use crate::config::secret::SecretError;
 
-/// What the built-in agent may take: it waits for nobody but the channel itself.
-const BUILTIN_MAX: Duration = Duration::from_secs(10);
-/// Jobs looked through at a time for those that a `/cancel` is about.
+/// The timeout of the built-in agent, which waits only for the channel itself.
+const BUILTIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The page size with which `/cancel` scans the jobs.
 const JOBS_PAGE: usize = 1_000;
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// See the module.
+/// An agent with its configuration, secrets and counters.
 pub struct Agent {
     pub config: AgentConfig,
     pub counters: AgentCounters,
@@ -53,18 +53,18 @@ enum Runner {
     Webhook(Box<Webhook>),
 }
 
-/// What an attempt works with besides the agent.
+/// The dependencies of an attempt.
 pub struct Surroundings<'a> {
     pub agents: &'a Agents,
     pub node: &'a Node,
     pub channel: &'a Arc<Channel>,
 }
 
-/// Which attempt it is, at which job.
+/// Identifies an attempt and its job.
 #[derive(Clone, Copy, Debug)]
 pub struct About {
     pub job: Uuid,
-    /// Of the command.
+    /// The seq of the command.
     pub seq: u64,
     pub attempt: u32,
 }
@@ -77,7 +77,7 @@ impl Agent {
                 let key = openai.api_key.as_ref().map(|key| key.read()).transpose()?;
                 let plain = !openai.endpoint.tls && !openai.endpoint.is_loopback();
                 if plain && key.is_some() {
-                    tracing::warn!(agent = %config.name, "its key goes over the network without TLS");
+                    tracing::warn!(agent = %config.name, "the agent's API key is sent without TLS");
                 }
                 Runner::OpenAi(Box::new(OpenAi::new(openai.clone(), key)))
             }
@@ -93,12 +93,12 @@ impl Agent {
         })
     }
 
-    /// Whether it works without asking anybody outside.
+    /// Returns whether the agent runs inside the node.
     pub fn is_builtin(&self) -> bool {
         self.config.kind == AgentKind::Builtin
     }
 
-    /// How long an agent that cannot be reached is waited for.
+    /// Returns how long a job waits for an unreachable agent.
     pub fn away_max(&self) -> Duration {
         match &self.config.kind {
             AgentKind::Builtin => Duration::ZERO,
@@ -107,7 +107,7 @@ impl Agent {
         }
     }
 
-    /// A connection for the next attempt, if the agent is outside.
+    /// Opens a connection for the next attempt. Returns `None` for the built-in agent.
     pub async fn connect(&self, agents: &Agents) -> Result<Option<Link>, Failure> {
         let (endpoint, timeouts) = match &self.config.kind {
             AgentKind::Builtin => return Ok(None),
@@ -117,65 +117,65 @@ impl Agent {
         agents.client.connect(endpoint, timeouts).await.map(Some)
     }
 
-    /// One attempt, bounded in time; a panic inside is a failure like others.
+    /// Runs one attempt with a timeout. A panic becomes an ordinary failure.
     pub async fn attempt(
         &self,
-        around: &Surroundings<'_>,
-        about: About,
+        context: &Surroundings<'_>,
+        id: About,
         link: Option<Link>,
         partial: &Partial,
     ) -> Result<(), Failure> {
-        let (most, history_max) = match &self.config.kind {
-            // What it reads besides the command depends on what that says.
-            AgentKind::Builtin => (BUILTIN_MAX, 0),
+        let (timeout, history_max) = match &self.config.kind {
+            // The built-in agent loads history itself if the command needs it.
+            AgentKind::Builtin => (BUILTIN_TIMEOUT, 0),
             AgentKind::OpenAi(config) => (
                 config.timeouts.total,
-                // Some of them are left out of the conversation.
+                // Load extra messages, because some are filtered out of the conversation.
                 (2 * config.context.messages_max).min(CONTEXT_MESSAGES_MAX),
             ),
             AgentKind::Webhook(config) => (config.timeouts.total, config.context.messages_max),
         };
-        let asking = async {
-            let question = self.question(around, about, history_max).await?;
-            self.ask(around, about, &question, link, partial).await
+        let calling = async {
+            let question = self.question(context, id, history_max).await?;
+            self.call(context, id, &question, link, partial).await
         };
-        let caught = AssertUnwindSafe(asking).catch_unwind();
-        match tokio::time::timeout(most, caught).await {
+        let caught = AssertUnwindSafe(calling).catch_unwind();
+        match tokio::time::timeout(timeout, caught).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
-                // The panic itself was logged where it happened.
-                tracing::error!(agent = %self.config.name, job = %about.job, "an attempt panicked");
-                Err(internal("something went wrong inside this node"))
+                // The panic hook has already logged the details.
+                tracing::error!(agent = %self.config.name, job = %id.job, "an attempt panicked");
+                Err(internal("an internal error occurred on this node"))
             }
             Err(_) => {
-                let detail = format!("no whole answer within {} ms", most.as_millis());
+                let detail = format!("no complete response within {} ms", timeout.as_millis());
                 Err(Failure::new(FailureKind::Timeout, detail))
             }
         }
     }
 
-    async fn ask(
+    async fn call(
         &self,
-        around: &Surroundings<'_>,
-        about: About,
+        context: &Surroundings<'_>,
+        id: About,
         question: &Question,
         link: Option<Link>,
         partial: &Partial,
     ) -> Result<(), Failure> {
-        let client = &around.agents.client;
+        let client = &context.agents.client;
         match &self.runner {
-            Runner::OpenAi(openai) => openai.ask(client, link, question, partial).await,
-            Runner::Webhook(webhook) => webhook.ask(client, link, question, partial).await,
+            Runner::OpenAi(openai) => openai.call(client, link, question, partial).await,
+            Runner::Webhook(webhook) => webhook.call(client, link, question, partial).await,
             Runner::Builtin => {
                 let name = &self.config.name;
                 let text = match Request::parse(&question.command.body, name) {
-                    Request::Help => builtin::help(&around.agents.configs),
+                    Request::Help => builtin::help(&context.agents.configs),
                     Request::Summary { messages } => {
-                        let question = self.question(around, about, messages).await?;
-                        summarize(around.agents, question, messages).await?
+                        let question = self.question(context, id, messages).await?;
+                        summarize(context.agents, question, messages).await?
                     }
                     Request::Roll(dice) => builtin::roll(question, &dice),
-                    Request::Cancel => cancel(around, question).await?,
+                    Request::Cancel => cancel(context, question).await?,
                     Request::Usage(usage) => usage.to_owned(),
                 };
                 partial.push(&text);
@@ -186,30 +186,30 @@ impl Agent {
 
     async fn question(
         &self,
-        around: &Surroundings<'_>,
-        about: About,
+        context: &Surroundings<'_>,
+        id: About,
         history_max: usize,
     ) -> Result<Question, Failure> {
-        // The command itself is one of them. This node leads, so it has applied the command.
+        // The range includes the command. This node is the leader, so it has applied the command.
         let range = Range::Before {
-            seq: about.seq + 1,
+            seq: id.seq + 1,
             limit: history_max + 1,
         };
-        let page = around
+        let page = context
             .node
-            .messages(around.channel, range, Consistency::Stale)
+            .messages(context.channel, range, Consistency::Stale)
             .await
             .map_err(|_| internal("this node could not read the channel"))?;
-        let configs = &around.agents.configs;
+        let configs = &context.agents.configs;
         let mut lines = page.messages.iter().map(|message| line(message, configs));
-        let command = lines.next().filter(|line| line.seq == about.seq);
+        let command = lines.next().filter(|line| line.seq == id.seq);
         let command = command.ok_or_else(|| internal("this node does not have the command"))?;
         let mut history: Vec<Line> = lines.collect();
         history.reverse();
         Ok(Question {
-            job: about.job,
-            attempt: about.attempt,
-            channel: Uuid::from_bytes(around.channel.id),
+            job: id.job,
+            attempt: id.attempt,
+            channel: Uuid::from_bytes(context.channel.id),
             agent: self.config.name.clone(),
             command,
             history,
@@ -217,20 +217,20 @@ impl Agent {
     }
 }
 
-/// What shows the other side that attempts are one job.
-pub fn idempotency(question: &Question) -> (HeaderName, HeaderValue) {
+/// Returns the `Idempotency-Key` header, which is the same for all attempts of a job.
+pub fn idempotency_header(question: &Question) -> (HeaderName, HeaderValue) {
     let value = HeaderValue::try_from(question.job.to_string()).expect("an id is visible ASCII");
     (IDEMPOTENCY_KEY, value)
 }
 
-/// Works off the threads that serve sockets, one summary at a time. One that takes too long goes on to its
-/// end there, and the next one begins only then.
+/// Summarizes on a blocking thread, one summary at a time. A summary that times out still runs to completion,
+/// and the next one starts only then.
 async fn summarize(
     agents: &Agents,
     question: Question,
     messages: usize,
 ) -> Result<String, Failure> {
-    let failed = || internal("something went wrong inside this node");
+    let failed = || internal("an internal error occurred on this node");
     let permit = Arc::clone(&agents.summaries).acquire_owned().await;
     let permit = permit.map_err(|_| failed())?;
     let summing = tokio::task::spawn_blocking(move || {
@@ -240,15 +240,15 @@ async fn summarize(
     summing.await.map_err(|_| failed())
 }
 
-/// Ends the command that this one replies to, or all earlier ones of the same user that have not
-/// been answered. Either may be done again without doing more, as an attempt after a failover does.
-async fn cancel(around: &Surroundings<'_>, question: &Question) -> Result<String, Failure> {
+/// Cancels the command that this one replies to, or else all earlier pending commands of the same user. Both
+/// are idempotent, so an attempt can be repeated after a failover.
+async fn cancel(context: &Surroundings<'_>, question: &Question) -> Result<String, Failure> {
     let unreadable = |_| internal("this node could not read the channel's jobs");
-    let (node, channel) = (around.node, around.channel);
-    let (asker, before) = (&question.command.username, question.command.seq);
-    let is_meant = |job: &Job| match question.command.reply_to {
-        Some(command) => job.id == command && (around.agents.is_open || job.username == *asker),
-        None => job.username == *asker,
+    let (node, channel) = (context.node, context.channel);
+    let (user, before) = (&question.command.username, question.command.seq);
+    let is_target = |job: &Job| match question.command.reply_to {
+        Some(command) => job.id == command && (context.agents.is_open || job.username == *user),
+        None => job.username == *user,
     };
     let mut jobs = Vec::new();
     let mut after = None;
@@ -257,7 +257,7 @@ async fn cancel(around: &Surroundings<'_>, question: &Question) -> Result<String
         let page = page.await.map_err(unreadable)?;
         let waiting = page.items.into_iter();
         jobs.extend(
-            waiting.filter(|job| !job.state.is_over() && job.seq < before && is_meant(job)),
+            waiting.filter(|job| !job.state.is_over() && job.seq < before && is_target(job)),
         );
         after = page.next;
         if after.is_none() {
@@ -265,7 +265,7 @@ async fn cancel(around: &Surroundings<'_>, question: &Question) -> Result<String
         }
     }
     let mut ended = Vec::new();
-    // The newest first: an older one that ends would only let it begin.
+    // Cancel the newest first, because cancelling an older job would start the next one.
     for job in jobs.into_iter().rev() {
         match node.cancel_job(channel, job.id).await {
             Ok(()) => ended.push(format!("/{} (message {})", job.agent, job.seq)),
@@ -276,7 +276,7 @@ async fn cancel(around: &Surroundings<'_>, question: &Question) -> Result<String
         }
     }
     match ended.as_slice() {
-        [] => Ok("Nothing that you asked before waits for an answer.".to_owned()),
+        [] => Ok("You have no pending commands.".to_owned()),
         ended => Ok(format!("Cancelled: {}.", ended.join(", "))),
     }
 }

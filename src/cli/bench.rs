@@ -1,4 +1,4 @@
-//! `accord bench` is the crate `accord-load`. This module gives it the local cluster of `accord dev`.
+//! Runs `accord bench`, which the crate `accord-load` implements, on the local cluster of `accord dev`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -33,7 +33,7 @@ key_file = "${ACCORD_CONFIG_DIR}/tls/node-${ACCORD_NODE}.key"
 ca_file = "${ACCORD_CONFIG_DIR}/tls/ca.pem"
 "#;
 
-// Paths mean here what they mean in every other command.
+// Parses paths in the same way as every other command.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(mut_arg("data_dir", |arg| arg.value_parser(path::parser())))]

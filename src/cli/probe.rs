@@ -1,4 +1,4 @@
-//! How a command asks the nodes of its configuration something, as a client would.
+//! Queries the client ports of the nodes in the cluster file, for commands such as `accord rejoin`.
 
 use std::io;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use crate::config::rights::Right;
 use crate::net::outbound;
 use crate::net::tls;
 
-/// Holds the token or key that commands send. It has no flag, because every user of the machine can read flags.
+/// The environment variable with the token or API key. There is no flag for it, because all users of a
+/// machine can read command lines.
 pub const TOKEN_VARIABLE: &str = "ACCORD_TOKEN";
-/// A node answers at once or is not there.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// While a node says that it is asked too fast.
-const TRIES_MAX: usize = 5;
-/// Longer than any command asks.
-const TOKEN_VALID: Duration = Duration::from_secs(3_600);
+/// A running node responds immediately, so the timeout is short.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of attempts while a node responds with 429.
+const ATTEMPTS_MAX: usize = 5;
+/// The lifetime of a signed token: longer than any command runs.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
 
-/// Without the line break that a secret's file tends to end with.
+/// Returns the token without surrounding white space, such as the final line break of a secret file.
 pub fn token_from_environment() -> Option<String> {
     let token = std::env::var(TOKEN_VARIABLE).ok()?;
     Some(token.trim().to_owned()).filter(|token| !token.is_empty())
@@ -35,11 +36,18 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// What cannot be read is left out, and shows when a node refuses.
+    /// Creates a probe. An unreadable secret or certificate authority is skipped, and surfaces as a failed
+    /// request.
     pub fn new(config: &Config) -> Probe {
         let signed = || {
             let grant = serde_json::json!({ "server": "*", "allow": [Right::Manage] });
-            token::sign(config.access.auth.as_ref()?, "accord", grant, TOKEN_VALID).ok()
+            token::sign(
+                config.access.auth.as_ref()?,
+                "accord",
+                grant,
+                TOKEN_LIFETIME,
+            )
+            .ok()
         };
         let authorities = config
             .tls
@@ -53,20 +61,20 @@ impl Probe {
         }
     }
 
-    /// The status and the body of the answer.
+    /// Returns the status and the body of the response.
     pub async fn get(&self, node: &NodeConfig, path: &str) -> io::Result<(u16, Bytes)> {
         let url = Endpoint::parse(&format!("{}://{}{path}", self.scheme, node.api))
             .map_err(io::Error::other)?;
-        for _ in 0..TRIES_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             match self
                 .client
-                .get(&url, self.token.as_deref(), ANSWER_MAX)
+                .get(&url, self.token.as_deref(), REQUEST_TIMEOUT)
                 .await?
             {
-                (429, _) => accord_raft::pause(ANSWER_MAX).await,
-                answer => return Ok(answer),
+                (429, _) => accord_raft::pause(REQUEST_TIMEOUT).await,
+                response => return Ok(response),
             }
         }
-        Err(io::Error::other("the node refuses so many requests"))
+        Err(io::Error::other("the node's rate limit was exceeded"))
     }
 }

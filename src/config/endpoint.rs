@@ -1,43 +1,43 @@
-//! Where another server is reached: an absolute URL of the configuration, taken apart once.
+//! Parses the absolute URLs of other servers.
 //!
-//! Invariant: an [`Endpoint`] has a host, a port and a path, and holds no secret. URLs come from
-//! the configuration only, never from a message, an answer or a redirect; that is what keeps users
-//! from making a node ask whatever it can reach.
+//! Invariant: an [`Endpoint`] has a host, a port and a path, and no user or password. URLs come only from the
+//! configuration, never from a message, a response or a redirect. This prevents server-side request forgery.
 
 use std::fmt;
 
 use hyper::http::Uri;
 use hyper::http::uri::Scheme;
 
-/// Most bytes of a URL.
 const URL_BYTES_MAX: usize = 2_048;
 
-/// See the module.
+/// A parsed `http` or `https` URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Whether to speak TLS.
+    /// Whether the scheme is `https`.
     pub tls: bool,
-    /// A name or an address, an IPv6 one without brackets.
+    /// A host name or an IP address. IPv6 addresses have no brackets.
     pub host: String,
     pub port: u16,
-    /// What the header `Host` says: as in the URL.
+    /// The value of the `Host` header, as written in the URL.
     pub authority: String,
-    /// Path and query, beginning with a slash.
+    /// The path and query, starting with a slash.
     pub target: String,
 }
 
-/// Why a text is no endpoint; each goes on where "the key" left off.
+/// The reason why a URL is invalid. Each message follows the name of a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointError {
     #[error("must be an absolute URL such as \"http://127.0.0.1:11434/v1\"")]
     NotAbsolute,
     #[error("must begin with http:// or https://")]
     Scheme,
-    #[error("must not hold a user or a password; name the secret's variable or file instead")]
+    #[error(
+        "must not contain a user or a password; put the secret in an environment variable or a file"
+    )]
     UserInfo,
-    #[error("must have a port of 1 to 65535, or none")]
+    #[error("must have a port from 1 to 65535, or none")]
     Port,
-    #[error("must have 2048 bytes at most")]
+    #[error("must be at most 2048 bytes long")]
     TooLong,
 }
 
@@ -83,7 +83,7 @@ impl Endpoint {
         })
     }
 
-    /// A path below this one, with the same query, such as the version of an API.
+    /// Appends `path` to this URL's path. Keeps the query, which may hold an API version.
     pub fn below(&self, path: &str) -> Endpoint {
         let (base, query) = match self.target.split_once('?') {
             Some((base, query)) => (base, format!("?{query}")),
@@ -96,7 +96,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether what is sent stays on this machine, so that it needs no TLS.
+    /// Returns whether the host is this machine, in which case TLS is unnecessary.
     pub fn is_loopback(&self) -> bool {
         let address = self.host.parse::<std::net::IpAddr>();
         self.host.eq_ignore_ascii_case("localhost")

@@ -1,7 +1,7 @@
-//! The keys that this node verifies with: those of its files, and the identity provider's.
+//! The keys that verify tokens: those from local files, and the identity provider's key set (JWKS).
 //!
-//! Invariants: only the URL of the configuration is asked, by one request at a time; a token with a known key waits
-//! for nobody; a fetch that fails leaves the last good set.
+//! Invariants: only the configured URL is fetched, with one request at a time; a token with a known key never
+//! waits for a fetch; a failed fetch keeps the last good key set.
 
 use std::io;
 use std::path::Path;
@@ -25,19 +25,20 @@ use crate::config::key_file::read_key_file;
 use crate::net::outbound;
 use crate::telemetry::counters::Counter;
 
-/// As long as the output of SHA-256 (RFC 7518, section 3.2).
+/// The output size of SHA-256 (RFC 7518, section 3.2).
 pub const SECRET_BYTES_MIN: usize = 32;
-/// So long a key still counts that the provider has withdrawn.
-const REFRESH_EVERY: Duration = Duration::from_secs(600);
-/// After a fetch that a token has caused: anybody can make up key ids.
-const REFRESH_PAUSE: Duration = Duration::from_secs(30);
-/// Between two tries while there are no keys at all.
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-const FETCH_MAX: Duration = Duration::from_secs(3);
+/// The refresh interval, and so the time for which a withdrawn key stays valid.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+/// The cooldown after a fetch that a token triggered, since any client can invent key ids. Also the retry
+/// delay after a failed refresh.
+const REFRESH_COOLDOWN: Duration = Duration::from_secs(30);
+/// The retry delay while no keys have been fetched.
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// The verification keys of this node.
 pub struct Keyring {
-    of_files: Vec<Key>,
+    local_keys: Vec<Key>,
     url: Option<Endpoint>,
     fetched: watch::Sender<Fetched>,
     wanted: Notify,
@@ -47,26 +48,26 @@ pub struct Keyring {
 #[derive(Clone, Default)]
 struct Fetched {
     keys: Arc<[Key]>,
-    /// The provider will not be asked now, so there is nothing to wait for.
+    /// Whether fetching is paused, in which case callers must not wait for a fetch.
     is_paused: bool,
 }
 
 impl Keyring {
     pub fn load(config: &AccessConfig) -> Result<Keyring, ConfigError> {
-        let (auth, mut of_files) = (config.auth.as_ref(), Vec::new());
+        let (auth, mut local_keys) = (config.auth.as_ref(), Vec::new());
         if let Some(path) = auth.and_then(|auth| auth.public_key_file.as_ref()) {
-            of_files = Key::all_of_file(&read_key_file(path)?);
-            if of_files.is_empty() {
+            local_keys = Key::all_of_file(&read_key_file(path)?);
+            if local_keys.is_empty() {
                 let reason = "has no BEGIN PUBLIC KEY, certificate or JWKS with a key of Ed25519, P-256, P-384, or RSA \
-                              of 2048 bits or more; `openssl pkey -pubout` makes one of a private key";
+                              of 2048 bits or more; `openssl pkey -pubout` extracts one from a private key";
                 return Err(invalid("auth.public_key_file", reason));
             }
         }
         if let Some(path) = auth.and_then(|auth| auth.hmac_secret_file.as_ref()) {
-            of_files.push(Key::of_secret(read_secret(path)?));
+            local_keys.push(Key::of_secret(read_secret(path)?));
         }
         Ok(Keyring {
-            of_files,
+            local_keys,
             url: config.jwks.clone(),
             fetched: watch::Sender::default(),
             wanted: Notify::new(),
@@ -80,36 +81,36 @@ impl Keyring {
         auth: &Auth,
         now_ms: u64,
     ) -> Result<Claims, TokenError> {
-        let by_files = verify(token, &self.of_files, auth, now_ms);
+        let local_result = verify(token, &self.local_keys, auth, now_ms);
         if self.url.is_none()
             || !matches!(
-                by_files,
+                local_result,
                 Err(TokenError::UnknownKey | TokenError::Signature)
             )
         {
-            return by_files;
+            return local_result;
         }
         let mut fetched = self.fetched.subscribe();
         let mut set = fetched.borrow_and_update().clone();
         let mut verified = verify(token, &set.keys, auth, now_ms);
         if verified == Err(TokenError::UnknownKey) && !set.is_paused {
-            // The first fetch is under way without being asked for.
+            // The first fetch is already running, and needs no trigger.
             if !set.keys.is_empty() {
                 self.wanted.notify_one();
             }
-            // The sender is right here.
+            // This cannot fail, because `self` owns the sender.
             let _ = fetched.changed().await;
             set = fetched.borrow().clone();
             verified = verify(token, &set.keys, auth, now_ms);
         }
         match verified {
             Err(TokenError::UnknownKey) if set.keys.is_empty() => Err(TokenError::NoKeys),
-            Err(TokenError::UnknownKey) => by_files,
+            Err(TokenError::UnknownKey) => local_result,
             verified => verified,
         }
     }
 
-    /// Keeps the provider's keys fresh, for ever if there is a provider.
+    /// Refreshes the provider's keys forever. Returns immediately if no provider is configured.
     pub async fn refresh(&self) {
         let Some(url) = &self.url else {
             return;
@@ -121,28 +122,28 @@ impl Keyring {
             if let Err(error) = &keys {
                 self.failures.one();
                 if !has_failed {
-                    tracing::warn!(%error, "cannot fetch auth.jwks_url; keys that were fetched before stay");
+                    tracing::warn!(%error, "cannot fetch auth.jwks_url; keeping the previous keys");
                 }
             }
             has_failed = keys.is_err();
             let keys = keys.unwrap_or_else(|_| Arc::clone(&self.fetched.borrow().keys));
-            let rest = match keys.is_empty() {
-                true => Some(FIRST_PAUSE),
-                false => is_wanted.then_some(REFRESH_PAUSE),
+            let delay = match keys.is_empty() {
+                true => Some(INITIAL_RETRY_DELAY),
+                false => is_wanted.then_some(REFRESH_COOLDOWN),
             };
             self.fetched.send_replace(Fetched {
                 keys,
-                is_paused: rest.is_some(),
+                is_paused: delay.is_some(),
             });
-            if let Some(rest) = rest {
-                pause(rest).await;
+            if let Some(delay) = delay {
+                pause(delay).await;
                 self.fetched.send_modify(|set| set.is_paused = false);
             }
-            if rest != Some(FIRST_PAUSE) {
+            if delay != Some(INITIAL_RETRY_DELAY) {
                 let next = if has_failed {
-                    REFRESH_PAUSE
+                    REFRESH_COOLDOWN
                 } else {
-                    REFRESH_EVERY
+                    REFRESH_INTERVAL
                 };
                 is_wanted = tokio::time::timeout(next, self.wanted.notified())
                     .await
@@ -152,12 +153,12 @@ impl Keyring {
     }
 }
 
-/// The secret in a file. The line break behind a text is no part of it.
+/// Reads the HMAC secret. Trailing line breaks are stripped if the file is text.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
     const KEY: &str = "auth.hmac_secret_file";
     if path.try_exists().is_ok_and(|exists| !exists) {
         let reason = format!(
-            "{} does not exist: copy it from another node, or let `accord token` make the first",
+            "{} does not exist: copy it from another node, or run `accord token` to generate it",
             path.display()
         );
         return Err(invalid(KEY, reason));
@@ -176,20 +177,20 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
         true => Ok(secret),
         false => Err(invalid(
             KEY,
-            "holds a public key, which is no secret: name it as public_key_file",
+            "holds a public key, not a secret: set it as public_key_file",
         )),
     }
 }
 
 async fn fetch(client: &outbound::Client, url: &Endpoint) -> io::Result<Arc<[Key]>> {
-    let (status, body) = client.get(url, None, FETCH_MAX).await?;
+    let (status, body) = client.get(url, None, FETCH_TIMEOUT).await?;
     match (status, Key::all_of_set(&body)) {
         (200, keys) if keys.is_empty() => Err(io::Error::other(
-            "the answer has no key for signatures; the URL is the jwks_uri of the provider's openid-configuration",
+            "the response has no signing key; the URL must be the jwks_uri from the provider's openid-configuration",
         )),
         (200, keys) => Ok(keys.into()),
         _ => Err(io::Error::other(format!(
-            "the answer has the status {status}"
+            "the response has status {status}"
         ))),
     }
 }

@@ -1,5 +1,5 @@
-//! What comes before an attempt: a connection to the agent. An agent that cannot be reached is waited for, which
-//! costs no attempt, holds no slot and writes nothing but a notice to people who wait with it.
+//! Connects to an agent before an attempt starts. A job whose agent is unreachable waits without using an
+//! attempt or a slot. The only write is a notice to the channel.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,21 +23,22 @@ use crate::agents::http::Link;
 use crate::agents::question::away_notice;
 use crate::agents::retry::Failure;
 
-/// The longest pause between two tries: an operator who starts a server waits for its first answer.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// People are notified when this part of the time is over for which an agent is waited for: a minute of an hour.
-const NOTIFY_AFTER_PART: u32 = 60;
+/// The maximum delay between connection attempts. It is short because an operator who has just started the
+/// agent is waiting for its first reply.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The channel is notified after this fraction of the maximum wait: one minute if the wait is an hour.
+const NOTIFY_AFTER_DIVISOR: u32 = 60;
 
-/// Nobody could be reached.
+/// The outcome of a failed connection attempt.
 pub(super) enum Missed {
-    /// The job is to wait and try again. It has waited since then, Unix milliseconds.
+    /// The job waits and retries. It has been waiting since `since_ms`, in Unix milliseconds.
     Waits { since_ms: u64 },
-    /// It has waited long enough, or is not to wait at all.
+    /// The maximum wait has expired, or waiting is disabled.
     Over(Failure),
 }
 
 impl Shared {
-    /// A connection to the agent's external service, if it has one.
+    /// Connects to the agent's external service. Returns `None` if no connection is needed.
     pub(super) async fn reach(
         &self,
         agent: Option<&Agent>,
@@ -45,13 +46,13 @@ impl Shared {
         channel: &Arc<Channel>,
         job_task: &JobTask,
     ) -> Result<Option<Link>, Missed> {
-        // An attempt beyond the last one asks nobody.
+        // An attempt beyond the limit fails without calling the agent.
         let Some(agent) = agent.filter(|_| job_task.attempt <= job_task.attempts_max) else {
             return Ok(None);
         };
         match agent.connect(&self.agents).await {
             Ok(link) => {
-                if self.state().away.met(job_task.agent) {
+                if self.state().away.record_success(job_task.agent) {
                     tracing::info!(
                         agent = name_of(Some(agent)),
                         "an agent can be reached again"
@@ -60,19 +61,19 @@ impl Shared {
                 Ok(link)
             }
             Err(failure) => {
-                let patience = agent.away_max();
+                let max_wait = agent.away_max();
                 let now_ms = node.now_ms();
                 let since_ms = job_task.since_ms.unwrap_or(now_ms);
-                if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= patience {
-                    return Err(Missed::Over(given_up(failure, patience)));
+                if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= max_wait {
+                    return Err(Missed::Over(give_up(failure, max_wait)));
                 }
                 agent.counters.failed(failure.kind);
                 let id = Uuid::from_bytes(channel.id);
-                let (now, notify_after) = (Instant::now(), patience / NOTIFY_AFTER_PART);
-                let audience = self
-                    .state()
-                    .away
-                    .missed(job_task.agent, id, notify_after, now);
+                let (now, notify_after) = (Instant::now(), max_wait / NOTIFY_AFTER_DIVISOR);
+                let audience =
+                    self.state()
+                        .away
+                        .record_failure(job_task.agent, id, notify_after, now);
                 let name = agent.config.name.as_str();
                 match audience {
                     Audience::Operators => {
@@ -88,10 +89,10 @@ impl Shared {
         }
     }
 
-    /// Says in a channel that an agent is away. It is an ordinary message: what replies to a command
-    /// ends it.
+    /// Posts a notice that the agent is unreachable. The notice is not a reply, because a reply would
+    /// complete the job.
     async fn notify_channel(&self, node: &Node, channel: &Arc<Channel>, job: Uuid, agent: &str) {
-        // The next leader says it in the same words, under the same key: once.
+        // A new leader posts the same text with the same idempotency key, so the notice appears once.
         let (Ok(username), Ok(body), Ok(key)) = (
             Username::parse(agent),
             MessageBody::parse(away_notice(agent), self.message_bytes_max),
@@ -109,18 +110,21 @@ impl Shared {
             call: None,
         };
         if let Err(error) = node.submit(channel, draft).await {
-            tracing::debug!(%job, agent, %error, "the channel was not notified that an agent is away");
+            tracing::debug!(%job, agent, %error, "the channel was not notified that an agent is unreachable");
         }
     }
 
-    /// Lets a job that waits for an agent try again after a pause, if it still waits then.
+    /// Requeues a waiting job after a backoff, unless it has been removed by then.
     pub(super) fn wake_later(self: &Arc<Self>, job: Uuid, agent: usize, missed: u32) {
         let agent = self.agents.all.get(agent);
         let policy = agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry);
-        let pause = policy.pause(missed, self.random()).min(PAUSE_MAX);
+        let pause = policy.pause(missed, self.random()).min(BACKOFF_MAX);
         let shared = Arc::downgrade(self);
         self.runtime.spawn(async move {
-            #[expect(clippy::disallowed_methods, reason = "no server says when it is back")]
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "no event signals that the agent is back"
+            )]
             tokio::time::sleep(pause).await;
             let Some(shared) = shared.upgrade() else {
                 return;
@@ -136,9 +140,10 @@ impl Shared {
     }
 }
 
-/// The failure of a job that has waited so long. One that was not to wait is tried again like others.
-fn given_up(failure: Failure, patience: Duration) -> Failure {
-    let time = match patience.as_secs() {
+/// Makes the failure permanent after the job has waited for `max_wait`. If waiting is disabled, the failure
+/// stays retryable.
+fn give_up(failure: Failure, max_wait: Duration) -> Failure {
+    let time = match max_wait.as_secs() {
         0 => return failure,
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds / 60),
@@ -155,7 +160,7 @@ mod tests {
     fn how_long_it_was_waited_for_is_said() {
         let after = |seconds| {
             let refused = Failure::new(FailureKind::Connect, "no connection");
-            given_up(refused, Duration::from_secs(seconds))
+            give_up(refused, Duration::from_secs(seconds))
         };
         let check = |seconds, detail: &str, is_passing| {
             let failure = after(seconds);

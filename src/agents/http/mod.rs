@@ -1,12 +1,14 @@
-//! Requests to agents: HTTP/1.1, one connection for each, nothing beyond what was asked for.
+//! Sends HTTP/1.1 requests to agents, with one connection per request.
 //!
-//! Invariants: a connection goes to the endpoint's host and nowhere else (no redirect is followed, no
-//! proxy asked); each step has its time, and giving up a call closes its connection; the caller
-//! takes the body in pieces, so how much is kept is its own bound; of what the other side sends only
-//! the reason of a refusal gets into an error, as a line of its own that people in a chat never see.
+//! Invariants:
+//! - A connection goes only to the endpoint's host: no redirect is followed and no proxy is used.
+//! - Every step has a timeout, and dropping a request closes its connection.
+//! - The caller reads the body in chunks, and so controls how much is buffered.
+//! - The only remote text in a failure is the reason of an error response. It is a separate field that chat
+//!   users never see.
 //!
-//! A connection each: an attempt costs the other side far more than a handshake, and one that was
-//! kept open may have died in the meantime, which would be one more way to fail.
+//! Connections are not pooled. An attempt costs the agent far more than a handshake, and a stale connection
+//! would be one more way to fail.
 
 use std::time::Duration;
 use std::time::SystemTime;
@@ -41,52 +43,56 @@ mod connection;
 #[cfg(test)]
 mod tests;
 
-/// How long the reason of a refusal may take: the refusal itself is known.
-const REASON_MAX: Duration = Duration::from_secs(2);
-/// Some providers say a pause in milliseconds, too, and whether there is any use in asking again.
+/// The timeout for the body of an error response. It is short because the status is already known.
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Nonstandard headers with which some providers give the retry delay in milliseconds, or advise against a
+/// retry.
 const RETRY_AFTER_MS: HeaderName = HeaderName::from_static("retry-after-ms");
 const SHOULD_RETRY: HeaderName = HeaderName::from_static("x-should-retry");
 
-/// What all calls of a node share.
+/// The HTTP client that all agents of a node share.
 #[derive(Clone)]
 pub struct Client(Connector);
 
-/// An answer that is a success and has a body, which is still to come.
+/// A successful response whose body has not been read yet.
 #[derive(Debug)]
 pub struct StreamingResponse {
     pub headers: HeaderMap,
     body: Incoming,
-    waits: Waits,
+    read_timeout: ReadTimeout,
     idle: Duration,
     _task: ConnectionTask,
 }
 
-/// Until when the next piece of an answer is waited for.
+/// The timeout that applies to the next chunk of a response.
 #[derive(Clone, Copy, Debug)]
-enum Waits {
-    /// The first word may take long, whatever else is sent meanwhile.
-    FirstWord { until: Instant, whole: Duration },
-    /// A pause in the middle may not.
-    Pause,
+enum ReadTimeout {
+    /// No text has arrived yet. The deadline is long, and keep-alive bytes do not extend it.
+    FirstText {
+        deadline: Instant,
+        timeout: Duration,
+    },
+    /// Text has arrived, so the shorter idle timeout applies.
+    Idle,
 }
 
 impl Client {
-    /// Trusts the certificate authorities that this machine trusts.
+    /// Creates a client that trusts the system's certificate authorities.
     pub fn new() -> Client {
         Client(Connector::new(outbound::tls_config([])))
     }
 
-    /// Connects, and asks nothing yet.
+    /// Opens a connection without sending a request.
     pub async fn connect(&self, endpoint: &Endpoint, timeouts: &Timeouts) -> Result<Link, Failure> {
-        let connecting = tokio::time::timeout(timeouts.connect, self.link(endpoint)).await;
+        let connecting = tokio::time::timeout(timeouts.connect, self.open(endpoint)).await;
         connecting.map_err(|_| {
             let detail = format!("no connection within {} ms", timeouts.connect.as_millis());
             Failure::new(FailureKind::Connect, detail)
         })?
     }
 
-    /// Posts JSON and returns when the head of a success has come, on the connection that is given if it
-    /// is still open. `timeouts.total` is the caller's.
+    /// Posts JSON, and returns once the head of a successful response has arrived. Uses `link` if it is still
+    /// open. The caller enforces `timeouts.total`.
     pub async fn post(
         &self,
         link: Option<Link>,
@@ -105,40 +111,40 @@ impl Client {
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONNECTION, "close")
             .body(Full::new(body))
-            .map_err(|_| Failure::new(FailureKind::Internal, "the request cannot be written"))?;
+            .map_err(|_| Failure::new(FailureKind::Internal, "the request is invalid"))?;
         request.headers_mut().extend(headers);
-        let whole = timeouts.first_byte;
-        let until = Instant::now() + whole;
-        let response = tokio::time::timeout_at(until, sender.send_request(request))
+        let timeout = timeouts.first_byte;
+        let deadline = Instant::now() + timeout;
+        let response = tokio::time::timeout_at(deadline, sender.send_request(request))
             .await
-            .map_err(|_| timed_out("no answer", whole))?
-            .map_err(|error| broken(&error))?;
+            .map_err(|_| timed_out("no response", timeout))?
+            .map_err(|error| classify_error(&error))?;
         let status = response.status();
         let (parts, body) = response.into_parts();
-        let mut answer = StreamingResponse {
+        let mut response = StreamingResponse {
             headers: parts.headers,
             body,
-            waits: Waits::FirstWord { until, whole },
+            read_timeout: ReadTimeout::FirstText { deadline, timeout },
             idle: timeouts.idle,
             _task: task,
         };
-        // 204 and 205 are successes that have nothing to say, and would have nothing the next time.
+        // 204 and 205 have no body, and a retry would not have one either.
         if !status.is_success() || matches!(status.as_u16(), 204 | 205) {
-            return Err(answer.refusal(status.as_u16()).await);
+            return Err(response.read_failure(status.as_u16()).await);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    async fn link(&self, endpoint: &Endpoint) -> Result<Link, Failure> {
+    async fn open(&self, endpoint: &Endpoint) -> Result<Link, Failure> {
         self.0.connect(endpoint).await.map_err(|error| {
             let reason = match error {
                 ConnectError::Tcp(error) => error.kind().to_string(),
                 ConnectError::Tls(error) => {
-                    // Of certificates mostly, which an operator has to see.
-                    tracing::debug!(%error, host = %endpoint.host, "no TLS with an agent");
+                    // Usually a certificate error, which the operator needs to see.
+                    tracing::debug!(%error, host = %endpoint.host, "the TLS handshake with an agent failed");
                     "TLS failed".to_owned()
                 }
-                ConnectError::Http(error) => return broken(&error),
+                ConnectError::Http(error) => return classify_error(&error),
             };
             Failure::new(FailureKind::Connect, format!("no connection: {reason}"))
         })
@@ -146,59 +152,61 @@ impl Client {
 }
 
 impl StreamingResponse {
-    /// The first word of the answer has come.
-    pub fn has_begun(&mut self) {
-        self.waits = Waits::Pause;
+    /// Switches to the idle timeout. Call it when the first text has arrived.
+    pub fn mark_started(&mut self) {
+        self.read_timeout = ReadTimeout::Idle;
     }
 
-    /// The next piece of the body; `None` at its end.
+    /// Returns the next chunk of the body, or `None` at its end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
             let frame = self.body.frame();
-            let frame = match self.waits {
-                Waits::FirstWord { until, whole } => tokio::time::timeout_at(until, frame)
+            let frame = match self.read_timeout {
+                ReadTimeout::FirstText { deadline, timeout } => {
+                    tokio::time::timeout_at(deadline, frame)
+                        .await
+                        .map_err(|_| timed_out("no response", timeout))?
+                }
+                ReadTimeout::Idle => tokio::time::timeout(self.idle, frame)
                     .await
-                    .map_err(|_| timed_out("no answer", whole))?,
-                Waits::Pause => tokio::time::timeout(self.idle, frame)
-                    .await
-                    .map_err(|_| timed_out("the answer stopped", self.idle))?,
+                    .map_err(|_| timed_out("no further data", self.idle))?,
             };
             match frame {
                 None => return Ok(None),
                 Some(Ok(frame)) => {
-                    // Trailers are of no interest.
+                    // Ignore trailers.
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));
                     }
                 }
                 Some(Err(_)) => {
-                    let detail = "the answer was cut off";
+                    let detail = "the response was cut off";
                     return Err(Failure::new(FailureKind::Cut, detail));
                 }
             }
         }
     }
 
-    /// The whole body, if it has at most so many bytes.
-    pub async fn whole(&mut self, bytes_max: usize) -> Result<Vec<u8>, Failure> {
-        let mut whole = Vec::new();
+    /// Reads the whole body. Fails if it exceeds `bytes_max`.
+    pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+        let mut body = Vec::new();
         while let Some(chunk) = self.chunk().await? {
-            if whole.len() + chunk.len() > bytes_max {
-                let detail = format!("the answer has more than {bytes_max} bytes");
+            if body.len() + chunk.len() > bytes_max {
+                let detail = format!("the response exceeds {bytes_max} bytes");
                 return Err(Failure::new(FailureKind::TooLarge, detail));
             }
-            // Some send white space while they work.
+            // Some servers send white space as a keep-alive.
             if !chunk.trim_ascii().is_empty() {
-                self.has_begun();
+                self.mark_started();
             }
-            whole.extend_from_slice(&chunk);
+            body.extend_from_slice(&chunk);
         }
-        Ok(whole)
+        Ok(body)
     }
 
-    /// An answer that is no success, and what it says of that.
-    async fn refusal(&mut self, status: u16) -> Failure {
-        let detail = format!("the answer was the status {status}");
+    /// Converts an error response to a failure with its reason and retry hints.
+    async fn read_failure(&mut self, status: u16) -> Failure {
+        let detail = format!("the response had status {status}");
         let mut failure = Failure::new(FailureKind::Status(status), detail);
         let header = |name| self.headers.get(name).and_then(|value| value.to_str().ok());
         failure.retry_after = header(RETRY_AFTER_MS)
@@ -207,17 +215,21 @@ impl StreamingResponse {
         if header(SHOULD_RETRY) == Some("false") {
             failure.is_passing = false;
         }
-        let body = tokio::time::timeout(REASON_MAX, self.whole(refusal::BODY_BYTES_MAX)).await;
+        let body = tokio::time::timeout(
+            ERROR_BODY_TIMEOUT,
+            self.read_to_end(refusal::BODY_BYTES_MAX),
+        )
+        .await;
         if let Ok(Ok(body)) = body {
             let refusal = Refusal::read(&self.media_type(), &body);
             failure.is_passing &= !refusal.is_broke;
-            // A key that is not accepted may be repeated, in part at least.
+            // The body of a 401 may echo part of the rejected key.
             failure.reason = refusal.reason.filter(|_| status != 401);
         }
         failure
     }
 
-    /// The media type, without parameters, in lower case.
+    /// Returns the media type in lower case, without parameters.
     pub fn media_type(&self) -> String {
         let value = self.headers.get(header::CONTENT_TYPE);
         let text = value.and_then(|value| value.to_str().ok()).unwrap_or("");
@@ -231,18 +243,21 @@ fn timed_out(what: &str, after: Duration) -> Failure {
     Failure::new(FailureKind::Timeout, detail)
 }
 
-/// A connection that ended, or on which no HTTP is spoken.
-fn broken(error: &hyper::Error) -> Failure {
+/// Classifies a connection that closed early or did not carry HTTP.
+fn classify_error(error: &hyper::Error) -> Failure {
     if error.is_parse() || error.is_parse_too_large() {
-        return Failure::new(FailureKind::Garbage, "the answer is not HTTP");
+        return Failure::new(FailureKind::Garbage, "the response is not HTTP");
     }
-    Failure::new(FailureKind::Cut, "the connection ended before the answer")
+    Failure::new(
+        FailureKind::Cut,
+        "the connection closed before the response",
+    )
 }
 
-/// For `Retry-After` with a date, and for signatures.
+/// Returns the wall-clock time, for signatures and for `Retry-After` dates.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the other side's clock is what it is compared with"
+    reason = "it is compared with the remote server's clock"
 )]
 pub fn now() -> SystemTime {
     SystemTime::now()

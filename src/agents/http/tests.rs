@@ -100,7 +100,7 @@ async fn failure(text: &'static str) -> Failure {
     let response = post(&without_roots(), &format!("http://{address}/")).await;
     match response {
         Err(failure) => failure,
-        Ok(mut response) => response.whole(10).await.expect_err("it should fail"),
+        Ok(mut response) => response.read_to_end(10).await.expect_err("it should fail"),
     }
 }
 
@@ -112,7 +112,7 @@ async fn tls_is_spoken_with_those_who_are_trusted() {
         .await
         .unwrap();
     assert_eq!(response.media_type(), "text/plain");
-    assert_eq!(response.whole(2).await.unwrap(), b"hi");
+    assert_eq!(response.read_to_end(2).await.unwrap(), b"hi");
 
     let port = server(text, true).await.port();
     let named = post(&with_roots(), &format!("https://localhost:{port}/")).await;
@@ -159,7 +159,7 @@ async fn the_reason_of_a_refusal_is_kept_for_those_who_look_after_the_agent() {
     let json = "content-type: application/json\r\n\r\n{\"error\":\"no such model\"}";
     let refused = |status: &str| format!("HTTP/1.1 {status} No\r\n{json}").leak();
     let found = failure(refused("404")).await;
-    assert_eq!(found.detail, "the answer was the status 404");
+    assert_eq!(found.detail, "the response had status 404");
     assert_eq!(found.reason.as_deref(), Some("no such model"));
     // It may repeat the key.
     assert_eq!(failure(refused("401")).await.reason, None);

@@ -1,34 +1,35 @@
-//! In which of its forms a server wants to be asked. Pure.
+//! Chooses the request format that a server accepts. No I/O.
 //!
-//! Some things have two forms, and no server understands both of each: thinking models know the bound on an
-//! answer by another name, and the templates of some models know no system role. The first form is that
-//! which most understand; a refusal that names it is answered with the other one.
+//! Two features have two variants each, and no variant works on all servers. Reasoning models use a different
+//! name for the token limit, and some models' chat templates have no system role. The first request uses the
+//! most widely supported variants. If an error response mentions one of them, the request is retried with the
+//! other.
 
 use crate::agents::retry::Failure;
 use crate::agents::retry::FailureKind;
 
-/// How servers name the system prompt that they refuse: "System role not supported", "Conversation roles must
-/// alternate", "Developer instruction is not enabled".
-const SYSTEM_NAMES: [&str; 4] = [
+/// Phrases in the errors of servers that reject a system prompt: "System role not supported", "Conversation
+/// roles must alternate", "Developer instruction is not enabled".
+const SYSTEM_ROLE_ERRORS: [&str; 4] = [
     "role",
     "system message",
     "system prompt",
     "developer instruction",
 ];
 
-/// See the module.
+/// The variants that a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dialect {
-    /// The bound on an answer is `max_completion_tokens`, not `max_tokens`.
+    /// Whether the token limit is sent as `max_completion_tokens` instead of `max_tokens`.
     pub completion_tokens: bool,
-    /// The system prompt is a message of its own, and not the beginning of the first one.
+    /// Whether the system prompt is a separate message instead of a prefix of the first user message.
     pub system_role: bool,
 }
 
 impl Dialect {
-    /// What to try after such a refusal; `None` if the form was not its reason.
+    /// Returns the dialect to try after this error, or `None` if the request format did not cause it.
     pub fn after(self, refusal: &Failure) -> Option<Dialect> {
-        // A template that fails is a server's fault to some.
+        // Some servers report a template error as a 500.
         if !matches!(refusal.kind, FailureKind::Status(400 | 422 | 500)) {
             return None;
         }
@@ -44,7 +45,7 @@ impl Dialect {
                 ..self
             });
         }
-        let names_system = SYSTEM_NAMES.iter().any(|name| reason.contains(name));
+        let names_system = SYSTEM_ROLE_ERRORS.iter().any(|name| reason.contains(name));
         (self.system_role && names_system).then_some(Dialect {
             system_role: false,
             ..self

@@ -1,7 +1,7 @@
-//! The request for a chat completion as JSON. No I/O.
+//! Builds the JSON request for a chat completion. No I/O.
 //!
-//! Invariants, which the templates of many models insist on: the conversation begins with the `user`, and no
-//! role speaks twice in a row. The system prompt comes first.
+//! Invariants, which many models' chat templates require: the system prompt comes first, the conversation
+//! starts with the `user` role, and roles alternate.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -25,23 +25,23 @@ struct Request<'a> {
     max_completion_tokens: Option<u32>,
 }
 
-/// What a role says until it is another one's turn.
+/// One turn of the conversation.
 #[derive(Debug, Serialize)]
 struct ChatMessage {
     role: &'static str,
     content: String,
 }
 
-/// The body of the request: the system prompt, what fits of the conversation, the command.
+/// Builds the request body from the system prompt, as much history as fits, and the command.
 ///
-/// All who write are one "user" to the protocol, so each message begins with who wrote it. Earlier
-/// replies of the same agent are the assistant's own words.
+/// All chat users share the `user` role, so each message is prefixed with its author. Earlier replies of this
+/// agent have the `assistant` role.
 pub fn request(config: &OpenAiConfig, dialect: Dialect, question: &Question) -> Bytes {
     let about = format!(
         "Your name is \"{}\". Messages begin with the name of who wrote them; yours do not.",
         question.agent
     );
-    let command = spoken(&question.command);
+    let command = with_author(&question.command);
     let prompt = config.system_prompt.as_deref();
     let fixed = prompt.map_or(0, tokens_of) + tokens_of(&about) + tokens_of(&command);
     let conversation = conversation(&question.history);
@@ -54,19 +54,19 @@ pub fn request(config: &OpenAiConfig, dialect: Dialect, question: &Question) -> 
         None => about,
     };
     match dialect.system_role && prompt.is_some() {
-        true => say(&mut turns, "system", &instructions),
-        // An empty line keeps them apart from what people say. Without a prompt the few words are not worth a
-        // role that the model may not know.
-        false => say(&mut turns, "user", &format!("{instructions}\n")),
+        true => append_turn(&mut turns, "system", &instructions),
+        // An empty line separates the instructions from the chat. Without a configured prompt, they are too
+        // short to risk a role that the model may not support.
+        false => append_turn(&mut turns, "user", &format!("{instructions}\n")),
     }
-    // The first ones answer what is not shown.
+    // Skip leading replies, whose commands are not in the history.
     for line in history.iter().skip_while(is_own) {
         match is_own(&line) {
-            true => say(&mut turns, "assistant", &line.body),
-            false => say(&mut turns, "user", &spoken(line)),
+            true => append_turn(&mut turns, "assistant", &line.body),
+            false => append_turn(&mut turns, "user", &with_author(line)),
         }
     }
-    say(&mut turns, "user", &command);
+    append_turn(&mut turns, "user", &command);
     let tokens = config.reply_tokens_max;
     let request = Request {
         model: &config.model,
@@ -76,12 +76,12 @@ pub fn request(config: &OpenAiConfig, dialect: Dialect, question: &Question) -> 
         max_completion_tokens: tokens.filter(|_| dialect.completion_tokens),
     };
     serde_json::to_vec(&request)
-        .expect("texts and numbers have a JSON form")
+        .expect("strings and numbers serialize to JSON")
         .into()
 }
 
-/// Goes on with the last turn if it is the same role's.
-fn say(turns: &mut Vec<ChatMessage>, role: &'static str, text: &str) {
+/// Appends text to the last turn if it has the same role, and starts a new turn otherwise.
+fn append_turn(turns: &mut Vec<ChatMessage>, role: &'static str, text: &str) {
     match turns.last_mut().filter(|last| last.role == role) {
         Some(last) => last.content.extend(["\n", text]),
         None => turns.push(ChatMessage {
@@ -91,9 +91,9 @@ fn say(turns: &mut Vec<ChatMessage>, role: &'static str, text: &str) {
     }
 }
 
-/// A message with its author. Its further lines are indented, so that nobody can put words into another's
-/// mouth.
-fn spoken(line: &Line) -> String {
+/// Prefixes a message with its author. Continuation lines are indented, so that a user cannot impersonate
+/// another.
+fn with_author(line: &Line) -> String {
     let name = line.username.replace(char::is_control, " ");
     format!("{name}: {}", line.body.replace('\n', "\n  "))
 }

@@ -1,10 +1,10 @@
-//! An agent that is any server which speaks OpenAI's chat completions: a provider, or a model on a
-//! machine of one's own.
+//! Calls any server that implements OpenAI's chat completions API, whether a hosted provider or a local
+//! model.
 
-mod answer;
+mod completion;
 mod dialect;
 mod format;
-mod reading;
+mod stream;
 mod text;
 
 use std::sync::Mutex;
@@ -24,29 +24,29 @@ use super::partial::Partial;
 use super::question::Question;
 use super::retry::Failure;
 use super::retry::FailureKind;
-use super::runner::idempotency;
+use super::runner::idempotency_header;
 use crate::config::agents::OpenAiConfig;
 use crate::config::secret::Secret;
-use answer::End;
+use completion::FinishReason;
 use dialect::Dialect;
-use reading::Reading;
+use stream::StreamReader;
 
-/// Most bytes of an answer in one piece.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Forms of a request that are tried beside the first one: there are two things that have two each.
-const OTHER_FORMS_MAX: usize = 2;
-/// Between two questions whether a server is ready, at first and at most.
-const READY_PAUSE: Duration = Duration::from_secs(1);
-const READY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A connection that ends sooner, and without a byte, was that of a proxy or a tunnel with nobody behind it. A
-/// server that dies of a question takes longer.
-const NOBODY_BEHIND_MAX: Duration = Duration::from_secs(1);
+/// The maximum size of a response that is not streamed.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of retries with another dialect: one for each of its two features.
+const DIALECT_RETRIES_MAX: usize = 2;
+/// The initial and the maximum delay between retries while a server is starting.
+const STARTUP_DELAY: Duration = Duration::from_secs(1);
+const STARTUP_DELAY_MAX: Duration = Duration::from_secs(30);
+/// A connection that closes sooner than this, without a response, went to a proxy or tunnel with no backend.
+/// A server that crashes on a request takes longer.
+const NO_BACKEND_MAX: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A configured model server.
 pub struct OpenAi {
     config: OpenAiConfig,
     api_key: Option<(HeaderName, Secret)>,
-    /// The form that the server took last.
+    /// The dialect that the server last accepted.
     dialect: Mutex<Dialect>,
 }
 
@@ -64,20 +64,20 @@ impl OpenAi {
         }
     }
 
-    /// One attempt. What has come of the answer so far is in `partial`.
-    pub async fn ask(
+    /// Makes one attempt, appending the reply to `partial` as it arrives.
+    pub async fn call(
         &self,
         client: &Client,
         link: Option<Link>,
         question: &Question,
         partial: &Partial,
     ) -> Result<(), Failure> {
-        let asked = match self.answer(client, link, question).await {
-            Ok(answer) => read(answer, partial).await,
+        let result = match self.send(client, link, question).await {
+            Ok(response) => read(response, partial).await,
             Err(failure) => Err(failure),
         };
-        // A server may repeat the key that it does not like.
-        asked.map_err(|mut failure| {
+        // A server may echo the key that it rejects.
+        result.map_err(|mut failure| {
             if let (Some(reason), Some((_, key))) = (&mut failure.reason, &self.api_key) {
                 *reason = key.hidden_in(reason);
             }
@@ -85,8 +85,8 @@ impl OpenAi {
         })
     }
 
-    /// Asks in the form that the server understands, and until it is ready.
-    async fn answer(
+    /// Sends the request. Retries with another dialect if necessary, and while the server is starting.
+    async fn send(
         &self,
         client: &Client,
         mut link: Option<Link>,
@@ -94,35 +94,38 @@ impl OpenAi {
     ) -> Result<StreamingResponse, Failure> {
         let mut dialect = *self.dialect();
         let mut body = format::request(&self.config, dialect, question);
-        let mut forms_left = OTHER_FORMS_MAX;
-        let (began, mut pause) = (Instant::now(), READY_PAUSE);
+        let mut retries_left = DIALECT_RETRIES_MAX;
+        let (began, mut pause) = (Instant::now(), STARTUP_DELAY);
         loop {
-            let asked_at = Instant::now();
-            let asked = self.post(client, link.take(), question, body.clone()).await;
-            let refusal = match asked {
-                Ok(answer) => {
+            let sent_at = Instant::now();
+            let result = self.post(client, link.take(), question, body.clone()).await;
+            let refusal = match result {
+                Ok(response) => {
                     *self.dialect() = dialect;
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(refusal) => refusal,
             };
-            if let Some(other) = dialect.after(&refusal).filter(|_| forms_left > 0) {
+            if let Some(other) = dialect.after(&refusal).filter(|_| retries_left > 0) {
                 let other_body = format::request(&self.config, other, question);
                 if other_body != body {
                     (dialect, body) = (other, other_body);
-                    forms_left -= 1;
+                    retries_left -= 1;
                     continue;
                 }
             }
             let wait = refusal.retry_after.unwrap_or_default().max(pause);
             let until = began.elapsed().saturating_add(wait).saturating_add(pause);
-            let is_early = is_early(refusal.kind, asked_at.elapsed());
-            if !is_early || until >= self.config.timeouts.total {
+            let is_starting = is_starting(refusal.kind, sent_at.elapsed());
+            if !is_starting || until >= self.config.timeouts.total {
                 return Err(refusal);
             }
-            #[expect(clippy::disallowed_methods, reason = "nobody says when it is ready")]
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "no event signals that the server is ready"
+            )]
             tokio::time::sleep(wait).await;
-            pause = (2 * pause).min(READY_PAUSE_MAX);
+            pause = (2 * pause).min(STARTUP_DELAY_MAX);
         }
     }
 
@@ -137,7 +140,7 @@ impl OpenAi {
             true => HeaderValue::from_static("text/event-stream, application/json"),
             false => HeaderValue::from_static("application/json"),
         };
-        let mut headers = vec![idempotency(question), (header::ACCEPT, accept)];
+        let mut headers = vec![idempotency_header(question), (header::ACCEPT, accept)];
         headers.extend(self.api_key.as_ref().map(|(name, key)| {
             let text = match *name == header::AUTHORIZATION {
                 true => format!("Bearer {}", key.expose()),
@@ -152,19 +155,19 @@ impl OpenAi {
     }
 
     fn dialect(&self) -> MutexGuard<'_, Dialect> {
-        // Nothing panics while holding it.
+        // No code panics while it holds the lock.
         self.dialect
             .lock()
             .unwrap_or_else(|error| error.into_inner())
     }
 }
 
-/// Whether a refusal that came after so long says that the server, or the one behind it, still loads its model.
-/// That is no reason to spend an attempt.
-fn is_early(refusal: FailureKind, after: Duration) -> bool {
+/// Returns whether a failure, which took `after` to arrive, means that the server or its backend is still
+/// loading the model. Such a failure does not use up an attempt.
+fn is_starting(refusal: FailureKind, after: Duration) -> bool {
     match refusal {
         FailureKind::Status(status) => matches!(status, 502 | 503),
-        FailureKind::Cut => after < NOBODY_BEHIND_MAX,
+        FailureKind::Cut => after < NO_BACKEND_MAX,
         FailureKind::Connect
         | FailureKind::Timeout
         | FailureKind::Garbage
@@ -173,49 +176,50 @@ fn is_early(refusal: FailureKind, after: Duration) -> bool {
     }
 }
 
-async fn read(mut answer: StreamingResponse, partial: &Partial) -> Result<(), Failure> {
-    let mut reading = Reading::default();
-    // A server that cannot stream answers in one piece, whatever it was asked for.
-    if answer.media_type() != "text/event-stream" {
-        let body = answer.whole(ANSWER_BYTES_MAX).await?;
-        let mut whole = answer::piece(&body)?;
-        whole.end.get_or_insert(End::Said);
-        reading.add(&whole, partial);
-        return reading.finish(true, partial);
+async fn read(mut response: StreamingResponse, partial: &Partial) -> Result<(), Failure> {
+    let mut reader = StreamReader::default();
+    // A server that cannot stream ignores `stream` and returns the complete response.
+    if response.media_type() != "text/event-stream" {
+        let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
+        let mut whole = completion::parse_chunk(&body)?;
+        whole.end.get_or_insert(FinishReason::Stop);
+        reader.add(&whole, partial);
+        return reader.finish(true, partial);
     }
     loop {
-        let chunk = match answer.chunk().await {
+        let chunk = match response.chunk().await {
             Ok(Some(chunk)) => chunk,
-            Ok(None) => return reading.finish(true, partial),
+            Ok(None) => return reader.finish(true, partial),
             // Some servers send their last token and then leave the connection open.
             Err(failure) => {
-                let ended = reading.finish(false, partial);
+                let ended = reader.finish(false, partial);
                 return ended.map_err(|ended| if ended.is_passing { failure } else { ended });
             }
         };
-        if reading.take(&chunk, partial)? {
-            return reading.finish(true, partial);
+        if reader.take(&chunk, partial)? {
+            return reader.finish(true, partial);
         }
         if !partial.is_blank() {
-            answer.has_begun();
+            response.mark_started();
         }
     }
 }
 
-/// What a server that sends these bytes, so many at a time, has said: for the fuzz targets.
+/// Parses `bytes` as a stream in chunks of `at_a_time` bytes, and returns the result and the text. For the
+/// fuzz targets.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn said(bytes: &[u8], at_a_time: usize, bytes_max: usize) -> (Result<bool, Failure>, String) {
     let partial = Partial::new(bytes_max);
-    let mut reading = Reading::default();
+    let mut reader = StreamReader::default();
     let mut ended = Ok(false);
     for chunk in bytes.chunks(at_a_time.max(1)) {
-        ended = reading.take(chunk, &partial);
+        ended = reader.take(chunk, &partial);
         if !matches!(ended, Ok(false)) {
             break;
         }
     }
-    let _ = answer::piece(bytes);
-    let _ = reading.finish(true, &partial);
+    let _ = completion::parse_chunk(bytes);
+    let _ = reader.finish(true, &partial);
     (ended, partial.into_text())
 }
 
@@ -225,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_server_that_is_not_ready_differs_from_one_that_fails() {
-        let early = |kind, seconds| is_early(kind, Duration::from_secs(seconds));
+        let early = |kind, seconds| is_starting(kind, Duration::from_secs(seconds));
         assert!(early(FailureKind::Status(502), 0) && early(FailureKind::Status(503), 60));
         assert!(!early(FailureKind::Status(500), 0) && !early(FailureKind::Status(429), 0));
         // A tunnel hangs up when it finds nobody, a server when a question is its end.

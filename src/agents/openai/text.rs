@@ -1,5 +1,5 @@
-//! Texts of an answer, which may be in halves: a server that counts in UTF-16 can cut an emoji in two and
-//! send each half in a piece of its own. No I/O.
+//! Decodes text that may contain lone surrogates. A server that counts in UTF-16 can split an emoji's
+//! surrogate pair across two chunks. No I/O.
 
 use std::fmt;
 
@@ -8,11 +8,12 @@ use serde::Deserializer;
 use serde::de::SeqAccess;
 use serde::de::Visitor;
 
-/// A JSON string as it is, lone halves included (WTF-8), or the texts of a list of parts.
+/// A JSON string as WTF-8, which preserves lone surrogates, or the concatenated text of a list of content
+/// parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Text(Vec<u8>);
 
-/// What a list of parts is made of. What a model thinks is a part of another type.
+/// A content part. The model's reasoning comes in parts of another type than `text`.
 #[derive(Debug, Deserialize)]
 struct Part {
     r#type: Option<String>,
@@ -27,7 +28,7 @@ impl Text {
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Text, D::Error> {
-        // Asked for a `String`, serde_json refuses halves.
+        // serde_json rejects lone surrogates when it deserializes a `String`.
         deserializer.deserialize_bytes(TextVisitor)
     }
 }
@@ -38,7 +39,7 @@ impl<'de> Visitor<'de> for TextVisitor {
     type Value = Text;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text or a list of parts")
+        f.write_str("a string or a list of parts")
     }
 
     fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Text, E> {
@@ -56,33 +57,33 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 }
 
-/// Puts halves together that came one after the other.
+/// Joins surrogate pairs that are split across consecutive chunks.
 #[derive(Debug, Default)]
-pub struct Joiner {
-    /// The first half of a character, whose second one is still to come.
-    half: Option<u16>,
+pub struct SurrogateJoiner {
+    /// A high surrogate that awaits its low surrogate.
+    high_surrogate: Option<u16>,
 }
 
-impl Joiner {
-    /// What is whole by now. A half without its other one becomes U+FFFD.
+impl SurrogateJoiner {
+    /// Returns the characters that are complete so far. An unpaired surrogate becomes U+FFFD.
     pub fn next(&mut self, text: &Text) -> String {
         if text.0.is_empty() {
             return String::new();
         }
-        if self.half.is_none()
+        if self.high_surrogate.is_none()
             && let Ok(whole) = std::str::from_utf8(&text.0)
         {
             return whole.to_owned();
         }
-        let mut units: Vec<u16> = self.half.take().into_iter().collect();
-        units.extend(units_of(&text.0));
-        self.half = units.pop_if(|last| (0xd800..0xdc00).contains(last));
+        let mut units: Vec<u16> = self.high_surrogate.take().into_iter().collect();
+        units.extend(to_utf16(&text.0));
+        self.high_surrogate = units.pop_if(|last| (0xd800..0xdc00).contains(last));
         String::from_utf16_lossy(&units)
     }
 }
 
-/// The UTF-16 code units of a text in WTF-8.
-fn units_of(mut bytes: &[u8]) -> Vec<u16> {
+/// Converts WTF-8 to UTF-16 code units.
+fn to_utf16(mut bytes: &[u8]) -> Vec<u16> {
     let mut units = Vec::with_capacity(bytes.len());
     loop {
         let (whole, rest) = match std::str::from_utf8(bytes) {
@@ -93,7 +94,7 @@ fn units_of(mut bytes: &[u8]) -> Vec<u16> {
             }
         };
         units.extend(whole.encode_utf16());
-        // Nothing else is left over in WTF-8 than half a character, of three bytes.
+        // The only invalid UTF-8 in WTF-8 is a three-byte surrogate.
         let [0xed, high, low, after @ ..] = rest else {
             return units;
         };
@@ -108,7 +109,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn joined(pieces: &[&str]) -> String {
-        let mut joiner = Joiner::default();
+        let mut joiner = SurrogateJoiner::default();
         let texts = pieces
             .iter()
             .map(|json| serde_json::from_str(json).unwrap());
@@ -146,7 +147,7 @@ mod tests {
 
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..50)) {
-            let _ = Joiner::default().next(&Text(bytes));
+            let _ = SurrogateJoiner::default().next(&Text(bytes));
         }
     }
 }

@@ -1,8 +1,7 @@
-//! An agent that is a service of one's own: it is sent the command as signed JSON and answers with
-//! the reply.
+//! A webhook agent receives the command as signed JSON and responds with the reply.
 //!
-//! Invariant: under one idempotency key the body is always the same, to the byte, so that a service may
-//! refuse another one. What differs between attempts is in headers.
+//! Invariant: all requests with one idempotency key have a byte-identical body, so a service may reject a
+//! different one. Only the headers differ between attempts.
 
 mod signature;
 
@@ -27,45 +26,45 @@ use super::question::fitting;
 use super::question::tokens_of;
 use super::retry::Failure;
 use super::retry::FailureKind;
-use super::runner::idempotency;
+use super::runner::idempotency_header;
 use crate::config::agents::WebhookConfig;
 use crate::config::secret::Secret;
 
-/// Most bytes of an answer.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of a response body.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 const SIGNATURE: HeaderName = HeaderName::from_static("accord-signature");
-/// The number of the attempt, from 1.
+/// The attempt number, starting at 1.
 const ATTEMPT: HeaderName = HeaderName::from_static("accord-attempt");
-/// Those of the Standard Webhooks specification.
+/// The headers of the Standard Webhooks specification.
 const WEBHOOK_ID: HeaderName = HeaderName::from_static("webhook-id");
 const WEBHOOK_TIMESTAMP: HeaderName = HeaderName::from_static("webhook-timestamp");
 const WEBHOOK_SIGNATURE: HeaderName = HeaderName::from_static("webhook-signature");
 
-/// See the module.
+/// A configured webhook and its signing secret.
 pub struct Webhook {
     config: WebhookConfig,
     secret: Secret,
 }
 
-/// What the service is sent.
+/// The request body.
 #[derive(Debug, Serialize)]
 struct Request<'a> {
-    /// The same in all attempts, and in `Idempotency-Key`.
+    /// The job id. It is the same in all attempts, and is also sent as `Idempotency-Key`.
     job: Uuid,
-    /// Always 1, for services that read it: the header has the number.
+    /// Always 1, kept for services that read it. The `Accord-Attempt` header has the real number.
     attempt: u32,
     agent: &'a str,
     channel: Uuid,
-    /// What follows the agent's name in the command.
+    /// The text after the agent's name in the command.
     text: &'a str,
-    command: Shown<'a>,
-    /// What was said before, oldest first.
-    history: Vec<Shown<'a>>,
+    command: WireMessage<'a>,
+    /// The preceding messages, oldest first.
+    history: Vec<WireMessage<'a>>,
 }
 
-/// A message as over REST.
+/// A message in the format of the REST API.
 #[derive(Debug, Serialize)]
-struct Shown<'a> {
+struct WireMessage<'a> {
     id: Uuid,
     timestamp: u64,
     username: &'a str,
@@ -77,28 +76,28 @@ struct Shown<'a> {
     agent: Option<&'a str>,
 }
 
-/// What it answers if it answers in JSON.
+/// The body of a JSON response.
 #[derive(Debug, Deserialize)]
 struct Reply {
     message: String,
 }
 
-/// What an answer says it is.
+/// The media type of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Media {
+enum MediaType {
     Json,
     Text,
 }
 
-impl Media {
-    /// An answer that does not say is text. What says that it is anything else, an error page above all,
-    /// was not meant for a chat.
-    fn of(media_type: &str) -> Result<Media, Failure> {
+impl MediaType {
+    /// Treats a missing media type as text. Rejects other types, which are usually error pages and not meant
+    /// for a chat.
+    fn of(media_type: &str) -> Result<MediaType, Failure> {
         match media_type {
-            "application/json" => Ok(Media::Json),
-            "text/plain" | "" => Ok(Media::Text),
+            "application/json" => Ok(MediaType::Json),
+            "text/plain" | "" => Ok(MediaType::Text),
             _ => {
-                let detail = "the answer is neither JSON nor plain text";
+                let detail = "the response is neither JSON nor plain text";
                 Err(Failure::new(FailureKind::Garbage, detail))
             }
         }
@@ -110,8 +109,8 @@ impl Webhook {
         Webhook { config, secret }
     }
 
-    /// One attempt.
-    pub async fn ask(
+    /// Makes one attempt.
+    pub async fn call(
         &self,
         client: &Client,
         link: Option<Link>,
@@ -126,7 +125,7 @@ impl Webhook {
         let visible = |text: String| HeaderValue::try_from(text).expect("it is visible ASCII");
         let standard = signature::standard(secret, &id, unix_s, &body);
         let headers = vec![
-            idempotency(question),
+            idempotency_header(question),
             (ATTEMPT, question.attempt.into()),
             (SIGNATURE, visible(signature::header(secret, unix_s, &body))),
             (WEBHOOK_ID, visible(id)),
@@ -138,9 +137,9 @@ impl Webhook {
             ),
         ];
         let (endpoint, timeouts) = (&self.config.endpoint, &self.config.timeouts);
-        let mut answer = client.post(link, endpoint, timeouts, headers, body).await?;
-        let media = Media::of(&answer.media_type())?;
-        let body = answer.whole(ANSWER_BYTES_MAX).await?;
+        let mut response = client.post(link, endpoint, timeouts, headers, body).await?;
+        let media = MediaType::of(&response.media_type())?;
+        let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
         partial.push(&reply(&body, media)?);
         Ok(())
     }
@@ -156,16 +155,16 @@ fn request(config: &WebhookConfig, question: &Question) -> Bytes {
         agent: &question.agent,
         channel: question.channel,
         text: command::spoken(&question.command.body).map_or("", |spoken| spoken.rest),
-        command: shown(&question.command),
-        history: history.iter().copied().map(shown).collect(),
+        command: to_wire(&question.command),
+        history: history.iter().copied().map(to_wire).collect(),
     };
     serde_json::to_vec(&request)
-        .expect("texts and numbers have a JSON form")
+        .expect("strings and numbers serialize to JSON")
         .into()
 }
 
-fn shown(line: &Line) -> Shown<'_> {
-    Shown {
+fn to_wire(line: &Line) -> WireMessage<'_> {
+    WireMessage {
         id: line.id,
         timestamp: line.timestamp_ms,
         username: &line.username,
@@ -176,14 +175,14 @@ fn shown(line: &Line) -> Shown<'_> {
     }
 }
 
-fn reply(body: &[u8], media: Media) -> Result<String, Failure> {
+fn reply(body: &[u8], media: MediaType) -> Result<String, Failure> {
     let garbage = |detail: &str| Failure::new(FailureKind::Garbage, detail);
-    if media == Media::Json {
+    if media == MediaType::Json {
         let reply: Reply = serde_json::from_slice(body)
-            .map_err(|_| garbage("the answer is no JSON object with a \"message\""))?;
+            .map_err(|_| garbage("the response is not a JSON object with a \"message\""))?;
         return Ok(reply.message);
     }
-    let text = std::str::from_utf8(body).map_err(|_| garbage("the answer is not valid UTF-8"))?;
+    let text = std::str::from_utf8(body).map_err(|_| garbage("the response is not valid UTF-8"))?;
     Ok(text.to_owned())
 }
 
@@ -233,7 +232,7 @@ mod tests {
 
     #[test]
     fn replies_are_json_or_text() {
-        let (json, text) = (Media::Json, Media::Text);
+        let (json, text) = (MediaType::Json, MediaType::Text);
         assert_eq!(
             reply(b"{\"message\":\"a\",\"x\":1}", json).as_deref(),
             Ok("a")
@@ -244,10 +243,10 @@ mod tests {
             assert_eq!(failure.kind, FailureKind::Garbage);
         }
         for (media_type, media) in [("application/json", json), ("text/plain", text), ("", text)] {
-            assert_eq!(Media::of(media_type), Ok(media));
+            assert_eq!(MediaType::of(media_type), Ok(media));
         }
         for bad in ["text/html", "application/problem+json", "image/png", "json"] {
-            let failure = Media::of(bad).unwrap_err();
+            let failure = MediaType::of(bad).unwrap_err();
             assert_eq!(failure.kind, FailureKind::Garbage, "{bad}");
         }
     }

@@ -1,13 +1,13 @@
-//! How a webhook knows that a request is this cluster's, and a new one. No I/O.
+//! Signs webhook requests, so that the receiver can authenticate them and reject replays. No I/O.
 //!
-//! There are two signatures, one of which is enough: ours, and that of the Standard Webhooks specification
-//! (1.0.0), for which there are libraries. Both have the same secret.
+//! Each request has two signatures with the same secret, and the receiver may verify either: Accord's own,
+//! and that of the Standard Webhooks specification (1.0.0), for which libraries exist.
 //!
-//! Our header is `Accord-Signature: t=SECONDS,v1=HEX`, where HEX is the HMAC-SHA-256, in lower-case hexadecimal, of
-//! the text `SECONDS.BODY` under the shared secret; SECONDS is Unix time in whole seconds when the attempt began,
-//! BODY the request's body to the byte. A receiver recomputes it, compares in constant time, and refuses a time that
-//! is more than a few minutes away: so a recorded request cannot be sent again later. Within these minutes the
-//! `Idempotency-Key` tells repetitions apart (docs/agents.md).
+//! Accord's header is `Accord-Signature: t=SECONDS,v1=HEX`. HEX is the lower-case hexadecimal HMAC-SHA-256 of
+//! `SECONDS.BODY`, SECONDS is the Unix time at which the attempt began, and BODY is the exact request body. A
+//! receiver recomputes the HMAC, compares it in constant time, and rejects a timestamp that is more than a
+//! few minutes off, which prevents later replays. Within that window, `Idempotency-Key` identifies duplicates
+//! (docs/agents.md).
 
 use std::fmt::Write as _;
 
@@ -17,22 +17,22 @@ use hmac::Hmac;
 use hmac::Mac as _;
 use sha2::Sha256;
 
-/// What a secret of the specification begins with; the rest of it is the key in base64.
-const SERIALIZED: &str = "whsec_";
+/// The prefix of a Standard Webhooks secret. The rest is the key in base64.
+const SECRET_PREFIX: &str = "whsec_";
 
-/// The value of `Accord-Signature`.
+/// Returns the value of `Accord-Signature`.
 pub fn header(secret: &str, unix_s: u64, body: &[u8]) -> String {
     let mut text = format!("t={unix_s},v1=");
     for byte in mac(secret.as_bytes(), &format!("{unix_s}."), body) {
-        write!(text, "{byte:02x}").expect("a String takes any text");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
     }
     text
 }
 
-/// The value of `webhook-signature`. A secret that is not written as the specification wants it is the key
-/// itself.
+/// Returns the value of `webhook-signature`. A secret that is not in the specification's format is used as
+/// the key directly.
 pub fn standard(secret: &str, id: &str, unix_s: u64, body: &[u8]) -> String {
-    let serialized = secret.strip_prefix(SERIALIZED);
+    let serialized = secret.strip_prefix(SECRET_PREFIX);
     let bare = serialized.map(|text| text.trim_end_matches('='));
     let key = bare.and_then(|text| BASE64_NOPAD.decode(text.as_bytes()).ok());
     let key = key.unwrap_or_else(|| secret.into());
@@ -41,7 +41,7 @@ pub fn standard(secret: &str, id: &str, unix_s: u64, body: &[u8]) -> String {
 }
 
 fn mac(key: &[u8], prefix: &str, body: &[u8]) -> [u8; 32] {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
     mac.update(prefix.as_bytes());
     mac.update(body);
     mac.finalize().into_bytes().into()

@@ -1,4 +1,4 @@
-//! A channel and its messages, as `tail`, `send` and `import` see them.
+//! Reads and posts a channel's messages for `tail`, `send` and `import`.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use uuid::Uuid;
 use super::directory::List;
 use super::directory::PAGE_ITEMS;
 use super::error::Error;
-use super::http::Call;
+use super::http::Request;
 use super::nodes::Nodes;
 use super::output::printable;
 
-/// The end of the year 9999, the last that RFC 3339 can write.
+/// The end of the year 9999, the latest time that RFC 3339 can represent.
 const TIMESTAMP_MS_MAX: u64 = 253_402_300_799_999;
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ pub struct ChannelName {
 pub struct Channel<'a> {
     pub nodes: &'a Nodes,
     path: String,
-    /// Sent with every read once it is known, so that numbers of two eras are never mixed.
+    /// Sent with every read once it is known, so that seqs of two eras are never mixed.
     era: RefCell<Option<String>>,
 }
 
@@ -49,7 +49,7 @@ pub struct Message {
     pub username: String,
     pub message: String,
     pub seq: u64,
-    /// `--json` passes on every field, also those of a newer node.
+    /// All other fields, including those of a newer node. `--json` prints them.
     #[serde(flatten)]
     other: serde_json::Map<String, serde_json::Value>,
 }
@@ -75,13 +75,14 @@ impl Channel<'_> {
         Ok(self.messages("limit=1").await?.pop())
     }
 
-    /// Remembers the era, unless one is known. Nodes of an older version give none.
-    pub fn learn_era(&self, era: Option<String>) {
+    /// Stores the era unless one is already known. Older nodes report no era.
+    pub fn set_era_if_unknown(&self, era: Option<String>) {
         self.era.replace_with(|known| known.take().or(era));
     }
 
-    /// Moves to the channel's current era, and returns the last seq up to `cursor` that the recovery kept.
-    /// `newest_ms` is the newest timestamp seen in the old era: messages of the new one were stamped later.
+    /// Switches to the channel's current era, and returns the last seq up to `cursor` that survived the
+    /// recovery. `newest_ms` is the newest timestamp seen in the old era; all messages of the new era are
+    /// later.
     pub async fn change_era(&self, cursor: u64, newest_ms: u64) -> Result<u64, Error> {
         let (mut before, mut era) = (cursor + 1, None);
         let kept = loop {
@@ -118,7 +119,7 @@ impl Channel<'_> {
                 .await?;
             if page.first().is_none_or(|first| first.seq != after + 1) {
                 return Err(Error::NotFound(format!(
-                    "message {} is no longer kept",
+                    "message {} is no longer stored",
                     after + 1
                 )));
             }
@@ -128,19 +129,19 @@ impl Channel<'_> {
         Ok(())
     }
 
-    pub fn post_call(&self, key: &str, post: &Post<'_>) -> Call {
-        Call::post(format!("{}/messages", self.path), key, post)
+    pub fn post_request(&self, key: &str, post: &Post<'_>) -> Request {
+        Request::post(format!("{}/messages", self.path), key, post)
     }
 
-    pub fn events_call(&self, after: u64) -> Call {
+    pub fn events_request(&self, after: u64) -> Request {
         let era = era_parameter(self.era.borrow().as_deref());
-        Call::get(format!("{}/events?after={after}{era}", self.path))
+        Request::get(format!("{}/events?after={after}{era}", self.path))
     }
 
     async fn messages(&self, query: &str) -> Result<Vec<Message>, Error> {
         let known = self.era.borrow().clone();
         let (messages, era) = self.page(query, known.as_deref()).await?;
-        self.learn_era(era);
+        self.set_era_if_unknown(era);
         Ok(messages)
     }
 
@@ -151,8 +152,8 @@ impl Channel<'_> {
         era: Option<&str>,
     ) -> Result<(Vec<Message>, Option<String>), Error> {
         let era = era_parameter(era);
-        let call = Call::get(format!("{}/messages?{query}{era}", self.path));
-        let (head, messages) = self.nodes.fetch(&call).await?.into_parts();
+        let request = Request::get(format!("{}/messages?{query}{era}", self.path));
+        let (head, messages) = self.nodes.fetch(&request).await?.into_parts();
         let era = head.headers.get("accord-era");
         let era = era.and_then(|value| value.to_str().ok());
         Ok((messages, era.map(str::to_owned)))
@@ -165,7 +166,8 @@ fn era_parameter(era: Option<&str>) -> String {
 }
 
 impl Message {
-    /// Further lines are indented, so that none can pass for another user's message.
+    /// Formats the message. Continuation lines are indented, so that they cannot imitate another user's
+    /// message.
     pub fn to_text(&self) -> String {
         let time = UNIX_EPOCH + Duration::from_millis(self.timestamp.min(TIMESTAMP_MS_MAX));
         let prefix = format!(

@@ -1,4 +1,4 @@
-//! `accord servers` and `accord channels`, and how a name becomes an id.
+//! `accord servers` and `accord channels`, and the resolution of names to ids.
 
 use accord_raft::names::ServerName;
 use data_encoding::HEXLOWER;
@@ -12,19 +12,19 @@ use sha2::Sha256;
 use uuid::Uuid;
 
 use super::error::Error;
-use super::http::Call;
+use super::http::Request;
 use super::nodes::Nodes;
 use super::output::Output;
 use super::output::table;
 
-/// The most that a node gives.
+/// The largest page that a node returns.
 pub const PAGE_ITEMS: usize = 1_000;
-/// How many ids an error offers for an ambiguous name.
+/// The maximum number of ids listed in the error for an ambiguous name.
 const CANDIDATES_MAX: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub struct ServersOptions {
-    /// Create a server of this name unless there is one, and show it alone
+    /// Create a server with this name unless it exists, and print it
     #[arg(long, value_name = "NAME")]
     create: Option<String>,
 }
@@ -33,7 +33,7 @@ pub struct ServersOptions {
 pub struct ChannelsOptions {
     /// The server's name or id
     server: String,
-    /// Create a channel of this name unless there is one, and show it alone
+    /// Create a channel with this name unless it exists, and print it
     #[arg(long, value_name = "NAME")]
     create: Option<String>,
 }
@@ -68,7 +68,8 @@ struct Entry {
 }
 
 impl List {
-    /// An id is not looked up: a caller may have the right to write without that to list.
+    /// Resolves a name to an id. An id is returned without a lookup, because the caller may be allowed to
+    /// write but not to list.
     pub async fn resolve(self, nodes: &Nodes, name_or_id: &str) -> Result<Uuid, Error> {
         if let Ok(id) = name_or_id.parse::<uuid::fmt::Hyphenated>() {
             return Ok(id.into_uuid());
@@ -100,17 +101,17 @@ impl List {
     }
 
     async fn create(self, nodes: &Nodes, name: &str) -> Result<Entry, Error> {
-        // A bad name is sent as it is, for the node to explain.
+        // Send an invalid name unchanged, so that the node reports the reason.
         let stored = ServerName::parse(name);
         let name = stored.as_ref().map_or(name, |stored| stored.as_str());
-        // The same key in every run and in the Python client, so that scripts which start together create one.
+        // Every run and the Python client derive the same key, so concurrent scripts create only one entry.
         let key = HEXLOWER.encode(&Sha256::digest(format!("/{}/{name}", self.path())));
-        let call = Call::post(self.path(), &key, &json!({ "name": name }));
-        Ok(nodes.fetch(&call).await?.into_body())
+        let request = Request::post(self.path(), &key, &json!({ "name": name }));
+        Ok(nodes.fetch(&request).await?.into_body())
     }
 
     async fn find(self, nodes: &Nodes, name: &str) -> Result<Option<Entry>, Error> {
-        // Both kinds of name are stored trimmed and composed.
+        // Server and channel names are both stored trimmed and NFC-normalized.
         let Ok(name) = ServerName::parse(name) else {
             return Ok(None);
         };
@@ -139,8 +140,8 @@ impl List {
         let mut entries = Vec::new();
         let mut next = Some(format!("limit={PAGE_ITEMS}"));
         while let Some(query) = next {
-            let call = Call::get(format!("{}?{query}", self.path()));
-            let page = nodes.fetch::<Vec<Entry>>(&call).await?;
+            let request = Request::get(format!("{}?{query}", self.path()));
+            let page = nodes.fetch::<Vec<Entry>>(&request).await?;
             next = next_query(page.headers());
             entries.extend(page.into_body().into_iter().filter(&is_wanted));
         }
@@ -162,7 +163,8 @@ impl List {
     }
 }
 
-/// The query of `Link: <PATH?QUERY>; rel="next"`. Its path lacks the prefix of a proxy.
+/// Returns the query of `Link: <PATH?QUERY>; rel="next"`. The path is ignored because it lacks a proxy's
+/// prefix.
 fn next_query(headers: &HeaderMap) -> Option<String> {
     let (target, _) = headers.get(LINK)?.to_str().ok()?.split_once('>')?;
     Some(target.split_once('?')?.1.to_owned())

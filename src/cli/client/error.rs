@@ -1,4 +1,4 @@
-//! Why a command failed, and the exit code for it (docs/command-line.md).
+//! The errors of the client commands, and their exit codes (docs/command-line.md).
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::net::outbound::RequestError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An argument or a file cannot be used.
+    /// An argument or a file is invalid.
     #[error("{0}")]
     Input(String),
     #[error("{0}")]
@@ -18,16 +18,16 @@ pub enum Error {
     /// No connection was made, so nothing was sent.
     #[error("{0}")]
     Unreachable(String),
-    /// No answer came; a write may have happened.
+    /// No response arrived. A write may have committed.
     #[error("{0}")]
     Unavailable(String),
     #[error("{}{}", .0.detail, .0.advice())]
-    Refused(Problem),
-    #[error("the answer is not that of an Accord node: {0}")]
+    Rejected(Problem),
+    #[error("the response is not from an Accord node: {0}")]
     Protocol(String),
-    #[error("the cluster serves, but is degraded")]
+    #[error("the cluster is available but degraded")]
     Degraded,
-    /// The reader of standard output has had enough, as `head` does.
+    /// The reader closed the pipe, as `head` does.
     #[error("standard output is closed")]
     OutputClosed,
     #[error(transparent)]
@@ -36,12 +36,12 @@ pub enum Error {
     Context(String, Box<Error>),
 }
 
-/// An error answer of a node, or of a proxy in front of it.
+/// An error response from a node or from a proxy in front of it.
 #[derive(Debug, Deserialize)]
 pub struct Problem {
     pub status: u16,
     pub detail: String,
-    /// An error frame has it in `problem`.
+    /// The problem type. Error frames call this field `problem`.
     #[serde(default, rename = "type", alias = "problem")]
     pub kind: String,
     #[serde(skip)]
@@ -55,23 +55,24 @@ impl Error {
 
     pub fn status(&self) -> Option<u16> {
         match self {
-            Error::Refused(problem) => Some(problem.status),
+            Error::Rejected(problem) => Some(problem.status),
             _ => None,
         }
     }
 
-    /// Whether the channel has been recovered since its era was read.
+    /// Returns whether the channel has been recovered since its era was read.
     pub fn is_era_change(&self) -> bool {
-        matches!(self, Error::Refused(problem) if problem.kind == "/problems/era-changed")
+        matches!(self, Error::Rejected(problem) if problem.kind == "/problems/era-changed")
     }
 
-    /// Whether the same request may succeed later, or on another node.
+    /// Returns whether a retry may succeed, later or on another node.
     pub fn is_transient(&self) -> bool {
         matches!(self, Error::Unreachable(_) | Error::Unavailable(_))
             || matches!(self.status(), Some(408 | 429 | 500 | 502..=504 | 507))
     }
 
-    /// Whether a write may have happened all the same. A 503 may be a proxy's, so it proves nothing.
+    /// Returns whether a write may have committed despite the error. This includes 503, which may come from a
+    /// proxy.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Error::Unavailable(_) | Error::Protocol(_))
             || matches!(self.status(), Some(408 | 500 | 502..=504))
@@ -85,7 +86,7 @@ impl Error {
             Error::Unreachable(_) | Error::Unavailable(_) => 3,
             Error::NotFound(_) => 5,
             Error::Degraded => 6,
-            Error::Refused(problem) => match problem.status {
+            Error::Rejected(problem) => match problem.status {
                 400 | 413 | 422 => 2,
                 408 | 429 | 500.. => 3,
                 401 | 403 => 4,
@@ -127,7 +128,7 @@ impl From<reqwest::Error> for Error {
 
 impl From<tokio::time::error::Elapsed> for Error {
     fn from(_: tokio::time::error::Elapsed) -> Error {
-        Error::Unavailable("no answer in time".to_owned())
+        Error::Unavailable("the request timed out".to_owned())
     }
 }
 

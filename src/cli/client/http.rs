@@ -34,7 +34,7 @@ pub const CONNECTIONS_MAX: usize = 64;
 const EXCERPT_CHARS_MAX: usize = 120;
 
 /// A request that can be sent to any node, any number of times.
-pub struct Call {
+pub struct Request {
     method: Method,
     /// The path relative to a node's URL, without a leading slash.
     path: String,
@@ -42,9 +42,9 @@ pub struct Call {
     body: Bytes,
 }
 
-impl Call {
-    pub fn get(path: impl Into<String>) -> Call {
-        Call {
+impl Request {
+    pub fn get(path: impl Into<String>) -> Request {
+        Request {
             method: Method::GET,
             path: path.into(),
             headers: Vec::new(),
@@ -52,19 +52,19 @@ impl Call {
         }
     }
 
-    pub fn post(path: impl Into<String>, key: &str, body: &impl Serialize) -> Call {
+    pub fn post(path: impl Into<String>, key: &str, body: &impl Serialize) -> Request {
         let body = serde_json::to_vec(body).expect("strings and numbers serialize to JSON");
-        let request = Call {
+        let request = Request {
             method: Method::POST,
             body: body.into(),
-            ..Call::get(path)
+            ..Request::get(path)
         };
         request
             .header("content-type", "application/json")
             .header("idempotency-key", key)
     }
 
-    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Call {
+    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Request {
         self.headers.push((name, value.into()));
         self
     }
@@ -88,7 +88,10 @@ impl Node {
     }
 
     /// Sends the request and parses the JSON body of a 2xx response.
-    pub async fn fetch<T: DeserializeOwned>(&self, request: &Call) -> Result<Response<T>, Error> {
+    pub async fn fetch<T: DeserializeOwned>(
+        &self,
+        request: &Request,
+    ) -> Result<Response<T>, Error> {
         let mut response = self.send(request).await?;
         let headers = std::mem::take(response.headers_mut());
         let mut parsed = Response::new(serde_json::from_slice(&read_body(response).await?)?);
@@ -100,7 +103,7 @@ impl Node {
     /// rest are written as their new connections open.
     pub async fn fetch_all<T: DeserializeOwned>(
         &self,
-        requests: &[Call],
+        requests: &[Request],
     ) -> Vec<Result<Response<T>, Error>> {
         // Connection tasks write in the order in which they are woken, so let all of them become idle first.
         tokio::task::yield_now().await;
@@ -108,7 +111,7 @@ impl Node {
     }
 
     /// Sends the request and returns a 2xx response with its body unread.
-    pub async fn send(&self, request: &Call) -> Result<reqwest::Response, Error> {
+    pub async fn send(&self, request: &Request) -> Result<reqwest::Response, Error> {
         let response = timeout(RESPONSE_TIMEOUT, self.build(request).send()).await??;
         let status = response.status();
         if status.is_success() {
@@ -125,7 +128,7 @@ impl Node {
                 (String::new(), detail)
             }
         };
-        Err(Error::Refused(Problem {
+        Err(Error::Rejected(Problem {
             status: status.as_u16(),
             detail,
             kind,
@@ -138,7 +141,7 @@ impl Node {
         self.client.replace(new_client(&self.tls));
     }
 
-    fn build(&self, request: &Call) -> reqwest::RequestBuilder {
+    fn build(&self, request: &Request) -> reqwest::RequestBuilder {
         let url = self.url.below(&request.path).to_string();
         let mut builder = self.client.borrow().request(request.method.clone(), url);
         if let Some(authorization) = &self.authorization {

@@ -1,8 +1,8 @@
-//! The commands that use a running cluster as any client does, over its public HTTP API.
+//! The commands that use a running cluster through its public HTTP API.
 //!
-//! Invariants: standard output carries results only, so that it can be piped; text from a node or a file
-//! reaches a terminal without control characters; every write has an idempotency key, so that it can be
-//! repeated on another node.
+//! Invariants: standard output carries only results, so it can be piped; control characters in text from a
+//! node or a file never reach the terminal; every write has an idempotency key, so it can be retried on
+//! another node.
 
 mod channel;
 mod directory;
@@ -24,23 +24,23 @@ use output::Output;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show a cluster's nodes and what needs mending.
+    /// Show a cluster's nodes and problems.
     Status(Common),
     /// List the servers, or create one.
     Servers(Arguments<directory::ServersOptions>),
     /// List the channels of a server, or create one.
     Channels(Arguments<directory::ChannelsOptions>),
-    /// Print a channel's last messages, and then each new one.
+    /// Print a channel's last messages, and then follow new ones.
     ///
-    /// When a node fails, another one continues without a gap. To export a channel:
-    /// accord tail SERVER CHANNEL --after 0 --no-follow --json
+    /// If a node fails, the command continues on another without a gap. To export a channel: accord tail
+    /// SERVER CHANNEL --after 0 --no-follow --json
     Tail(Arguments<tail::Options>),
     /// Post a message, exactly once.
     Send(Arguments<send::Options>),
     /// Post the messages of a JSON or CSV file, exactly once and in order.
     ///
-    /// The whole file is checked before anything is written. Run the command again to continue an
-    /// interrupted import. The messages get new ids, and the time of the import as their timestamp.
+    /// The command validates the whole file before it writes anything. Run it again to resume an interrupted
+    /// import. The messages get new ids, and their timestamp is the time of the import.
     Import(Arguments<import::Options>),
 }
 
@@ -56,7 +56,7 @@ pub struct Arguments<T: clap::Args> {
 #[command(after_help = "A token or API key is read from ACCORD_TOKEN.\n\
     Exit codes: 0 done, 1 other failure, 2 bad input, 3 unavailable, 4 not allowed, 5 not found, 6 degraded.")]
 pub struct Common {
-    /// Print JSON, for programs
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -106,7 +106,7 @@ fn execute(
             is_json: common.json,
         },
     ));
-    // A name lookup that hangs must not hold the process.
+    // A hanging DNS lookup must not keep the process from exiting.
     runtime.shutdown_background();
     result
 }

@@ -1,7 +1,7 @@
-//! Which node a command asks, and when it turns to the next one.
+//! Chooses the node for each request, and handles retries and failover.
 //!
-//! Invariant: requests, and so the token, go only to the URLs that the user named, never to an address from
-//! an answer.
+//! Invariant: requests, and therefore the token, go only to the URLs that the user gave, never to an address
+//! from a response.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::error::Error;
-use super::http::Call;
 use super::http::Node;
+use super::http::Request;
 use super::output::note;
 use crate::cli::probe::TOKEN_VARIABLE;
 use crate::cli::probe::token_from_environment;
@@ -26,25 +26,25 @@ use crate::net::tls;
 
 /// The nodes of `accord dev`.
 const URLS_DEFAULT: &str = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083";
-/// About the length of an election after a node's death.
+/// Roughly the duration of an election after a node dies.
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// For a 429 without `Retry-After`.
+/// The delay after a 429 without `Retry-After`.
 const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
-/// Shorter failures are not worth a line.
-const QUIET_MAX: Duration = Duration::from_secs(3);
+/// Retries are reported only after they have lasted this long.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub struct ConnectionOptions {
-    /// Nodes of the cluster, with commas; when one fails, the next takes over
+    /// Comma-separated nodes of the cluster; if one fails, the next is used
     #[arg(long, alias = "url", env = "ACCORD_URLS", value_name = "URL")]
     #[arg(value_delimiter = ',', value_parser = parse_url, default_value = URLS_DEFAULT)]
     urls: Vec<Endpoint>,
-    /// A certificate authority (PEM) to trust besides the machine's
+    /// A certificate authority (PEM) to trust in addition to the system's
     #[arg(long, env = "ACCORD_CA_FILE", value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// For how long a failing request is tried again
+    /// How long to retry a failing request
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     timeout: Duration,
 }
@@ -52,7 +52,8 @@ pub struct ConnectionOptions {
 pub struct Nodes {
     all: Vec<Node>,
     current: Cell<usize>,
-    /// Until a node has been reached, a wrong address is more likely than a restart, and waiting is no help.
+    /// Whether any node has been reached. Until then, a wrong address is more likely than a restart, so the
+    /// command fails without waiting.
     was_reached: Cell<bool>,
     timeout: Duration,
 }
@@ -91,27 +92,30 @@ impl Nodes {
         &self.all[self.current.get()]
     }
 
-    /// The answer of the first node that gives one.
-    pub async fn fetch<T: DeserializeOwned>(&self, call: &Call) -> Result<Response<T>, Error> {
-        self.fetch_observed(call, |_| {}).await
+    /// Sends the request, with retries and failover, and returns the first successful response.
+    pub async fn fetch<T: DeserializeOwned>(
+        &self,
+        request: &Request,
+    ) -> Result<Response<T>, Error> {
+        self.fetch_observed(request, |_| {}).await
     }
 
-    /// Like [`Nodes::fetch`], and shows each failed attempt to `observe`.
+    /// Works like [`Nodes::fetch`], and passes the error of each failed attempt to `observe`.
     pub async fn fetch_observed<T: DeserializeOwned>(
         &self,
-        call: &Call,
+        request: &Request,
         mut observe: impl FnMut(&Error),
     ) -> Result<Response<T>, Error> {
         let mut retry = self.retry();
         loop {
-            match self.current().fetch(call).await {
+            match self.current().fetch(request).await {
                 Ok(response) => {
                     self.was_reached.set(true);
                     return Ok(response);
                 }
                 Err(error) => {
                     observe(&error);
-                    retry.after(error).await?;
+                    retry.wait_after(error).await?;
                 }
             }
         }
@@ -136,20 +140,20 @@ impl Nodes {
     }
 }
 
-/// A series of failures with no success between them.
+/// The retry state for one series of consecutive failures.
 pub struct Retry<'a> {
     nodes: &'a Nodes,
     began: Instant,
     timeout: Duration,
     backoff: Duration,
-    /// The last failure of each node, by its place in the list.
+    /// The last failure of each node, by its index in the list.
     failures: BTreeMap<usize, String>,
     has_warned: bool,
 }
 
 impl Retry<'_> {
-    /// Returns when the next attempt is due, or with an error if there is to be none.
-    pub async fn after(&mut self, error: Error) -> Result<(), Error> {
+    /// Waits until the next attempt is due. Fails if the error is permanent or the timeout has expired.
+    pub async fn wait_after(&mut self, error: Error) -> Result<(), Error> {
         if !error.is_transient() {
             return Err(error);
         }
@@ -158,8 +162,8 @@ impl Retry<'_> {
         }
         let left = self.timeout.saturating_sub(self.began.elapsed());
         let wait = match &error {
-            // Each node counts by itself: turning to the next one would evade the limit.
-            Error::Refused(problem) if problem.status == 429 => {
+            // Rate limits are per node, so failing over would evade the limit.
+            Error::Rejected(problem) if problem.status == 429 => {
                 let wait = problem.retry_after.unwrap_or(RETRY_AFTER_DEFAULT);
                 if wait > left {
                     return Err(error);
@@ -192,9 +196,9 @@ impl Retry<'_> {
                 false => none_reachable(),
             });
         }
-        if !self.has_warned && self.began.elapsed() > QUIET_MAX {
+        if !self.has_warned && self.began.elapsed() > WARN_AFTER {
             self.has_warned = true;
-            note(&format!("{failure} (still trying)"));
+            note(&format!("{failure} (retrying)"));
         }
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         Ok(jittered(self.backoff).min(left))
@@ -202,21 +206,21 @@ impl Retry<'_> {
 }
 
 pub fn none_reachable() -> Error {
-    let advice = "name the cluster with --urls or ACCORD_URLS, or start one with `accord dev`";
+    let advice = "specify the cluster with --urls or ACCORD_URLS, or start one with `accord dev`";
     Error::Unreachable(format!("no node can be reached; {advice}"))
 }
 
-/// A random part of the time, so that clients of a dead node do not all return at once.
+/// Returns a random fraction of `limit`, so that the clients of a dead node do not all retry at once.
 fn jittered(limit: Duration) -> Duration {
     let [.., random] = Uuid::now_v7().into_bytes();
     limit * u32::from(random) / u32::from(u8::MAX)
 }
 
-/// Also takes `HOST:PORT`, as `cluster.toml` has it.
+/// Parses a URL, or `HOST:PORT` as in `cluster.toml`.
 fn parse_url(text: &str) -> Result<Endpoint, &'static str> {
     let scheme = if text.contains("://") { "" } else { "http://" };
     Endpoint::parse(&format!("{scheme}{}", text.trim()))
         .ok()
         .filter(|url| !url.target.contains('?'))
-        .ok_or("a node's URL looks like https://chat.example.org or 127.0.0.1:8081, without user or query")
+        .ok_or("expected a URL such as https://chat.example.org or 127.0.0.1:8081, without a user or a query")
 }

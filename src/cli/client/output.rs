@@ -1,4 +1,4 @@
-//! What the commands print. Text from outside is escaped here, so that it cannot steer a terminal.
+//! Prints the commands' output. Untrusted text is escaped here, so that it cannot control the terminal.
 
 use std::io;
 use std::io::IsTerminal as _;
@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::error::Error;
 
-/// Back to the start of the line, and erase it.
+/// Moves the cursor to the start of the line and erases the line.
 pub const CLEAR_LINE: &str = "\r\x1b[K";
 
 #[derive(Clone, Copy)]
@@ -34,10 +34,10 @@ impl Output {
         })
     }
 
-    /// Notices a closed pipe without writing to it.
+    /// Fails if the pipe is closed, without writing to it.
     pub fn check_open(self) -> Result<(), Error> {
         let stdout = io::stdout();
-        // Errors and hang-ups are reported without being asked for.
+        // `poll` reports errors and hang-ups even with an empty event mask.
         let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
         match poll(&mut watched, Some(&Timespec::default())) {
             Ok(1) => Err(Error::OutputClosed),
@@ -46,7 +46,7 @@ impl Output {
     }
 }
 
-/// A line on standard error, in place of a progress line if one is shown.
+/// Prints a line on standard error, replacing any progress line.
 pub fn note(text: &str) {
     let clear = if can_redraw() { CLEAR_LINE } else { "" };
     // There is no other place to report this failure.
@@ -57,7 +57,7 @@ pub fn can_redraw() -> bool {
     io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
 }
 
-/// Writes control characters, line separators and overrides of the text direction as JSON escapes.
+/// Replaces control characters, line separators and bidirectional overrides with JSON escapes.
 pub fn printable(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for char in text.chars() {
@@ -70,7 +70,8 @@ pub fn printable(text: &str) -> String {
     safe
 }
 
-/// Aligned columns. Free text belongs in the last one, where wide characters shift nothing.
+/// Formats aligned columns. Put free text in the last column, where wide characters cannot break the
+/// alignment.
 pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let mut lines = vec![header.map(str::to_owned)];
     lines.extend(rows.map(|row| row.map(|cell| printable(&cell))));

@@ -1,4 +1,4 @@
-//! How far long work is, on standard error: one line that is redrawn on a terminal, a line now and then in a log.
+//! Reports progress on standard error: one redrawn line on a terminal, and periodic lines otherwise.
 
 use std::io;
 use std::io::Write as _;
@@ -65,6 +65,6 @@ impl Drop for Progress {
 }
 
 fn redraw(line: &str) {
-    // The work goes on without a terminal.
+    // A closed terminal must not stop the command.
     let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
 }

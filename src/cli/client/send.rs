@@ -1,6 +1,6 @@
-//! `accord send`: one message, or one for each line of standard input.
+//! `accord send`: posts one message, or one per line of standard input.
 //!
-//! Invariant: a message is sent only after the one before it was acknowledged, so no retry can reorder them.
+//! Invariant: a message is sent only after the previous one was acknowledged, so a retry cannot reorder them.
 
 use std::io;
 use std::io::BufRead as _;
@@ -20,7 +20,7 @@ use super::output::Output;
 use super::output::note;
 use crate::cli::probe::token_from_environment;
 
-/// Bounds what is read of an endless input. The cluster's own limit is far lower, and it enforces that itself.
+/// Limits how much of an endless input is read. The cluster enforces its own, far lower limit.
 const INPUT_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, clap::Args)]
@@ -32,20 +32,20 @@ pub struct Options {
     /// The author [default: the token's user, or else $USER]
     #[arg(long, env = "ACCORD_USER", value_name = "NAME")]
     user: Option<String>,
-    /// Post each line of standard input as it arrives, except blank ones
+    /// Post each non-blank line of standard input as it arrives
     #[arg(long, conflicts_with_all = ["message", "key"])]
     lines: bool,
-    /// The id of the message that this one answers
+    /// The id of the message to reply to
     #[arg(long, value_name = "ID")]
     reply_to: Option<Uuid>,
-    /// An idempotency key: running the command again with it posts nothing new
+    /// An idempotency key; running the command again with the same key posts no duplicate
     #[arg(long, value_parser = |text: &str| IdempotencyKey::parse(text))]
     key: Option<IdempotencyKey>,
 }
 
 pub async fn run(nodes: &Nodes, output: Output, mut options: Options) -> Result<(), Error> {
     if options.user.is_none() && token_from_environment().is_none() {
-        let missing = |_| Error::Input("name the author with --user".to_owned());
+        let missing = |_| Error::Input("specify the author with --user".to_owned());
         options.user = Some(std::env::var("USER").map_err(missing)?);
     }
     let channel = options.channel.resolve(nodes).await?;
@@ -88,15 +88,15 @@ async fn post(
         message: text,
         reply_to: options.reply_to,
     };
-    let call = channel.post_call(&key, &post);
-    // The refusal of a later attempt says nothing about an earlier one.
+    let request = channel.post_request(&key, &post);
+    // An earlier attempt may have committed even if a later one is rejected.
     let mut may_be_written = false;
     let observe = |error: &Error| may_be_written |= error.is_outcome_unknown();
-    let message: Message = match channel.nodes.fetch_observed(&call, observe).await {
+    let message: Message = match channel.nodes.fetch_observed(&request, observe).await {
         Ok(response) => response.into_body(),
         Err(error) if may_be_written => {
             note(&format!(
-                "the message may have been written; repeat it safely with --key {key}"
+                "the message may have been written; retry it safely with --key {key}"
             ));
             return Err(error);
         }
@@ -114,9 +114,9 @@ enum Unit {
     All,
 }
 
-/// The text without its last line break; `None` at the end of the input.
+/// Reads text and strips the final line break. Returns `None` at the end of the input.
 async fn read_input(unit: Unit) -> Result<Option<String>, Error> {
-    // On another thread, so that this one notices when a node closes an idle connection.
+    // Reads on another thread, so that the runtime notices when a node closes an idle connection.
     let reading = tokio::task::spawn_blocking(move || {
         let mut input = io::stdin().lock().take(INPUT_BYTES_MAX);
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! `accord status`: what each of the named nodes says of the cluster, in one table.
+//! `accord status`: combines the nodes' views of the cluster into one table.
 
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 
 use super::error::Error;
-use super::http::Call;
 use super::http::Node;
+use super::http::Request;
 use super::nodes::Nodes;
 use super::nodes::none_reachable;
 use super::output::Output;
@@ -15,7 +15,7 @@ use super::output::note;
 use super::output::printable;
 use super::output::table;
 
-/// `GET /api/cluster`, and the node's readiness.
+/// The response to `GET /api/cluster`, and the node's readiness.
 #[derive(Deserialize)]
 struct View {
     cluster: String,
@@ -56,7 +56,7 @@ struct Report<'a> {
     problems: Vec<&'a String>,
 }
 
-/// `ready` and `groups` are known only of nodes that were asked.
+/// A row of the table. `ready` and `groups` are known only for nodes that responded.
 #[derive(Serialize)]
 struct Row<'a> {
     #[serde(flatten)]
@@ -66,8 +66,8 @@ struct Row<'a> {
 }
 
 pub async fn run(nodes: &Nodes, output: Output) -> Result<(), Error> {
-    let views = ask_all(nodes).await?;
-    // A node that is cut off takes all others for dead.
+    let views = fetch_views(nodes).await?;
+    // Prefer a ready node: a partitioned one reports all others as down.
     let best = views.iter().find(|view| view.is_ready).unwrap_or(&views[0]);
     let problems: Vec<_> = views.iter().flat_map(|view| &view.problems).collect();
     let (health, verdict) = if !best.is_ready {
@@ -99,13 +99,13 @@ pub async fn run(nodes: &Nodes, output: Output) -> Result<(), Error> {
     verdict.and(printed)
 }
 
-/// At least one view. Nothing is retried: the question is how things are now.
-async fn ask_all(nodes: &Nodes) -> Result<Vec<View>, Error> {
-    let answers = join_all(nodes.all().iter().map(ask)).await;
+/// Returns at least one view. Does not retry, because the command reports the current state.
+async fn fetch_views(nodes: &Nodes) -> Result<Vec<View>, Error> {
+    let responses = join_all(nodes.all().iter().map(fetch_view)).await;
     let mut views = Vec::new();
     let mut failure = none_reachable();
-    for (node, answer) in nodes.all().iter().zip(answers) {
-        match answer {
+    for (node, response) in nodes.all().iter().zip(responses) {
+        match response {
             Ok(view) => views.push(view),
             Err(error) if matches!(error.status(), Some(401 | 403)) => return Err(error),
             Err(error) => {
@@ -123,13 +123,13 @@ async fn ask_all(nodes: &Nodes) -> Result<Vec<View>, Error> {
     }
 }
 
-async fn ask(node: &Node) -> Result<View, Error> {
-    let mut view: View = node.fetch(&Call::get("api/cluster")).await?.into_body();
-    // They speak of "this node".
+async fn fetch_view(node: &Node) -> Result<View, Error> {
+    let mut view: View = node.fetch(&Request::get("api/cluster")).await?.into_body();
+    // The texts say "this node", so add its id.
     for problem in &mut view.problems {
         *problem = format!("node {}: {problem}", view.node);
     }
-    match node.fetch::<IgnoredAny>(&Call::get("readyz")).await {
+    match node.fetch::<IgnoredAny>(&Request::get("readyz")).await {
         Ok(_) => view.is_ready = true,
         Err(error) => view
             .problems

@@ -1,7 +1,7 @@
-//! `accord tail`: history by pages, then a node's event stream.
+//! `accord tail`: reads the history page by page, then follows a node's event stream.
 //!
-//! Invariant: each message that is printed has the seq after the one before it, whichever node it came from. The
-//! only exception is a recovery of the channel, which is reported on standard error.
+//! Invariant: printed messages have consecutive seqs, whichever node they came from. The only exception is a
+//! recovery of the channel, which is reported on standard error.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,35 +21,36 @@ use super::channel::Message;
 use super::error::Error;
 use super::error::Problem;
 use super::http::BODY_BYTES_MAX;
-use super::http::Call;
+use super::http::Request;
 use super::nodes::Nodes;
 use super::nodes::Retry;
 use super::output::Output;
 use super::output::note;
 use super::progress::Progress;
 
-/// How often a silent stream looks whether its output still has a reader.
+/// The interval at which an idle stream checks whether standard output is still open.
 const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that is frozen or cut off from the others keeps its streams open, so its readiness is checked when no
-/// message has come for this long.
+/// A frozen or partitioned node keeps its streams open, so its readiness is checked after this long without a
+/// message.
 const READY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Two of the node's keep-alive comments are missing.
-const SILENCE_MAX: Duration = Duration::from_secs(35);
+/// The idle timeout of a stream: two missed keep-alive comments.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
     #[command(flatten)]
     channel: ChannelName,
-    /// Begin with this many earlier messages
+    /// Start with this many earlier messages
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 10)]
     last: u64,
-    /// Begin after this message; 0 is the whole history
+    /// Start after this message; 0 prints the whole history
     #[arg(long, value_name = "SEQ", conflicts_with = "last")]
     after: Option<u64>,
-    /// The era that --after belongs to (the header Accord-Era); fails if the channel was recovered since
+    /// The era of --after, from the Accord-Era header; the command fails if the channel has been recovered
+    /// since
     #[arg(long, value_name = "ERA", requires = "after")]
     era: Option<String>,
-    /// End at the newest message
+    /// Exit after the newest message
     #[arg(long)]
     no_follow: bool,
     /// Wait for new messages (the default)
@@ -59,7 +60,7 @@ pub struct Options {
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
     let channel = options.channel.resolve(nodes).await?;
-    channel.learn_era(options.era);
+    channel.set_era_if_unknown(options.era);
     let newest = channel.newest().await?;
     let (head, newest_ms) = newest.map_or((0, 0), |message| (message.seq, message.timestamp));
     let after = options.after.unwrap_or(head.saturating_sub(options.last));
@@ -93,7 +94,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
             false => Err(error),
         };
         if let Err(error) = outcome {
-            follower.retry.after(error).await?;
+            follower.retry.wait_after(error).await?;
         }
     }
 }
@@ -114,12 +115,12 @@ enum Event {
 struct Follower<'a> {
     channel: Channel<'a>,
     output: Output,
-    /// The seq of the last message that was printed.
+    /// The seq of the last printed message.
     cursor: u64,
-    /// The newest timestamp that was seen.
+    /// The newest timestamp seen.
     newest_ms: u64,
     retry: Retry<'a>,
-    /// When the node last proved to be working.
+    /// The time at which the node was last known to be healthy.
     checked: Instant,
     was_interrupted: bool,
 }
@@ -127,8 +128,8 @@ struct Follower<'a> {
 impl Follower<'_> {
     /// Prints the current node's stream until it fails.
     async fn stream(&mut self) -> Result<Infallible, Error> {
-        let call = self.channel.events_call(self.cursor);
-        let mut response = self.channel.nodes.current().send(&call).await?;
+        let request = self.channel.events_request(self.cursor);
+        let mut response = self.channel.nodes.current().send(&request).await?;
         let mut buffer = BytesMut::new();
         while buffer.len() <= BODY_BYTES_MAX {
             buffer.extend_from_slice(&self.next_chunk(&mut response).await?);
@@ -139,7 +140,7 @@ impl Follower<'_> {
                 }
             }
         }
-        Err(Error::Protocol("an event has no end".to_owned()))
+        Err(Error::Protocol("an event is too large".to_owned()))
     }
 
     /// Reports a recovery, and moves the cursor back to the last message that survived it.
@@ -147,7 +148,7 @@ impl Follower<'_> {
         let kept = self.channel.change_era(self.cursor, self.newest_ms).await?;
         note(&match kept < self.cursor {
             true => format!(
-                "the channel was recovered: messages {} to {} are lost, and their numbers are used again",
+                "the channel was recovered: messages {} to {} are lost, and their sequence numbers will be reused",
                 kept + 1,
                 self.cursor
             ),
@@ -161,7 +162,7 @@ impl Follower<'_> {
 
     async fn next_chunk(&mut self, response: &mut reqwest::Response) -> Result<Bytes, Error> {
         let began = Instant::now();
-        while began.elapsed() < SILENCE_MAX {
+        while began.elapsed() < IDLE_TIMEOUT {
             match timeout(OUTPUT_CHECK_INTERVAL, response.chunk()).await {
                 Ok(chunk) => match chunk? {
                     Some(chunk) => return Ok(chunk),
@@ -171,10 +172,10 @@ impl Follower<'_> {
             }
             if self.checked.elapsed() >= READY_CHECK_INTERVAL {
                 let node = self.channel.nodes.current();
-                match node.fetch::<IgnoredAny>(&Call::get("readyz")).await {
+                match node.fetch::<IgnoredAny>(&Request::get("readyz")).await {
                     Err(error) if error.is_transient() => return Err(error),
-                    // A proxy may keep this path to itself.
-                    Ok(_) | Err(_) => self.mark_working(),
+                    // A proxy may block this path.
+                    Ok(_) | Err(_) => self.mark_healthy(),
                 }
             }
         }
@@ -184,7 +185,7 @@ impl Follower<'_> {
     fn handle(&mut self, event: Event) -> Result<(), Error> {
         match event {
             Event::Hello { node, era } => {
-                self.channel.learn_era(era);
+                self.channel.set_era_if_unknown(era);
                 if self.was_interrupted {
                     self.checked = Instant::now();
                     note(&format!(
@@ -197,7 +198,7 @@ impl Follower<'_> {
                 self.output.print(&message, || message.to_text())?;
                 self.cursor = message.seq;
                 self.newest_ms = message.timestamp;
-                self.mark_working();
+                self.mark_healthy();
             }
             Event::Message(message) => {
                 return Err(Error::Unavailable(format!(
@@ -205,13 +206,13 @@ impl Follower<'_> {
                     message.seq, self.cursor
                 )));
             }
-            Event::Error(problem) => return Err(Error::Refused(problem)),
+            Event::Error(problem) => return Err(Error::Rejected(problem)),
             Event::Other => {}
         }
         Ok(())
     }
 
-    fn mark_working(&mut self) {
+    fn mark_healthy(&mut self) {
         self.checked = Instant::now();
         self.retry = self.channel.nodes.endless_retry();
     }

@@ -1,6 +1,8 @@
-//! `accord recover --channels`: repairs the channels that lost their majority while the other nodes run.
+//! `accord recover --channels`: repairs the channels that lost their quorum, while the other nodes keep
+//! running.
 //!
-//! The command starts the stopped node without its client port, and reaches the other nodes as their peer.
+//! The command starts the stopped node without its client port, and connects to the other nodes as their
+//! peer.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -32,10 +34,11 @@ use crate::server::listen::address;
 use crate::telemetry::logging;
 use crate::telemetry::logging::LogFormat;
 
-/// How long the other nodes may take to connect, and later to store the repair.
+/// The timeout for the other nodes to connect, and later to store the repair.
 const WAIT_MAX: Duration = Duration::from_secs(20);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// Channels whose messages are counted in the plan, which wakes them. The others are only listed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of channels whose messages the plan counts, since counting wakes a channel. The rest
+/// are only listed.
 const COUNTED_MAX: usize = 100;
 
 pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
@@ -46,7 +49,8 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
     if !check_data_dir(&own.data_dir, &config.cluster, own.id)? {
         return Err(RecoverError::Nothing(own.data_dir).into());
     }
-    // Shows why, if the node has to end the process. A rejoining node would also advise this very command.
+    // Log errors, in case the node has to exit. Silence the recovery module: on a rejoining node it would
+    // recommend this same command.
     logging::start(LogFormat::Human, Some("error,accord_raft::recovery=off"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -80,7 +84,7 @@ async fn start(config: &Config, own: &NodeConfig, tls: &Tls) -> Result<Node, Box
 
 #[expect(
     clippy::print_stdout,
-    reason = "the plan and what was done are the command's output"
+    reason = "the plan and the result are the command's output"
 )]
 async fn repair(node: &Node, yes: bool) -> Result<(), Box<dyn Error>> {
     let plan = plan(node).await?;
@@ -101,8 +105,8 @@ async fn repair(node: &Node, yes: bool) -> Result<(), Box<dyn Error>> {
         println!("  {}", describe(lost, kept));
     }
     println!(
-        "\nIf you go on, messages that only the lost disks held are lost for good, and the listeners of these \
-         channels are told so. No other channel changes."
+        "\nIf you continue, messages that were only on the lost disks are lost permanently, and the subscribers of \
+         these channels are notified. No other channel changes."
     );
     if !yes {
         confirm()?;
@@ -110,19 +114,19 @@ async fn repair(node: &Node, yes: bool) -> Result<(), Box<dyn Error>> {
     node.repair(&plan).await?;
     let deadline = Instant::now() + WAIT_MAX;
     while !node.unaware_of_repairs().is_empty() && Instant::now() < deadline {
-        pause(LOOK_AGAIN).await;
+        pause(POLL_INTERVAL).await;
     }
     match node.unaware_of_repairs().as_slice() {
         [] => println!("\nDone. {next} The repair is complete when all nodes are ready."),
         unaware => println!(
-            "\nThe repair is recorded, but has not reached {}. It begins when all nodes run. {next}",
+            "\nThe repair is recorded, but has not reached {}. It starts when all nodes are running. {next}",
             nodes_named(unaware)
         ),
     }
     Ok(())
 }
 
-/// Makes the plan as soon as the node, which has just started, reaches the others.
+/// Plans the repair, retrying until the newly started node reaches its peers.
 async fn plan(node: &Node) -> Result<Vec<LostChannel>, RepairError> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
@@ -131,7 +135,7 @@ async fn plan(node: &Node) -> Result<Vec<LostChannel>, RepairError> {
                 if Instant::now() < deadline => {}
             planned => return planned,
         }
-        pause(LOOK_AGAIN).await;
+        pause(POLL_INTERVAL).await;
     }
 }
 

@@ -1,4 +1,5 @@
-//! `accord recover`: recovers from the loss of a majority, of all nodes here and of single channels in `channels`.
+//! `accord recover`: recovers from quorum loss. This module handles the whole cluster, and `channels` handles
+//! single channels.
 
 mod channels;
 mod confirm;
@@ -20,18 +21,18 @@ use confirm::confirm;
 pub struct Options {
     #[command(flatten)]
     target: Target,
-    /// Repair only the channels that lost their majority, while all other nodes run
+    /// Repair only the channels that lost their majority, while all other nodes keep running
     #[arg(long)]
     channels: bool,
-    /// Do it without asking
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 }
 
-/// Shows what the copy holds, asks, and makes it the one that counts.
+/// Describes this node's copy, asks for confirmation, and makes the copy authoritative.
 #[expect(
     clippy::print_stdout,
-    reason = "the plan and what was done are the command's output"
+    reason = "the plan and the result are the command's output"
 )]
 pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     if options.channels {
@@ -43,7 +44,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let others: Vec<u64> = others.into_iter().filter(|other| *other != node).collect();
     let probe = Probe::new(&config);
     data_owner::assume(&own.data_dir)?;
-    refuse_while_serving(&probe, &config.nodes, node)?;
+    ensure_cluster_is_down(&probe, &config.nodes, node)?;
     let copy = Recoverable::open(RecoverOptions {
         cluster: config.cluster.clone(),
         node,
@@ -51,11 +52,14 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
         data_dir: own.data_dir.clone(),
     })?;
     let dir = own.data_dir.display();
-    println!("{}", described(copy.inventory(), node, &dir.to_string()));
-    println!("\n{}", consequence(&others));
+    println!(
+        "{}",
+        describe_copy(copy.inventory(), node, &dir.to_string())
+    );
+    println!("\n{}", describe_consequences(&others));
     if !options.yes {
         confirm()?;
-        refuse_while_serving(&probe, &config.nodes, node)?;
+        ensure_cluster_is_down(&probe, &config.nodes, node)?;
     }
     copy.begin()?;
     let config = options.target.file.config.display();
@@ -63,28 +67,28 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
         true => String::new(),
         false => format!(
             " here, and on each other node `accord rejoin --config {config} --node N`, then `accord serve`. The \
-             cluster takes writes when a majority is there"
+             cluster accepts writes once a majority is running"
         ),
     };
     println!("\nDone. Next: `accord serve --config {config} --node {node}`{rejoins}.");
     Ok(())
 }
 
-fn consequence(others: &[u64]) -> String {
+fn describe_consequences(others: &[u64]) -> String {
     if others.is_empty() {
-        return "If you go on, a new era begins: listeners are told that sequence numbers may be reused.".into();
+        return "If you continue, a new era begins: subscribers are notified that sequence numbers may be reused.".into();
     }
     let listed: Vec<_> = others.iter().map(u64::to_string).collect();
     format!(
-        "If you go on, this copy is the only one that counts. What the nodes {} hold and this one does not is \
-         lost, and they are refused until each has given up its data with `accord rejoin`. Go on only if they \
-         cannot be brought back: a majority that still has its data needs no recovery.",
+        "If you continue, this copy becomes authoritative. Data that only the nodes {} hold is lost, and the \
+         cluster rejects each of them until you reset it with `accord rejoin`. Continue only if they cannot be \
+         restored: a majority that still has its data needs no recovery.",
         listed.join(", ")
     )
 }
 
-/// Fails if another node is ready, which it is only while it sees a majority and a leader of the directory.
-fn refuse_while_serving(
+/// Fails if another node is ready, because a ready node sees a majority and a directory leader.
+fn ensure_cluster_is_down(
     probe: &Probe,
     nodes: &[NodeConfig],
     own: u64,
@@ -93,22 +97,22 @@ fn refuse_while_serving(
         .enable_all()
         .build()?;
     let others = nodes.iter().filter(|node| node.id != own);
-    let asked = others.map(|node| async move {
+    let requests = others.map(|node| async move {
         matches!(probe.get(node, "/readyz").await, Ok((200, _))).then_some(node)
     });
-    let answers = runtime.block_on(futures_util::future::join_all(asked));
-    match answers.into_iter().flatten().next() {
+    let responses = runtime.block_on(futures_util::future::join_all(requests));
+    match responses.into_iter().flatten().next() {
         None => Ok(()),
         Some(NodeConfig { id, api, .. }) => Err(format!(
-            "the cluster still serves: node {id} at {api} is ready. Nothing was changed. For a lost disk use `accord \
-             rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, give \
-             it a configuration with addresses of its own. To replace the cluster's data, stop all nodes first"
+            "the cluster still serves requests: node {id} at {api} is ready. Nothing was changed. For a lost disk use `accord \
+             rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, use \
+             a configuration with different addresses. To replace the cluster's data, stop all nodes first"
         )
         .into()),
     }
 }
 
-fn described(inventory: &Inventory, node: u64, dir: &str) -> String {
+fn describe_copy(inventory: &Inventory, node: u64, dir: &str) -> String {
     let Inventory {
         channels,
         messages,
@@ -123,7 +127,7 @@ fn described(inventory: &Inventory, node: u64, dir: &str) -> String {
         let newest = UNIX_EPOCH + Duration::from_millis(*newest);
         text += &format!(", the newest written {}", httpdate::fmt_http_date(newest));
     }
-    text += ". Messages that the others acknowledged after this node had stopped are not in it.";
+    text += ". It lacks any messages that the other nodes acknowledged after this node stopped.";
     if *missing > 0 {
         let names: Vec<_> = missing_names
             .iter()
@@ -135,7 +139,7 @@ fn described(inventory: &Inventory, node: u64, dir: &str) -> String {
             ""
         };
         text += &format!(
-            "\n{missing} channels were never kept on this node and will be empty: {}{more}. If a majority of all \
+            "\n{missing} channels have no replica on this node and will be empty: {}{more}. If a majority of all \
              nodes still has its data, use `accord recover --channels` instead, which keeps them.",
             names.join(", ")
         );

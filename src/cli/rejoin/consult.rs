@@ -1,5 +1,5 @@
-//! Asks the other nodes whether they have what a node is about to give up: nobody may be led to set the only
-//! copy aside.
+//! Checks that the other nodes have the data that a rejoining node is about to give up, so that an operator
+//! never discards the only copy.
 
 use std::time::Duration;
 
@@ -10,29 +10,29 @@ use tokio::time::Instant;
 use crate::cli::probe::Probe;
 use crate::config::node::NodeConfig;
 
-/// Channels that are asked for, the newest ones: one request each. Data of another cluster, or data that the
-/// others have yet to get, shows in any of them.
-pub const ASKED_MAX: usize = 1_000;
-/// A node opens its data within about two seconds of its start.
-const STARTING_LOOKS: usize = 20;
-const STARTING_PAUSE: Duration = Duration::from_millis(200);
-/// How long other nodes may take to notice that a node has died silently.
-const DEATH_NOTICED_WITHIN: Duration = Duration::from_secs(5);
-/// Channels that are named; the others are counted.
+/// The number of channels sampled, newest first, with one request each. Any of them reveals data from another
+/// cluster, or data that has not been replicated yet.
+pub const SAMPLE_MAX: usize = 1_000;
+/// The number of polls of a starting node, which opens its store within about two seconds.
+const STARTUP_POLLS: usize = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time that peers may need to detect a silent crash.
+const FAILURE_DETECTION_MAX: Duration = Duration::from_secs(5);
+/// The maximum number of channels listed by name. The rest are only counted.
 const NAMED_MAX: usize = 10;
 
-/// What the others said.
+/// The result of checking the other nodes for this node's data.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Coverage {
-    /// They have all that was asked for.
+    /// The other nodes have all the data that was checked.
     Held,
-    /// All were asked, and none of them has this.
+    /// All nodes responded, and none has the described data.
     Lacking(String),
-    /// These could not be asked, and those that could do not have everything.
+    /// These nodes did not respond, and the others do not have all the data.
     Unknown(Vec<u64>),
 }
 
-/// Part of `/api/cluster`.
+/// The relevant fields of `/api/cluster`.
 #[derive(Deserialize)]
 struct Overview {
     cluster: String,
@@ -52,30 +52,30 @@ struct Directory {
     applied: u64,
 }
 
-/// Part of `/api/cluster/channels/{id}`.
+/// The relevant fields of `/api/cluster/channels/{id}`.
 #[derive(Deserialize)]
 struct ChannelView {
     head: u64,
 }
 
-/// Returns a node that has a live link to `node`, if one keeps reporting that.
+/// Returns a node that still reports a live link to `node` after the failure detection time, if there is one.
 pub async fn connected_to(
     probe: &Probe,
     others: &[&NodeConfig],
     cluster: &str,
     node: u64,
 ) -> Option<u64> {
-    let deadline = Instant::now() + DEATH_NOTICED_WITHIN;
+    let deadline = Instant::now() + FAILURE_DETECTION_MAX;
     loop {
-        let asked = others.iter().map(|other| overview(probe, other));
-        let overviews = futures_util::future::join_all(asked).await;
+        let requests = others.iter().map(|other| overview(probe, other));
+        let overviews = futures_util::future::join_all(requests).await;
         let witness = overviews.into_iter().flatten().find(|overview| {
             overview.cluster == cluster && overview.nodes.iter().any(|it| it.id == node && it.up)
         })?;
         if Instant::now() >= deadline {
             return Some(witness.node);
         }
-        accord_raft::pause(STARTING_PAUSE).await;
+        accord_raft::pause(POLL_INTERVAL).await;
     }
 }
 
@@ -84,15 +84,19 @@ async fn overview(probe: &Probe, node: &NodeConfig) -> Option<Overview> {
     serde_json::from_slice(&body).ok()
 }
 
-/// Asks `others` one after the other for all that this node holds, as far as that can be read.
-pub async fn ask(probe: &Probe, others: &[&NodeConfig], holdings: Vec<Holding>) -> Coverage {
+/// Checks each of `others` in turn for `holdings`, the readable part of this node's data.
+pub async fn check_coverage(
+    probe: &Probe,
+    others: &[&NodeConfig],
+    holdings: Vec<Holding>,
+) -> Coverage {
     let mut missing = holdings;
     let (mut silent, mut empty) = (Vec::new(), 0);
     for node in others {
         match has_data(probe, node).await {
             None => silent.push(node.id),
             Some(false) => empty += 1,
-            Some(true) => match lacking(probe, node, &missing).await {
+            Some(true) => match find_missing(probe, node, &missing).await {
                 Some(lacking) => missing = lacking,
                 None => silent.push(node.id),
             },
@@ -104,30 +108,34 @@ pub async fn ask(probe: &Probe, others: &[&NodeConfig], holdings: Vec<Holding>) 
     } else if !silent.is_empty() {
         Coverage::Unknown(silent)
     } else if missing.is_empty() {
-        Coverage::Lacking("anything at all".to_owned())
+        Coverage::Lacking("any of the data".to_owned())
     } else {
-        Coverage::Lacking(named(&missing))
+        Coverage::Lacking(list_names(&missing))
     }
 }
 
-/// Whether a node has a copy of the cluster's directory; `None` if it does not answer. One that was started a
-/// moment ago has yet to open it.
+/// Returns whether a node has a replica of the directory, or `None` if it does not respond. Polls, because a
+/// node that has just started may not have opened it yet.
 #[expect(
     clippy::disallowed_methods,
-    reason = "nobody tells when another node has opened its data"
+    reason = "no event signals that another node has opened its store"
 )]
 async fn has_data(probe: &Probe, node: &NodeConfig) -> Option<bool> {
-    for _ in 0..STARTING_LOOKS {
+    for _ in 0..STARTUP_POLLS {
         if overview(probe, node).await?.directory.applied > 0 {
             return Some(true);
         }
-        tokio::time::sleep(STARTING_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Some(false)
 }
 
-/// What a node does not have of this; `None` if it gives no answer.
-async fn lacking(probe: &Probe, node: &NodeConfig, wanted: &[Holding]) -> Option<Vec<Holding>> {
+/// Returns the holdings in `wanted` that the node lacks, or `None` if it does not respond.
+async fn find_missing(
+    probe: &Probe,
+    node: &NodeConfig,
+    wanted: &[Holding],
+) -> Option<Vec<Holding>> {
     let mut lacking = Vec::new();
     for holding in wanted {
         let path = format!("/api/cluster/channels/{}", holding.channel);
@@ -144,7 +152,7 @@ async fn lacking(probe: &Probe, node: &NodeConfig, wanted: &[Holding]) -> Option
     Some(lacking)
 }
 
-fn named(missing: &[Holding]) -> String {
+fn list_names(missing: &[Holding]) -> String {
     let names: Vec<_> = missing
         .iter()
         .take(NAMED_MAX)

@@ -1,4 +1,4 @@
-//! `accord rejoin`: what an operator gives for a node whose data is damaged or lost.
+//! `accord rejoin`: resets a node whose data is damaged or lost, so that it copies the data from its peers.
 
 pub mod consult;
 
@@ -22,58 +22,59 @@ use consult::Coverage;
 pub struct Options {
     #[command(flatten)]
     target: Target,
-    /// Delete the node's old store instead of setting it aside
+    /// Delete the node's old store instead of moving it aside
     #[arg(long)]
     delete: bool,
 }
 
-/// Why a node cannot rejoin; each is a sentence.
+/// The reason why a node cannot rejoin.
 #[derive(Debug, thiserror::Error)]
 enum RejoinError {
     #[error(
-        "node {node} is the only one of its cluster: there is nobody to copy its data from. \
-         Restore the directory from a backup and run `accord recover`, or remove it to begin anew"
+        "node {node} is the only node of its cluster, so it has no peer to copy data from. \
+         Restore the directory from a backup and run `accord recover`, or remove it to start empty"
     )]
     Alone { node: u64 },
     #[error(
-        "the other nodes do not have {what}, which is in {dir}: this may be the only copy, and was left as it \
-         is. If the others were started a moment ago, try again. If this copy is what is left of the cluster, \
-         see `accord recover`. If it is to be given up all the same, move the directory away by hand first"
+        "the other nodes do not have {what} in {dir}. This may be the only copy, so nothing was changed. If the \
+         other nodes have just started, try again. If this is the cluster's last copy, see `accord recover`. To \
+         discard it anyway, move the directory away by hand first"
     )]
     OnlyCopy { what: String, dir: String },
     #[error(
-        "node {silent} could not be asked whether it has what is in {dir}, so it is not deleted. Start all \
-         other nodes first, put a key that may manage into {TOKEN_VARIABLE} if they ask for one, or leave --delete out to keep the old data"
+        "cannot check whether node {silent} has the data in {dir}, so it was not deleted. Start all other nodes \
+         first, and set {TOKEN_VARIABLE} to a key with the manage right if they require one. Or omit --delete to \
+         keep the old data"
     )]
-    Unasked { silent: String, dir: String },
+    Unverified { silent: String, dir: String },
     #[error(
         "node {node} is running: node {witness} is connected to it. A new disk would lock the running node out, \
-         so nothing was changed. Stop it first. To test a backup, give it a configuration with addresses of its own"
+         so nothing was changed. Stop it first. To test a backup, use a configuration with different addresses"
     )]
     Running { node: u64, witness: u64 },
 }
 
-/// Reads what the node's store holds; `None` if there is no store.
+/// Lists the channels in the node's store. Returns `None` if there is no store.
 ///
 /// # Errors
-/// If the store is in use, or is not one that this node could have written.
+/// Fails if the store is in use, or if this node cannot have written it.
 fn read_holdings(
     options: &Options,
     config: &Config,
     own: &NodeConfig,
 ) -> Result<Option<Vec<Holding>>, StartError> {
-    // What is only set aside can be brought back, so a sample does for it.
-    let asked_max = if options.delete {
+    // A store that is only moved aside can be restored, so checking a sample is enough.
+    let sample_max = if options.delete {
         usize::MAX
     } else {
-        consult::ASKED_MAX
+        consult::SAMPLE_MAX
     };
-    match holdings(&own.data_dir, &config.cluster, own.id, asked_max) {
-        // Damaged, which is what this command is for.
+    match holdings(&own.data_dir, &config.cluster, own.id, sample_max) {
+        // The store is damaged, which is the case that this command handles.
         Err(StartError::Read(_) | StartError::Storage(OpenError::Damaged { .. })) => {
             Ok(Some(Vec::new()))
         }
-        // The store may be sound, as when the disk is full, and hold the only copy of a channel.
+        // The store may be intact, for example on a full disk, and may hold the only copy of a channel.
         Err(StartError::Storage(OpenError::Engine { .. } | OpenError::Io { .. }))
             if !options.delete =>
         {
@@ -83,10 +84,10 @@ fn read_holdings(
     }
 }
 
-/// Has the other nodes confirm that this node is down, and that they have what its store holds.
+/// Checks with the other nodes that this node is down and that they have its data.
 #[expect(
     clippy::print_stdout,
-    reason = "what the operator should keep is part of the output"
+    reason = "the warning is part of the command's output"
 )]
 fn consult(
     options: &Options,
@@ -107,26 +108,26 @@ fn consult(
     let Some(holdings) = holdings else {
         return Ok(());
     };
-    match runtime.block_on(consult::ask(probe, &others, holdings)) {
+    match runtime.block_on(consult::check_coverage(probe, &others, holdings)) {
         Coverage::Held => Ok(()),
         Coverage::Lacking(what) => Err(RejoinError::OnlyCopy { what, dir }.into()),
         Coverage::Unknown(silent) => {
             let silent: Vec<_> = silent.iter().map(u64::to_string).collect();
             let silent = silent.join(" and node ");
             if options.delete {
-                return Err(RejoinError::Unasked { silent, dir }.into());
+                return Err(RejoinError::Unverified { silent, dir }.into());
             }
             println!(
-                "Node {silent} could not be asked whether it has this node's data: keep the old directory until \
-                 /readyz answers 200."
+                "Cannot check whether node {silent} has this node's data. Keep the old directory until \
+                 /readyz returns 200."
             );
             Ok(())
         }
     }
 }
 
-/// Does it and says so.
-#[expect(clippy::print_stdout, reason = "what was done is the command's output")]
+/// Runs the command and prints the next steps.
+#[expect(clippy::print_stdout, reason = "the result is the command's output")]
 pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let node = options.target.node;
     let (config, own) = options.target.load()?;
@@ -147,20 +148,20 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     match rejoined.old {
         OldData::Nothing => println!("There was no data in {dir}."),
         OldData::MovedTo(path) => println!(
-            "Moved the old data to {}. Remove it when it is no longer of interest.",
+            "Moved the old data to {}. Remove it when you no longer need it.",
             path.display()
         ),
         OldData::Deleted => println!("Deleted the old data in {dir}."),
     }
-    println!("{dir} now holds an empty store of node {node}.");
+    println!("{dir} now holds an empty store for node {node}.");
     if is_new_folder && rustix::process::geteuid().is_root() {
         println!(
-            "The folder is new and belongs to root. If the node runs as another user: chown -R USER: {dir}"
+            "The directory is new and belongs to root. If the node runs as another user: chown -R USER: {dir}"
         );
     }
     println!(
         "Next: start the node with `accord serve --config {} --node {node}` while all other nodes \
-         run. It copies everything from them, and /readyz answers 200 when that is done.",
+         run. It copies everything from them, and /readyz returns 200 when that is done.",
         options.target.file.config.display()
     );
     Ok(())

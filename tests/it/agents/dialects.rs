@@ -44,7 +44,7 @@ fn every_server_is_asked_and_understood_in_its_own_way() {
             assert_eq!(reply_to(&all, &why).message, Dialect::reply(), "{name}");
             // People read that it failed, and those who look after the agent why.
             let reply = &reply_to(&all, &missing).message;
-            let expected = "No answer after 1 attempt: the answer was the status 404.";
+            let expected = "No answer after 1 attempt: the response had status 404.";
             assert_eq!(reply, expected, "{name}");
             let path = format!("{}/jobs/{}", channel.path(), missing.id);
             let job: Value = api.get(&path).await.unwrap().json().unwrap();

@@ -1,18 +1,18 @@
-//! Messages in a table with a header row, as spreadsheets save it (RFC 4180, with any of the usual delimiters).
+//! Parses CSV with a header row, as spreadsheets save it (RFC 4180, with any common delimiter).
 //!
-//! Stricter than the `csv` crate, which accepts any input: there a quote that is never closed turns the rest of
-//! the file into one message, and a message cannot be taken back.
+//! This parser is stricter than the `csv` crate, which accepts any input. There, an unclosed quote turns the
+//! rest of the file into one message, and a posted message cannot be withdrawn.
 
 use super::record::AUTHOR_NAMES;
 use super::record::Contents;
+use super::record::Location;
 use super::record::MESSAGE_NAMES;
-use super::record::Place;
 use super::record::is_same_name;
 use super::record::line_breaks;
 use crate::cli::client::error::Error;
 
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
-/// Titles, comments and Excel's `sep=;` may stand above the header.
+/// The last line on which the header may start. Titles, comments and Excel's `sep=;` may precede it.
 const HEADER_ROW_MAX: usize = 20;
 
 pub fn parse(text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
@@ -25,17 +25,17 @@ pub fn parse(text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
     header.check_unique(AUTHOR_NAMES)?;
     let (width, message_column) = (header.width(), header.column(MESSAGE_NAMES));
     while let Some(row) = rows.next_row()? {
-        // Files that were joined repeat their header.
+        // Concatenated files repeat their header.
         if row.width() == 0 || row.cells == header.cells {
             continue;
         }
         if row.width() > width {
             let (found, delimiter) = (row.width(), rows.delimiter);
-            return Err(row.place.error(format!(
+            return Err(row.location.error(format!(
                 "{found} fields, but the header has {width}; put text with {delimiter:?} in double quotes"
             )));
         }
-        contents.add(row.place, |names| {
+        contents.add(row.location, |names| {
             let column = header.column(names);
             let cell = column.and_then(|column| row.cells.get(column));
             let keeps_spaces = column == message_column;
@@ -51,7 +51,8 @@ pub fn parse(text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The first row that names a message and an author, or else a message; and the rows below it.
+/// Returns the header and the rows below it. The header is the first row with a message column and an author
+/// column, or else the first with a message column.
 fn find_header(text: &str) -> Option<(Row, Rows<'_>)> {
     let mut candidates = Vec::new();
     for delimiter in DELIMITERS {
@@ -74,12 +75,12 @@ fn find_header(text: &str) -> Option<(Row, Rows<'_>)> {
 }
 
 struct Row {
-    place: Place,
+    location: Location,
     cells: Vec<String>,
 }
 
 impl Row {
-    /// Without the empty cells that spreadsheets add on the right.
+    /// Returns the number of cells, ignoring the trailing empty ones that spreadsheets add.
     fn width(&self) -> usize {
         self.cells
             .iter()
@@ -99,7 +100,7 @@ impl Row {
             && later.iter().any(|other| is_same_name(name, other))
         {
             return Err(self
-                .place
+                .location
                 .error(format!("two columns are called \"{name}\"")));
         }
         Ok(())
@@ -119,7 +120,7 @@ impl Rows<'_> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let place = Place::Line(self.line);
+        let location = Location::Line(self.line);
         let mut cells = vec![self.cell()?];
         while self.skip(self.delimiter) {
             cells.push(self.cell()?);
@@ -127,7 +128,7 @@ impl Rows<'_> {
         self.skip('\r');
         self.skip('\n');
         self.line += 1;
-        Ok(Some(Row { place, cells }))
+        Ok(Some(Row { location, cells }))
     }
 
     fn cell(&mut self) -> Result<String, Error> {
@@ -135,13 +136,13 @@ impl Rows<'_> {
         if !self.skip('"') {
             return Ok(self.unquoted().to_owned());
         }
-        let place = Place::Line(self.line);
+        let location = Location::Line(self.line);
         let mut text = String::new();
         loop {
             let (part, rest) = self
                 .rest
                 .split_once('"')
-                .ok_or_else(|| place.error("a double quote is never closed"))?;
+                .ok_or_else(|| location.error("a double quote is never closed"))?;
             text.push_str(part);
             self.rest = rest;
             if !self.skip('"') {
@@ -150,7 +151,7 @@ impl Rows<'_> {
             text.push('"');
         }
         if !self.unquoted().is_empty() {
-            return Err(place.error(
+            return Err(location.error(
                 "text follows a closing quote; quote the whole field, and double the quotes in it",
             ));
         }
@@ -158,7 +159,7 @@ impl Rows<'_> {
         Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
     }
 
-    /// Takes the text up to the end of the cell, without the padding around it.
+    /// Consumes the text up to the end of the cell, and returns it trimmed.
     fn unquoted(&mut self) -> &str {
         let end = self
             .rest

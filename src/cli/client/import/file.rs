@@ -1,4 +1,5 @@
-//! From a file's bytes to its records: the encoding and the format are told by the content, not by the name.
+//! Decodes a file into records. The encoding and the format are detected from the content, not from the file
+//! name.
 
 use std::fs::File;
 use std::io;
@@ -8,11 +9,12 @@ use std::path::Path;
 use super::csv;
 use super::json;
 use super::record::Contents;
-use super::record::Place;
+use super::record::Location;
 use super::record::line_breaks;
 use crate::cli::client::error::Error;
 
-/// The file is held in memory, because all of it is checked before the first write.
+/// The maximum file size. The file is held in memory, because it is validated completely before the first
+/// write.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const SAVE_AS_UTF8: &str =
     "this is not UTF-8 text; save the file as UTF-8 (in Excel: \"CSV UTF-8\")";
@@ -32,7 +34,7 @@ pub fn read<'a>(path: &Path, default_user: Option<&'a str>) -> Result<Contents<'
         // The export of an empty channel.
         None => {}
     }
-    // `GET …/messages` answers newest first.
+    // `GET …/messages` returns the newest message first.
     if contents
         .records
         .is_sorted_by(|one, next| next.seq.is_some() && one.seq > next.seq)
@@ -56,7 +58,8 @@ fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Legacy code pages cannot be told apart, and a wrong guess would be stored for good; so they are refused.
+/// Decodes UTF-8 or UTF-16. Legacy code pages are rejected: they cannot be detected reliably, and a wrong
+/// guess would be stored permanently.
 fn decode(bytes: Vec<u8>) -> Result<String, Error> {
     let text = match bytes.as_slice() {
         [b'P', b'K', 3, 4, ..] | [0x1f, 0x8b, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
@@ -71,13 +74,13 @@ fn decode(bytes: Vec<u8>) -> Result<String, Error> {
         })?,
     };
     match text.split_once('\0') {
-        Some((valid, _)) => Err(Place::Line(line_breaks(valid) + 1)
-            .error("a NUL character, which a text file does not have")),
+        Some((valid, _)) => Err(Location::Line(line_breaks(valid) + 1)
+            .error("found a NUL character, so this is not a text file")),
         None => Ok(text),
     }
 }
 
-/// What Windows PowerShell's `>` and Excel's "Unicode text" write.
+/// Decodes UTF-16, which Windows PowerShell's `>` and Excel's "Unicode text" produce.
 fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Error> {
     let (pairs, rest) = bytes.as_chunks();
     let mut text = String::with_capacity(pairs.len());
@@ -91,5 +94,5 @@ fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Error>
 }
 
 fn undecodable_after(valid: &str) -> Error {
-    Place::Line(line_breaks(valid) + 1).error(SAVE_AS_UTF8)
+    Location::Line(line_breaks(valid) + 1).error(SAVE_AS_UTF8)
 }

@@ -1,22 +1,23 @@
-//! Messages in JSON: a sequence of objects, of arrays of them, or of objects with an array `messages`.
+//! Parses a sequence of JSON values. Each is a message, an array of messages, or an object with a `messages`
+//! array.
 
 use serde_json::Deserializer;
 use serde_json::Map;
 use serde_json::Value;
 
 use super::record::Contents;
-use super::record::Place;
+use super::record::Location;
 use super::record::is_same_name;
 use super::record::line_breaks;
 use crate::cli::client::error::Error;
 
-/// Where exports keep the value when an author or a reference is an object.
+/// The fields that hold the value when an export represents an author or a reference as an object.
 const INNER_NAMES: &[&str] = &["username", "name", "message_id"];
 
 pub fn parse(mut text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
     let mut line = 1;
     loop {
-        // Files that were joined with `cat` have byte order marks between their values.
+        // Concatenated files have byte order marks between their values.
         let rest = text.trim_start_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
         line += line_breaks(&text[..text.len() - rest.len()]);
         let mut values = Deserializer::from_str(rest).into_iter::<Value>();
@@ -27,10 +28,10 @@ pub fn parse(mut text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
         match value.get("messages").unwrap_or(&value) {
             Value::Array(items) => {
                 for (item, value) in (1..).zip(items) {
-                    add(value, Place::Item { line, item }, contents)?;
+                    add(value, Location::Item { line, item }, contents)?;
                 }
             }
-            _ => add(&value, Place::Line(line), contents)?,
+            _ => add(&value, Location::Line(line), contents)?,
         }
         let (parsed, unparsed) = rest.split_at(values.byte_offset());
         line += line_breaks(parsed);
@@ -38,10 +39,10 @@ pub fn parse(mut text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
     }
 }
 
-fn add(value: &Value, place: Place, contents: &mut Contents<'_>) -> Result<(), Error> {
+fn add(value: &Value, location: Location, contents: &mut Contents<'_>) -> Result<(), Error> {
     let expected = r#"expected an object such as {"username":"ada","message":"Hello"}"#;
-    let object = value.as_object().ok_or_else(|| place.error(expected))?;
-    contents.add(place, |names| field(object, names))
+    let object = value.as_object().ok_or_else(|| location.error(expected))?;
+    contents.add(location, |names| field(object, names))
 }
 
 fn field(object: &Map<String, Value>, names: &[&str]) -> Result<Option<String>, String> {
@@ -50,7 +51,7 @@ fn field(object: &Map<String, Value>, names: &[&str]) -> Result<Option<String>, 
             .get_key_value(*name)
             .or_else(|| object.iter().find(|(key, _)| is_same_name(key, name)))
     };
-    // The first that is not null, if there is one.
+    // Prefer the first field that is not null.
     let Some((key, value)) = names
         .iter()
         .filter_map(find)
@@ -69,7 +70,7 @@ fn field(object: &Map<String, Value>, names: &[&str]) -> Result<Option<String>, 
         .ok_or_else(|| format!("the field \"{key}\" must be a string"))
 }
 
-/// The parser counts lines from where the value begins.
+/// Converts a parser error, whose line number is relative to the start of the value.
 fn syntax_error(first_line: usize, error: &serde_json::Error) -> Error {
     let text = error.to_string();
     let cause = text
@@ -80,7 +81,7 @@ fn syntax_error(first_line: usize, error: &serde_json::Error) -> Error {
         true => String::new(),
         false => format!(", in the value that begins on line {first_line}"),
     };
-    Place::Line(line).error(format!(
+    Location::Line(line).error(format!(
         "invalid JSON at column {}: {cause}{origin}",
         error.column()
     ))

@@ -1,7 +1,7 @@
-//! `accord import`: read and check a file, find what the channel has of it already, and post the rest.
+//! `accord import`: validates a file, finds the records that are already in the channel, and posts the rest.
 //!
-//! The channel itself is the record of progress. So an import can be continued from any machine, also after
-//! the cluster has forgotten the idempotency keys.
+//! The channel itself records the progress. An import can therefore resume from any machine, even after its
+//! idempotency keys have expired.
 
 mod csv;
 mod file;
@@ -32,13 +32,13 @@ pub struct Options {
     channel: ChannelName,
     /// JSON lines, a JSON array or CSV, with "username" and "message"; - is standard input
     file: PathBuf,
-    /// The author of messages that name none
+    /// The author of messages that have none
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Add to a channel that is in use, after this message; posts one message at a time
+    /// Append to a channel that is in use, after this message; posts one message at a time
     #[arg(long, value_name = "SEQ")]
     after: Option<u64>,
-    /// Check everything, and write nothing
+    /// Validate the file without writing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -71,8 +71,8 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     output.print(&summary, || summary.to_text())
 }
 
-/// An old `/ask` must not call its agent again; behind a space it is ordinary text.
-/// Every `/word` counts, since the agents may differ between nodes and between runs.
+/// Prefixes commands with a space, so that an imported `/ask` does not call its agent again. Every `/word` is
+/// escaped, because the configured agents may differ between nodes and between runs.
 fn escape_commands(records: &mut [Record]) {
     let mut count = 0;
     for record in records {
@@ -88,7 +88,7 @@ fn escape_commands(records: &mut [Record]) {
     }
 }
 
-/// Has the cluster judge what only it can: its size limit, and the right to write under several names.
+/// Runs the checks that only the cluster can make: the size limit, and the right to post as several users.
 async fn preflight(channel: &Channel<'_>, plan: &Plan<'_>) -> Result<(), Error> {
     let mut pending = plan.pending.iter().map(|index| &plan.records[*index]);
     let Some(longest) = pending.clone().max_by_key(|record| record.message.len()) else {
@@ -96,13 +96,13 @@ async fn preflight(channel: &Channel<'_>, plan: &Plan<'_>) -> Result<(), Error> 
     };
     let other_author = pending.find(|record| record.username != longest.username);
     for record in std::iter::once(longest).chain(other_author) {
-        // No channel has this head: a valid post is answered 412, and is not written.
-        let call = channel
-            .post_call(&Uuid::now_v7().to_string(), &record.post(None))
+        // No channel has this head, so a valid post gets a 412 and is not written.
+        let request = channel
+            .post_request(&Uuid::now_v7().to_string(), &record.post(None))
             .header("if-match", format!("\"{}\"", u64::MAX));
-        match channel.nodes.fetch::<Message>(&call).await {
+        match channel.nodes.fetch::<Message>(&request).await {
             Err(error) if error.status() == Some(412) => {}
-            Err(error) => return Err(error.context(record.place.to_string())),
+            Err(error) => return Err(error.context(record.location.to_string())),
             Ok(_) => return Err(Error::Protocol("If-Match was ignored".to_owned())),
         }
     }
@@ -126,7 +126,7 @@ impl Summary {
             text += &format!("; {} already in the channel", self.already_present);
         }
         if self.without_text > 0 {
-            text += &format!("; {} without text left out", self.without_text);
+            text += &format!("; {} without text skipped", self.without_text);
         }
         text + "."
     }

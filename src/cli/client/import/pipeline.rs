@@ -1,19 +1,20 @@
-//! Posts the pending records, many at a time and yet in order.
+//! Posts the pending records concurrently while preserving their order.
 //!
-//! A socket cannot do this: it has one author, and a refused send does not stop the ones behind it. So a window
-//! of posts goes out on as many connections, each with `If-Match` on the seq that its predecessor will get. A
-//! post that overtakes its predecessor, or follows a refused one, is answered 412 and goes out again with the
-//! next window. Its idempotency key makes that safe whatever became of the first attempt.
+//! A WebSocket cannot do this: it has one author, and a rejected send does not stop the following ones.
+//! Instead, a window of posts is sent with one connection per post. Each post has `If-Match` with the seq
+//! that its predecessor will get. A post that overtakes its predecessor, or follows a rejected one, gets a
+//! 412 and is retried in the next window. Its idempotency key makes the retry safe.
 //!
-//! The proof of order needs the import to be the only writer: another client's message can take the seq of a
-//! post, and so let its successors pass. From the first sign of that, posts go one at a time.
+//! Order is guaranteed only while the import is the sole writer: another client's message can take the seq of
+//! a post and let that post's successors through. Once the import detects another writer, it posts one
+//! message at a time.
 
 use super::plan::Plan;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::Message;
 use crate::cli::client::error::Error;
 use crate::cli::client::http::CONNECTIONS_MAX;
-use crate::cli::client::http::Call;
+use crate::cli::client::http::Request;
 use crate::cli::client::output::note;
 use crate::cli::client::progress::Progress;
 
@@ -25,12 +26,12 @@ pub async fn write(channel: &Channel<'_>, mut plan: Plan<'_>) -> Result<(), Erro
     let mut highest_seq = 0;
     let mut was_limited = false;
     while !plan.pending.is_empty() {
-        let (written, failure) = post(channel, &next_calls(channel, &plan, window)).await;
+        let (written, failure) = post(channel, &next_requests(channel, &plan, window)).await;
         for message in &written {
             if message.seq < highest_seq {
-                let place = plan.records[plan.pending[0]].place;
+                let location = plan.records[plan.pending[0]].location;
                 note(&format!(
-                    "{place} is out of order, as message {}",
+                    "{location} is out of order, as message {}",
                     message.seq
                 ));
             }
@@ -44,8 +45,8 @@ pub async fn write(channel: &Channel<'_>, mut plan: Plan<'_>) -> Result<(), Erro
         progress.update(done as u64);
         window = match &failure {
             None => window * 2,
-            // A node's scheduler reorders some post of most windows, whatever their size. That is a reason to
-            // send fewer only where refused posts use up a rate limit.
+            // A node's scheduler reorders a post in most windows of any size. Shrink the window for that
+            // only if rejected posts use up a rate limit.
             Some(error) if error.status() == Some(412) && !was_limited => window * 2,
             Some(_) => window.midpoint(written.len()),
         }
@@ -66,38 +67,39 @@ pub async fn write(channel: &Channel<'_>, mut plan: Plan<'_>) -> Result<(), Erro
             }
             _ => {}
         }
-        if let Err(error) = retry.after(error).await {
+        if let Err(error) = retry.wait_after(error).await {
             note(&format!(
                 "stopped after {done} of {total} messages; run the command again to continue"
             ));
-            return Err(error.context(plan.records[plan.pending[0]].place.to_string()));
+            return Err(error.context(plan.records[plan.pending[0]].location.to_string()));
         }
     }
     Ok(())
 }
 
-/// At least one: the parent of the first pending record is never pending.
-fn next_calls(channel: &Channel<'_>, plan: &Plan<'_>, window: usize) -> Vec<Call> {
-    let calls = plan
+/// Builds the next window of requests. It is never empty, because the parent of the first pending record is
+/// never pending.
+fn next_requests(channel: &Channel<'_>, plan: &Plan<'_>, window: usize) -> Vec<Request> {
+    let requests = plan
         .pending
         .iter()
-        .map_while(|index| plan.call(channel, *index));
+        .map_while(|index| plan.request(channel, *index));
     match plan.exclusive_head {
-        Some(head) => calls
+        Some(head) => requests
             .take(window)
             .zip(head..)
-            .map(|(call, expected)| call.header("if-match", format!("\"{expected}\"")))
+            .map(|(request, expected)| request.header("if-match", format!("\"{expected}\"")))
             .collect(),
-        None => calls.take(1).collect(),
+        None => requests.take(1).collect(),
     }
 }
 
-/// The messages up to the first post that failed, and its error.
-async fn post(channel: &Channel<'_>, calls: &[Call]) -> (Vec<Message>, Option<Error>) {
+/// Returns the messages written before the first failed post, and that post's error.
+async fn post(channel: &Channel<'_>, requests: &[Request]) -> (Vec<Message>, Option<Error>) {
     let node = channel.nodes.current();
-    let mut written = Vec::with_capacity(calls.len());
-    for answer in node.fetch_all(calls).await {
-        match answer {
+    let mut written = Vec::with_capacity(requests.len());
+    for response in node.fetch_all(requests).await {
+        match response {
             Ok(response) => written.push(response.into_body()),
             Err(error) => return (written, Some(error)),
         }

@@ -1,4 +1,4 @@
-//! Which records of a file the channel still lacks, and the post for each of them.
+//! Finds the records that are missing from the channel, and builds a post for each.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -12,10 +12,10 @@ use super::record::Record;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::Message;
 use crate::cli::client::error::Error;
-use crate::cli::client::http::Call;
+use crate::cli::client::http::Request;
 use crate::cli::client::progress::Progress;
 
-/// Records are named by their index.
+/// The state of an import. Records are identified by their index.
 pub struct Plan<'a> {
     pub records: &'a [Record],
     pub pending: VecDeque<usize>,
@@ -23,9 +23,9 @@ pub struct Plan<'a> {
     pub exclusive_head: Option<u64>,
     /// The seq after which the import begins.
     base: u64,
-    /// For each record, the earlier one that it replies to.
+    /// For each record, the index of the earlier record that it replies to.
     parents: Vec<Option<usize>>,
-    /// For each record, its id in the channel once it is there.
+    /// For each record, its message id once it is in the channel.
     ids: Vec<Option<Uuid>>,
 }
 
@@ -42,8 +42,8 @@ impl<'a> Plan<'a> {
             .collect();
         if after.is_none() && !is_prefix && !pending.is_empty() {
             return Err(Error::Input(format!(
-                "the channel has other messages; --after {head} adds the whole file behind them, \
-                 --after 0 only what the channel lacks"
+                "the channel has other messages; --after {head} appends the whole file, \
+                 and --after 0 appends only the missing messages"
             )));
         }
         Ok(Plan {
@@ -56,20 +56,20 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// `None` for a reply whose parent has no id yet.
-    pub fn call(&self, channel: &Channel<'_>, index: usize) -> Option<Call> {
+    /// Builds the post for a record. Returns `None` for a reply whose parent has no id yet.
+    pub fn request(&self, channel: &Channel<'_>, index: usize) -> Option<Request> {
         let record = &self.records[index];
         let reply_to = match self.parents[index] {
             Some(parent) => Some(self.ids[parent]?),
             None => None,
         };
-        // The same in every run: a post of an interrupted run may still be on its way.
+        // Every run derives the same key, because a post of an interrupted run may still be in flight.
         let digest = HEXLOWER.encode(&Sha256::digest(&record.message)[..8]);
         let key = format!("import-{}-{index}-{digest}", self.base);
-        Some(channel.post_call(&key, &record.post(reply_to)))
+        Some(channel.post_request(&key, &record.post(reply_to)))
     }
 
-    /// The first pending record has become this message.
+    /// Marks the first pending record as written, as `message`.
     pub fn acknowledge(&mut self, message: &Message) {
         let index = self
             .pending
@@ -80,8 +80,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The ids of the records that the channel has, and whether it holds the beginning of the file and nothing else.
-/// Each message stands for one record at most, so repeated texts keep their number.
+/// Returns the message ids of the records that are in the channel, and whether the channel holds exactly a
+/// prefix of the file. Each message matches at most one record, so repeated texts are all imported.
 async fn find_present(
     channel: &Channel<'_>,
     records: &[Record],
@@ -123,7 +123,8 @@ fn fingerprint(username: &str, message: &str) -> [u8; 32] {
         .into()
 }
 
-/// A reply to a message that does not precede it in the file becomes an ordinary message.
+/// Returns the index of each record's parent. A reply whose parent does not precede it in the file becomes an
+/// ordinary message.
 fn parents(records: &[Record]) -> Vec<Option<usize>> {
     let mut seen = HashMap::new();
     let mut parents = Vec::with_capacity(records.len());

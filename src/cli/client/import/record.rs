@@ -1,4 +1,4 @@
-//! A message of a file, whatever the format, and the names under which files keep its fields.
+//! The format-independent record of an imported message, and the accepted field names.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::cli::client::channel::Post;
 use crate::cli::client::error::Error;
 
-/// In order of preference: Accord's name, then those of other chat systems' exports.
+/// The names of the text field in order of preference: Accord's, then those in other chat systems' exports.
 pub const MESSAGE_NAMES: &[&str] = &["message", "text", "content", "body"];
 pub const AUTHOR_NAMES: &[&str] = &[
     "username",
@@ -23,20 +23,20 @@ const ID_NAMES: &[&str] = &["id", "ts"];
 const REPLY_NAMES: &[&str] = &["reply_to", "reference", "thread_ts"];
 
 pub struct Record {
-    pub place: Place,
+    pub location: Location,
     pub username: String,
     pub message: String,
-    /// This id and the next are the file's own; the cluster gives new ones.
+    /// The id in the file, which `reply_to` refers to. The cluster assigns new ids.
     pub id: Option<String>,
     pub reply_to: Option<String>,
     pub seq: Option<u64>,
 }
 
-/// Where a record stands in its file, counted from 1.
+/// The position of a record in its file, counted from 1.
 #[derive(Clone, Copy)]
-pub enum Place {
+pub enum Location {
     Line(usize),
-    /// In a JSON array, which may well be all on one line.
+    /// An item of a JSON array. The whole array may be on one line.
     Item {
         line: usize,
         item: usize,
@@ -47,24 +47,25 @@ pub enum Place {
 pub struct Contents<'a> {
     pub default_user: Option<&'a str>,
     pub records: Vec<Record>,
-    /// Exports have such records for attachments and for users who joined.
+    /// The number of records skipped for having no text. Exports use such records for attachments and joins.
     pub without_text: usize,
 }
 
 impl Contents<'_> {
-    /// `field` gives the value of the first of some names that the record has.
+    /// Validates and adds a record. `field` returns the value of the first of the given names that the record
+    /// has.
     pub fn add(
         &mut self,
-        place: Place,
+        location: Location,
         field: impl Fn(&[&str]) -> Result<Option<String>, String>,
     ) -> Result<(), Error> {
-        let required = |names| field(names).map_err(|cause| place.error(cause));
+        let required = |names| field(names).map_err(|cause| location.error(cause));
         let optional = |names| {
             let value = field(names).ok()??;
             Some(value.trim().to_owned()).filter(|value| !value.is_empty())
         };
         let message = required(MESSAGE_NAMES)?
-            .ok_or_else(|| place.error("the field \"message\" is missing"))?;
+            .ok_or_else(|| location.error("the field \"message\" is missing"))?;
         if message.trim().is_empty() {
             self.without_text += 1;
             return Ok(());
@@ -73,11 +74,11 @@ impl Contents<'_> {
             .filter(|name| !name.is_empty())
             .or_else(|| self.default_user.map(str::to_owned))
             .ok_or_else(|| {
-                place.error("the field \"username\" is missing or empty; --user gives a default")
+                location.error("the field \"username\" is missing or empty; --user gives a default")
             })?;
-        Username::parse(&username).map_err(|cause| place.error(cause))?;
+        Username::parse(&username).map_err(|cause| location.error(cause))?;
         self.records.push(Record {
-            place,
+            location,
             username,
             message,
             id: optional(ID_NAMES),
@@ -88,7 +89,7 @@ impl Contents<'_> {
     }
 }
 
-/// "User Name", "userName" and "user_name" are one name.
+/// Compares field names, ignoring case and punctuation: "User Name", "userName" and "user_name" are equal.
 pub fn is_same_name(one: &str, other: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = char> {
         name.chars()
@@ -108,24 +109,24 @@ impl Record {
     }
 }
 
-impl Place {
+impl Location {
     pub fn error(self, cause: impl fmt::Display) -> Error {
         Error::Input(format!("{self}: {cause}"))
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Line(line) => write!(formatter, "line {line}"),
-            Place::Item { line, item } => {
+            Location::Line(line) => write!(formatter, "line {line}"),
+            Location::Item { line, item } => {
                 write!(formatter, "item {item} of the list from line {line}")
             }
         }
     }
 }
 
-/// Lines end with LF, CR, or both.
+/// Counts line breaks: LF, CR or CRLF.
 pub fn line_breaks(text: &str) -> usize {
     text.matches(['\r', '\n']).count() - text.matches("\r\n").count()
 }

@@ -1,7 +1,7 @@
-//! A chat completion as JSON, whole or a piece of a stream. No I/O.
+//! Parses a chat completion, or one chunk of a streamed completion. No I/O.
 //!
-//! Of an answer only what we need is looked at; fields that are missing or unknown do not matter as
-//! long as that much is there. Servers differ in everything else.
+//! Servers differ in most fields, so the parser reads only those that it needs and ignores missing or unknown
+//! ones.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,23 +11,23 @@ use crate::agents::refusal::Refusal;
 use crate::agents::retry::Failure;
 use crate::agents::retry::FailureKind;
 
-/// What a piece of a stream brings, or all of an answer.
+/// The content of one stream chunk, or of a complete response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Piece {
+pub struct Chunk {
     pub text: Text,
-    /// Why the model stopped. More text may follow all the same: some say so in every piece.
-    pub end: Option<End>,
+    /// The finish reason. More text may still follow, because some servers set it in every chunk.
+    pub end: Option<FinishReason>,
 }
 
-/// Why a model stopped.
+/// The reason why the model stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// It had said all.
-    Said,
-    /// It had used up its tokens.
-    Tokens,
-    /// Something watches over what it says.
-    Filter,
+pub enum FinishReason {
+    /// The model completed its reply.
+    Stop,
+    /// The model reached its token limit.
+    Length,
+    /// A content filter stopped the reply.
+    ContentFilter,
 }
 
 #[derive(Debug, Deserialize)]
@@ -48,46 +48,47 @@ struct Choice {
 #[derive(Debug, Deserialize)]
 struct Content {
     content: Option<Text>,
-    /// What the model says instead if it will not answer, in words for the user who asked.
+    /// The user-facing text that the model returns when it declines to answer.
     refusal: Option<Text>,
 }
 
-/// Reads an answer or a piece of one. One that holds nothing of it is no error: some send pieces with
-/// figures alone.
-pub fn piece(json: &[u8]) -> Result<Piece, Failure> {
-    let answer: Completion = serde_json::from_slice(json)
-        .map_err(|_| garbage("the model's answer is not what the protocol says"))?;
-    if answer.error.is_some() {
-        // In the middle of a stream there is no other way to say so.
+/// Parses a response or a stream chunk. A chunk without choices is valid, because some servers send chunks
+/// with only usage statistics.
+pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
+    let response: Completion = serde_json::from_slice(json)
+        .map_err(|_| garbage("the model's response is not a chat completion"))?;
+    if response.error.is_some() {
+        // Once a stream has started, this is the only way for a server to report an error.
         let refusal = Refusal::read("application/json", json);
         return Err(Failure {
             is_passing: !refusal.is_broke,
             reason: refusal.reason,
-            ..garbage("the model answered with an error")
+            ..garbage("the model returned an error")
         });
     }
-    let mut choices = answer.choices.into_iter().flatten();
+    let mut choices = response.choices.into_iter().flatten();
     let Some(choice) = choices.find(|choice| choice.index == 0) else {
-        return Ok(Piece::default());
+        return Ok(Chunk::default());
     };
-    let said = choice.delta.or(choice.message);
-    let text = said.and_then(|said| {
-        said.content
+    let choice_content = choice.delta.or(choice.message);
+    let text = choice_content.and_then(|choice_content| {
+        choice_content
+            .content
             .filter(|text| !text.is_empty())
-            .or(said.refusal)
+            .or(choice_content.refusal)
     });
-    Ok(Piece {
+    Ok(Chunk {
         text: text.unwrap_or_default(),
         end: choice.finish_reason.as_deref().and_then(end),
     })
 }
 
-fn end(reason: &str) -> Option<End> {
+fn end(reason: &str) -> Option<FinishReason> {
     match reason {
         "" => None,
-        "length" | "model_length" | "max_tokens" => Some(End::Tokens),
-        "content_filter" => Some(End::Filter),
-        _ => Some(End::Said),
+        "length" | "model_length" | "max_tokens" => Some(FinishReason::Length),
+        "content_filter" => Some(FinishReason::ContentFilter),
+        _ => Some(FinishReason::Stop),
     }
 }
 
@@ -101,9 +102,13 @@ mod tests {
     use proptest::prelude::*;
 
     #[track_caller]
-    fn check(json: &str, text: &str, end: Option<End>) {
+    fn check(json: &str, text: &str, end: Option<FinishReason>) {
         let text = serde_json::from_str(&format!("{text:?}")).unwrap();
-        assert_eq!(piece(json.as_bytes()), Ok(Piece { text, end }), "{json}");
+        assert_eq!(
+            parse_chunk(json.as_bytes()),
+            Ok(Chunk { text, end }),
+            "{json}"
+        );
     }
 
     #[test]
@@ -126,12 +131,12 @@ mod tests {
         check(
             r#"{"choices":[{"message":{"content":[{"type":"text","text":"a"}]},"finish_reason":"stop"}]}"#,
             "a",
-            Some(End::Said),
+            Some(FinishReason::Stop),
         );
         check(
             r#"{"choices":[{"message":{"content":null,"refusal":"No."},"finish_reason":"stop"}]}"#,
             "No.",
-            Some(End::Said),
+            Some(FinishReason::Stop),
         );
         check(
             r#"{"choices":[{"delta":{"content":"","refusal":"No."}}]}"#,
@@ -139,8 +144,12 @@ mod tests {
             None,
         );
         let ended = |reason: &str| format!(r#"{{"choices":[{{"finish_reason":"{reason}"}}]}}"#);
-        check(&ended("length"), "", Some(End::Tokens));
-        check(&ended("content_filter"), "", Some(End::Filter));
+        check(&ended("length"), "", Some(FinishReason::Length));
+        check(
+            &ended("content_filter"),
+            "",
+            Some(FinishReason::ContentFilter),
+        );
         for nothing in [
             "{}",
             r#"{"choices":null,"error":null}"#,
@@ -160,26 +169,23 @@ mod tests {
             "[]",
             r#"{"choices":[{"delta":{"content":7}}]}"#,
         ] {
-            let failure = piece(bad.as_bytes()).unwrap_err();
+            let failure = parse_chunk(bad.as_bytes()).unwrap_err();
             assert!(
                 failure.kind == FailureKind::Garbage && failure.is_passing,
                 "{bad}"
             );
         }
-        let error = piece(br#"{"error":{"message":"overloaded","code":503}}"#).unwrap_err();
-        assert_eq!(
-            error.in_full(),
-            "the model answered with an error: overloaded"
-        );
+        let error = parse_chunk(br#"{"error":{"message":"overloaded","code":503}}"#).unwrap_err();
+        assert_eq!(error.in_full(), "the model returned an error: overloaded");
         assert!(error.is_passing);
-        let broke = piece(br#"{"error":{"code":"insufficient_quota"}}"#).unwrap_err();
+        let broke = parse_chunk(br#"{"error":{"code":"insufficient_quota"}}"#).unwrap_err();
         assert!(!broke.is_passing);
     }
 
     proptest! {
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            let _ = piece(&bytes);
+            let _ = parse_chunk(&bytes);
         }
     }
 }

@@ -1,48 +1,48 @@
-//! A streamed answer as far as it has come. No I/O.
+//! Assembles a streamed completion. No I/O.
 //!
-//! It goes on until `[DONE]` or the end of the body. That a piece gives a reason for the end is no end: some
-//! servers have an empty one in every piece, and proxies one that is real.
+//! A stream ends at `[DONE]` or at the end of the body. A finish reason does not end it: some servers put an
+//! empty one in every chunk, and some proxies a real one.
 
-use super::answer::End;
-use super::answer::Piece;
-use super::answer::piece;
-use super::text::Joiner;
+use super::completion::Chunk;
+use super::completion::FinishReason;
+use super::completion::parse_chunk;
+use super::text::SurrogateJoiner;
 use crate::agents::partial::Partial;
 use crate::agents::retry::Failure;
 use crate::agents::retry::FailureKind;
 use crate::agents::sse::Parser;
 
-/// Most bytes of a stream: a few hundred for each word.
+/// The maximum size of a stream. Each word takes a few hundred bytes.
 const STREAM_BYTES_MAX: usize = 16 << 20;
 
-/// See the module.
+/// The state of a partly received stream.
 #[derive(Debug, Default)]
-pub struct Reading {
+pub struct StreamReader {
     parser: Parser,
     events: Vec<String>,
     bytes: usize,
-    joiner: Joiner,
-    end: Option<End>,
-    /// Text came after a reason for the end, so such reasons say nothing about where it is.
-    went_on: bool,
+    joiner: SurrogateJoiner,
+    end: Option<FinishReason>,
+    /// Whether text arrived after a finish reason, in which case finish reasons do not mark the end.
+    has_text_after_finish: bool,
 }
 
-impl Reading {
-    /// Takes the next bytes; true if nothing more is needed.
+impl StreamReader {
+    /// Parses the next bytes. Returns `true` if no more are needed.
     pub fn take(&mut self, chunk: &[u8], partial: &Partial) -> Result<bool, Failure> {
         self.bytes += chunk.len();
         if self.bytes > STREAM_BYTES_MAX {
-            let detail = format!("the answer has more than {STREAM_BYTES_MAX} bytes");
+            let detail = format!("the response exceeds {STREAM_BYTES_MAX} bytes");
             return Err(Failure::new(FailureKind::TooLarge, detail));
         }
         let fed = self.parser.feed(chunk, &mut self.events);
         for data in std::mem::take(&mut self.events) {
             if data.trim() == "[DONE]" {
-                self.end.get_or_insert(End::Said);
+                self.end.get_or_insert(FinishReason::Stop);
                 return Ok(true);
             }
-            self.add(&piece(data.as_bytes())?, partial);
-            // Whatever comes beyond what a message can hold would be thrown away.
+            self.add(&parse_chunk(data.as_bytes())?, partial);
+            // Further text would exceed the message size limit and be discarded.
             if partial.is_full() {
                 return Ok(true);
             }
@@ -51,27 +51,31 @@ impl Reading {
         Ok(false)
     }
 
-    /// Takes one piece, or an answer that is whole.
-    pub fn add(&mut self, piece: &Piece, partial: &Partial) {
-        self.went_on |= self.end.is_some() && !piece.text.is_empty();
+    /// Adds one chunk, or a complete response.
+    pub fn add(&mut self, piece: &Chunk, partial: &Partial) {
+        self.has_text_after_finish |= self.end.is_some() && !piece.text.is_empty();
         partial.push(&self.joiner.next(&piece.text));
         self.end = piece.end.or(self.end);
     }
 
-    /// Nothing more comes, in good order or not: whether what has come is an answer.
-    pub fn finish(&self, in_order: bool, partial: &Partial) -> Result<(), Failure> {
-        let is_whole = partial.is_full() || self.end.is_some() && (in_order || !self.went_on);
+    /// Checks that the received text is a complete reply. `ended_cleanly` is false if the connection failed
+    /// or timed out.
+    pub fn finish(&self, ended_cleanly: bool, partial: &Partial) -> Result<(), Failure> {
+        let is_complete = partial.is_full()
+            || self.end.is_some() && (ended_cleanly || !self.has_text_after_finish);
         let nothing = match self.end {
-            _ if !is_whole => {
-                let detail = "the answer ended before it was whole";
+            _ if !is_complete => {
+                let detail = "the response was incomplete";
                 return Err(Failure::new(FailureKind::Cut, detail));
             }
-            None | Some(End::Said) => return Ok(()),
-            Some(End::Tokens) => "the model used up its tokens before it said anything",
-            Some(End::Filter) => "what the model said was held back by a filter",
+            None | Some(FinishReason::Stop) => return Ok(()),
+            Some(FinishReason::Length) => {
+                "the model reached its token limit before it produced any text"
+            }
+            Some(FinishReason::ContentFilter) => "a content filter blocked the model's reply",
         };
         if partial.is_blank() {
-            // The same question would be thought about for as long, and cost as much.
+            // A retry would reason for just as long and cost just as much.
             return Err(Failure::lasting(FailureKind::Garbage, nothing));
         }
         partial.cut_off();
@@ -84,9 +88,9 @@ mod tests {
     use super::*;
 
     /// What comes of a stream of these texts, each with its reason for the end.
-    fn read(pieces: &[(&str, &str)], last: &str, in_order: bool) -> Result<String, Failure> {
+    fn read(pieces: &[(&str, &str)], last: &str, ended_cleanly: bool) -> Result<String, Failure> {
         let partial = Partial::new(1_000);
-        let mut reading = Reading::default();
+        let mut reader = StreamReader::default();
         let mut stream = String::new();
         for (text, reason) in pieces {
             let delta = format!(r#"{{"content":{text:?}}}"#);
@@ -95,8 +99,8 @@ mod tests {
             );
         }
         stream += last;
-        let done = reading.take(stream.as_bytes(), &partial)?;
-        reading.finish(in_order || done, &partial)?;
+        let done = reader.take(stream.as_bytes(), &partial)?;
+        reader.finish(ended_cleanly || done, &partial)?;
         Ok(partial.into_text())
     }
 
