@@ -77,6 +77,7 @@ const RULES: &[Rule] = &[
         words: &[
             "axum",
             "hyper",
+            "reqwest",
             "tungstenite",
             "tokio_tungstenite",
             "rustls",
@@ -85,6 +86,7 @@ const RULES: &[Rule] = &[
         packages: &[
             "axum",
             "hyper",
+            "reqwest",
             "tungstenite",
             "tokio-tungstenite",
             "rustls",
