@@ -51,6 +51,7 @@ use crate::net::stall::Client;
 use crate::net::stall::Listening;
 use crate::ops::app::App;
 use crate::ops::app::Phase;
+use crate::ops::subscribe::Subscribed;
 use crate::ops::subscribe::subscribe;
 use crate::parse::query::Query;
 use crate::protocol::era;
@@ -94,8 +95,11 @@ pub async fn stream(
         let detail = "This node has reached its limit of event streams. Try another node.";
         Problem::new(Kind::OVERLOADED, detail)
     })?;
-    let (mut subscription, head) = subscribe(&app, &channel, after, query.text("era")?).await?;
-    let era = app.node.era(&channel);
+    let Subscribed {
+        mut subscription,
+        head,
+        era,
+    } = subscribe(&app, &channel, after, query.text("era")?).await?;
     let mut out = Out::default();
     let hello = frames::hello(head, era, app.node.id(), Uuid::now_v7());
     out.begin(&hello, subscription.cursor());

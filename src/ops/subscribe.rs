@@ -3,24 +3,33 @@
 use std::sync::Arc;
 
 use accord_raft::Channel;
+use accord_raft::ChannelEra;
 use accord_raft::Consistency;
 use accord_raft::ReadError;
 
 use super::app::App;
+use crate::delivery::Gap;
 use crate::delivery::Subscription;
 use crate::protocol::era;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
-/// Subscribes to the messages after `after`, or to new messages if it is `None`. Also returns the channel's
-/// head. Fails if the client expects an `era` other than the channel's.
+/// A new subscription, with the channel's head and the era that this head belongs to.
+pub struct Subscribed {
+    pub subscription: Subscription,
+    pub head: u64,
+    pub era: ChannelEra,
+}
+
+/// Subscribes to the messages after `after`, or to new messages if it is `None`. Fails if the client expects
+/// an `era` other than the channel's.
 pub async fn subscribe(
     app: &Arc<App>,
     channel: &Arc<Channel>,
     after: Option<u64>,
     era: Option<&str>,
-) -> Result<(Subscription, u64), Problem> {
-    era::check(&app.node, channel, era)?;
+) -> Result<Subscribed, Problem> {
+    let era = era::check(&app.node, channel, era)?;
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let mut subscription = app
         .hub
@@ -41,7 +50,9 @@ pub async fn subscribe(
         },
     };
     // Check again, because a repair may have started during the wait. A later repair ends the subscription.
-    era::check(&app.node, channel, era)?;
+    if app.node.era(channel) != era {
+        return Err(Gap::EraChanged.into());
+    }
     let cursor = after.unwrap_or(head);
     // A cursor beyond the head means that the client has confused channels or clusters. Waiting for the head
     // to reach it would silently skip the messages in between.
@@ -51,5 +62,9 @@ pub async fn subscribe(
         )));
     }
     subscription.set_cursor(cursor);
-    Ok((subscription, head))
+    Ok(Subscribed {
+        subscription,
+        head,
+        era,
+    })
 }

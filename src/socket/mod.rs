@@ -93,9 +93,9 @@ pub async fn connect(
     )
     .await?;
     let slot = slot(&app)?;
-    let (mut subscription, head) = match (asked.receive, upgrade.rich) {
+    let (mut subscription, head, era) = match (asked.receive, upgrade.rich) {
         (true, _) => match subscribe(&app, &channel, asked.after, asked.era.as_deref()).await {
-            Ok((subscription, head)) => (Some(subscription), head),
+            Ok(it) => (Some(it.subscription), it.head, it.era),
             // Use a close code, because a browser cannot read the HTTP status.
             Err(problem) if problem.status() == StatusCode::GONE => {
                 return refuse(&app, upgrade, problem.close()).ok_or(problem);
@@ -104,12 +104,12 @@ pub async fn connect(
         },
         // This socket receives no messages. It needs the head only for its `hello` frame.
         (false, true) => {
+            let era = app.node.era(&channel);
             let head = app.node.head(&channel, Consistency::Stale).await;
-            (None, head.map_err(of_read)?)
+            (None, head.map_err(of_read)?, era)
         }
-        (false, false) => (None, 0),
+        (false, false) => (None, 0, app.node.era(&channel)),
     };
-    let era = app.node.era(&channel);
     let (sender, mut out) = (Sender::new(app, asked.username, permit), Vec::new());
     if upgrade.rich {
         out.push(frames::hello(

@@ -24,6 +24,7 @@ use crate::delivery::encode::named;
 use crate::delivery::follow;
 use crate::delivery::websocket::FLUSH_BYTES_MAX;
 use crate::ops::app::App;
+use crate::ops::subscribe::Subscribed;
 use crate::presence::Notice;
 use crate::protocol::frames;
 use crate::protocol::problem::Problem;
@@ -77,10 +78,15 @@ impl Joined {
     pub fn add(
         &mut self,
         sender: &Sender,
-        (mut subscription, head): (Subscription, u64),
+        subscribed: Subscribed,
         place: OwnedSemaphorePermit,
         out: &mut Out,
     ) -> Result<(), Problem> {
+        let Subscribed {
+            mut subscription,
+            head,
+            era,
+        } = subscribed;
         let (id, scope) = (subscription.id(), scope_of(subscription.channel()));
         // Check again, because the rights may have changed while the join was in flight.
         let may_write = sender.permit.channel_judge(&sender.app.access)(scope);
@@ -89,7 +95,6 @@ impl Joined {
         // Enable events before listing the users, so that no presence change is missed.
         let deltas = sender.app.hub.with_events(&mut subscription);
         sender.show(&mut subscription);
-        let era = sender.app.node.era(subscription.channel());
         out.push(named(
             &frames::joined(head, era, subscription.occupancy()),
             id,

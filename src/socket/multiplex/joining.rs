@@ -28,8 +28,8 @@ use crate::access::rates::Act;
 use crate::access::rates::Counted;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
-use crate::delivery::Subscription;
 use crate::ops::app::App;
+use crate::ops::subscribe::Subscribed;
 use crate::ops::subscribe::subscribe;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
@@ -78,8 +78,7 @@ pub struct Join {
 /// A finished join and its result.
 pub struct Attempt {
     pub join: Join,
-    /// The subscription and the channel's head, if the join succeeded.
-    pub outcome: Result<(Subscription, u64), Failure>,
+    pub outcome: Result<Subscribed, Failure>,
     pub place: OwnedSemaphorePermit,
 }
 
@@ -216,7 +215,7 @@ impl Join {
         app: &Arc<App>,
         caller: &Caller,
         username: &Username,
-    ) -> Result<(Subscription, u64), Failure> {
+    ) -> Result<Subscribed, Failure> {
         let allowed = async {
             caller
                 .require(&app.access, Right::Read, self.scope())
