@@ -29,6 +29,12 @@ pub fn token_from_environment() -> Option<String> {
     Some(token.trim().to_owned()).filter(|token| !token.is_empty())
 }
 
+/// Returns whether a server accepted the connection, but the TLS handshake failed.
+pub fn is_tls_mismatch(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(outbound::RequestError::Tls(_)))
+}
+
 pub struct Probe {
     client: outbound::Client,
     scheme: &'static str,

@@ -13,6 +13,7 @@ use accord_raft::Recoverable;
 
 use super::data_owner;
 use super::probe::Probe;
+use super::probe::is_tls_mismatch;
 use super::target::Target;
 use crate::config::node::NodeConfig;
 use confirm::confirm;
@@ -97,19 +98,31 @@ fn ensure_cluster_is_down(
         .enable_all()
         .build()?;
     let others = nodes.iter().filter(|node| node.id != own);
-    let requests = others.map(|node| async move {
-        matches!(probe.get(node, "/readyz").await, Ok((200, _))).then_some(node)
-    });
-    let responses = runtime.block_on(futures_util::future::join_all(requests));
-    match responses.into_iter().flatten().next() {
-        None => Ok(()),
-        Some(NodeConfig { id, api, .. }) => Err(format!(
-            "the cluster still serves requests: node {id} at {api} is ready. Nothing was changed. For a lost disk use `accord \
-             rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, use \
-             a configuration with different addresses. To replace the cluster's data, stop all nodes first"
-        )
-        .into()),
-    }
+    let requests = others.map(|node| check_not_serving(probe, node));
+    runtime.block_on(futures_util::future::try_join_all(requests))?;
+    Ok(())
+}
+
+/// Fails if the node is ready, or if it runs and its readiness cannot be determined.
+async fn check_not_serving(probe: &Probe, node: &NodeConfig) -> Result<(), String> {
+    let NodeConfig { id, api, .. } = node;
+    let reason = match probe.get(node, "/readyz").await {
+        Ok((200, _)) => {
+            return Err(format!(
+                "the cluster still serves requests: node {id} at {api} is ready. Nothing was changed. For a lost disk use `accord \
+                 rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, use \
+                 a configuration with different addresses. To replace the cluster's data, stop all nodes first"
+            ));
+        }
+        // A node that is not ready, or a proxy whose node is down.
+        Ok((500.., _)) => return Ok(()),
+        Ok((status, _)) => format!("/readyz returned {status}"),
+        Err(error) if is_tls_mismatch(&error) => error.to_string(),
+        Err(_) => return Ok(()),
+    };
+    Err(format!(
+        "cannot determine whether node {id} at {api} still serves: {reason}. Nothing was changed. Stop that node first"
+    ))
 }
 
 fn describe_copy(inventory: &Inventory, node: u64, dir: &str) -> String {

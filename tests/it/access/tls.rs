@@ -142,6 +142,27 @@ fn certificates_are_rotated_under_load_and_broken_ones_ignored() {
 }
 
 #[test]
+fn recover_refuses_while_an_untrusted_node_runs() {
+    run(120, async {
+        let cluster = secure(3).await;
+        cluster.kill(3).unwrap();
+        certify(&cluster, "other", 30);
+        let file = |name| cluster.directory().join(name);
+        fs::copy(file("other/ca.pem"), file("tls/ca.pem")).unwrap();
+        let recover = || cluster.run_command(3, "recover", &["--yes"]).unwrap();
+        let refused = recover();
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && error.contains("cannot determine"),
+            "{refused:?}"
+        );
+        cluster.kill_all().unwrap();
+        let done = recover();
+        assert!(done.status.success(), "{done:?}");
+    });
+}
+
+#[test]
 fn a_cluster_serves_while_tls_between_its_nodes_is_switched_on() {
     run(300, async {
         let cluster = own_cluster(3).await;
