@@ -88,12 +88,13 @@ async fn overview(probe: &Probe, node: &NodeConfig) -> Option<Overview> {
 pub async fn check_coverage(
     probe: &Probe,
     others: &[&NodeConfig],
+    cluster: &str,
     holdings: Vec<Holding>,
 ) -> Coverage {
     let mut missing = holdings;
     let (mut silent, mut empty) = (Vec::new(), 0);
     for node in others {
-        match has_data(probe, node).await {
+        match has_data(probe, node, cluster).await {
             None => silent.push(node.id),
             Some(false) => empty += 1,
             Some(true) => match find_missing(probe, node, &missing).await {
@@ -114,16 +115,17 @@ pub async fn check_coverage(
     }
 }
 
-/// Returns whether a node has a replica of the directory, or `None` if it does not respond. Polls, because a
+/// Returns whether a node has a replica of this cluster's directory, or `None` if it does not respond. Polls, because a
 /// node that has just started may not have opened it yet.
 #[expect(
     clippy::disallowed_methods,
     reason = "no event signals that another node has opened its store"
 )]
-async fn has_data(probe: &Probe, node: &NodeConfig) -> Option<bool> {
+async fn has_data(probe: &Probe, node: &NodeConfig, cluster: &str) -> Option<bool> {
     for _ in 0..STARTUP_POLLS {
-        if overview(probe, node).await?.directory.applied > 0 {
-            return Some(true);
+        let overview = overview(probe, node).await?;
+        if overview.directory.applied > 0 {
+            return Some(overview.cluster == cluster);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -162,5 +164,41 @@ fn list_names(missing: &[Holding]) -> String {
     match more {
         0 => names.join(", "),
         more => format!("{} and {more} more", names.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks for an unreadable store of the cluster "ours", against a node that serves the cluster `serves`.
+    async fn coverage_by(serves: &str) -> Coverage {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let api = listener.local_addr().unwrap();
+        let text =
+            format!("[[node]]\nid = 1\napi = \"{api}\"\npeer = \"127.0.0.1:1\"\ndata_dir = \"d\"");
+        let config =
+            crate::config::Config::parse(&text, "test.toml", 1, &Default::default()).unwrap();
+        let body =
+            format!(r#"{{"cluster":"{serves}","node":1,"nodes":[],"directory":{{"applied":9}}}}"#);
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            let response = format!(
+                "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            stream.write_all(response.as_bytes()).await.unwrap();
+        };
+        let (probe, others) = (Probe::new(&config), [&config.nodes[0]]);
+        tokio::join!(serve, check_coverage(&probe, &others, "ours", Vec::new())).1
+    }
+
+    #[tokio::test]
+    async fn a_node_of_another_cluster_does_not_justify_a_deletion() {
+        assert_eq!(coverage_by("ours").await, Coverage::Held);
+        assert!(matches!(coverage_by("theirs").await, Coverage::Lacking(_)));
     }
 }

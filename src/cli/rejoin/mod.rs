@@ -108,7 +108,12 @@ fn consult(
     let Some(holdings) = holdings else {
         return Ok(());
     };
-    match runtime.block_on(consult::check_coverage(probe, &others, holdings)) {
+    match runtime.block_on(consult::check_coverage(
+        probe,
+        &others,
+        &config.cluster,
+        holdings,
+    )) {
         Coverage::Held => Ok(()),
         Coverage::Lacking(what) => Err(RejoinError::OnlyCopy { what, dir }.into()),
         Coverage::Unknown(silent) => {
@@ -137,7 +142,6 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let probe = Probe::new(&config);
     data_owner::assume(&own.data_dir)?;
     consult(options, &config, &own, &probe)?;
-    let is_new_folder = !own.data_dir.exists();
     let rejoined = rejoin(&RejoinOptions {
         cluster: config.cluster.clone(),
         node,
@@ -154,9 +158,10 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
         OldData::Deleted => println!("Deleted the old data in {dir}."),
     }
     println!("{dir} now holds an empty store for node {node}.");
-    if is_new_folder && rustix::process::geteuid().is_root() {
+    // The process has assumed the owner of an existing directory, so it is still root only if root owns it.
+    if rustix::process::geteuid().is_root() {
         println!(
-            "The directory is new and belongs to root. If the node runs as another user: chown -R USER: {dir}"
+            "The directory belongs to root. If the node runs as another user: chown -R USER: {dir}"
         );
     }
     println!(
