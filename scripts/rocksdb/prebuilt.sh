@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# prebuilt.sh FOLDER: puts a static RocksDB together from packages of conda-forge. Leaves
-# librocksdb.a, the libstdc++.a that it needs, and their licences in FOLDER. Prints the
-# reason, and fails, if that is not possible here.
+# prebuilt.sh FOLDER: assembles a static RocksDB from conda-forge packages. Writes librocksdb.a, the libstdc++.a
+# that it needs, and their licences to FOLDER. On failure, prints the reason.
+#
+# A hash of this file is part of the archive's path (scripts/env.sh), so any edit causes a new download.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=scripts/env.sh
@@ -11,7 +12,7 @@ folder="$1"
 log="$folder.log"
 work="$folder/work"
 
-# The libraries are those that RocksDB was compiled against; of libgcc only the licence is taken.
+# The library versions that RocksDB was compiled against. Only the licence of libgcc is used.
 packages() {
     cat <<'PACKAGES'
 00c1c04f682a110b5be390e407f855a08104dc24645c69c52114fdcd6ee58489 linux-64/rocksdb-11.8.1-h5280e37_1_default.conda
@@ -29,7 +30,7 @@ give_up() {
 
 # ---- fetching --------------------------------------------------------------
 
-# Compiling takes minutes as well, so a slow line may not hold it up for longer.
+# After this timeout, RocksDB is compiled instead.
 FETCH_SECONDS_MAX=300
 
 fetch() {
@@ -39,17 +40,17 @@ fetch() {
     elif python3 -c 'import ensurepip, venv' 2>/dev/null; then
         tool=py-rattler
     else
-        give_up "neither micromamba nor python3 with venv (Debian's python3-venv) is here to fetch it ready-made"
+        give_up "downloading it needs micromamba, or python3 with venv (Debian's python3-venv)"
     fi
-    echo "rocksdb: taking RocksDB as conda-forge has built it, with $tool: compiling it takes 10 to 40 minutes (ACCORD_ROCKSDB=source does)" >&2
+    echo "rocksdb: downloading conda-forge's build of RocksDB with $tool (ACCORD_ROCKSDB=source compiles it instead, in 10 to 40 minutes)" >&2
     "fetch_with_$tool" >"$log" 2>&1 || give_up "conda-forge's packages could not be fetched (see $log)"
 }
 
-# Both ways check each package, and leave it unpacked in a folder of its name.
+# Both functions verify each package's checksum, and unpack it into a directory named after it.
 
 fetch_with_micromamba() {
     local specs sha256 path
-    # linux-64/NAME-VERSION-BUILD.conda is asked for as NAME=VERSION=BUILD.
+    # linux-64/NAME-VERSION-BUILD.conda is requested as NAME=VERSION=BUILD.
     mapfile -t specs < <(packages | sed -E 's|.*/(.*)-([^-]*)-([^-]*)\.conda|\1=\2=\3|')
     CONDA_PKGS_DIRS="$work" timeout "$FETCH_SECONDS_MAX" \
         micromamba create --yes --quiet --prefix "$work/unused" --download-only \
@@ -66,18 +67,18 @@ fetch_with_py-rattler() {
     packages | timeout "$FETCH_SECONDS_MAX" "$work/venv/bin/python" scripts/rocksdb/fetch.py "$work"
 }
 
-# ---- putting together ------------------------------------------------------
+# ---- assembling ------------------------------------------------------------
 
-# file PACKAGE NAME: a file of an unpacked package.
+# file PACKAGE NAME: prints the path of a file in an unpacked package.
 file() { find "$work" -type f -path "*/$1-[0-9]*/$2" -print -quit; }
 
-# The bindings' crate, which cargo has unpacked by then.
+# Prints the directory of the librocksdb-sys crate. `cargo metadata` downloads it if necessary.
 bindings() {
     cargo metadata --locked --format-version 1 --filter-platform x86_64-unknown-linux-gnu |
         sed -n 's/.*"manifest_path":"\([^"]*librocksdb-sys[^"/]*\)\/Cargo.toml".*/\1/p'
 }
 
-# No package has a static Snappy, but the bindings bring its source along.
+# No package has a static Snappy, but librocksdb-sys includes its source.
 compile_snappy() { # BINDINGS
     local source
     for source in "$1"/snappy/snappy{,-sinksource}.cc scripts/rocksdb/snappy-shim.cc; do
@@ -86,7 +87,7 @@ compile_snappy() { # BINDINGS
     done
 }
 
-# In a folder where all names are short: the language of `ar` knows neither spaces nor plus signs.
+# Uses short symbolic links, because `ar` scripts do not support spaces or plus signs in paths.
 join() {
     cd "$work"
     ln -s "$(file rocksdb lib/librocksdb.a)" rocksdb.a
@@ -103,9 +104,9 @@ END
 SCRIPT
 }
 
-[[ "$(uname -sm)" == "Linux x86_64" ]] || give_up "it is there ready-made for Linux on x86-64 only"
+[[ "$(uname -sm)" == "Linux x86_64" ]] || give_up "a prebuilt archive exists only for x86-64 Linux"
 version="$(accord_rocksdb_version)"
-packages | grep -q "/rocksdb-${version#*+}-" || give_up "scripts/rocksdb/prebuilt.sh names packages of another version than $version"
+packages | grep -q "/rocksdb-${version#*+}-" || give_up "scripts/rocksdb/prebuilt.sh does not list packages of version $version"
 
 mkdir "$work"
 fetch

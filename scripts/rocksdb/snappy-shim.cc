@@ -1,5 +1,5 @@
-// The packages' RocksDB calls the function of two parameters that newer releases of Snappy have; the
-// source inside librocksdb-sys has it with three.
+// The prebuilt RocksDB calls the two-parameter `Compress` of newer Snappy releases. The source in librocksdb-sys
+// has only the three-parameter version.
 #include "snappy-sinksource.h"
 #include "snappy.h"
 
