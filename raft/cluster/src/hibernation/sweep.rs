@@ -42,7 +42,7 @@ const IDLE_PRESSED: Duration = Duration::from_secs(1);
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
 /// The maximum number of groups that close concurrently.
 const CLOSINGS_AT_ONCE_MAX: usize = 256;
-/// The maximum idle time of a settled group on full Raft.
+/// The maximum idle time of a settled group on full Raft, on a node that can reopen it on the fast path.
 const FULL_RAFT_IDLE_MAX: Duration = Duration::from_millis(250);
 
 /// Runs until the node stops.
@@ -51,7 +51,10 @@ pub(crate) async fn run(hibernation: Arc<Hibernation>) {
     let timing = &ctx.options.timing;
     let rules = Rules {
         idle: ctx.options.hibernation.idle,
-        full_raft: FULL_RAFT_IDLE_MAX,
+        full_raft: match ctx.options.fast_path {
+            true => FULL_RAFT_IDLE_MAX,
+            false => ctx.options.hibernation.idle,
+        },
         idle_pressed: IDLE_PRESSED.min(ctx.options.hibernation.idle),
         // Heartbeats are sent on the beat, so they can be up to one beat late.
         silence: (timing.heartbeat.saturating_mul(3) / 2).saturating_add(PING_EVERY),

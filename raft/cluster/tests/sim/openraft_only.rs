@@ -88,7 +88,9 @@ fn steady_writes_cause_no_election_and_no_needless_fall_back() {
     for (seed, off) in SEEDS.flat_map(|seed| NODES.map(|off| (seed, off))) {
         let (mut world, group, leader) = started(mixed(seed, off));
         let before = term(&world, group);
+        let naps = world.naps();
         assert_eq!(world.pass(STEADY_MS), Ok(()));
+        assert_eq!(world.naps(), naps, "seed {seed}, node {off} off");
         let context = format!("seed {seed}, node {off} off, node {leader} leads");
         assert_eq!(term(&world, group), before, "{context}");
         if leader != off {
