@@ -111,10 +111,10 @@ pub fn agent_answer(bytes: &[u8]) {
 pub fn token(bytes: &[u8]) {
     const SECRET: &[u8] = b"no input is signed with this";
     let auth = Auth {
-        algorithms: Algorithm::USUAL.to_vec(),
+        algorithms: Algorithm::DEFAULTS.to_vec(),
         ..Auth::default()
     };
-    let keys = [Key::of_secret(SECRET.to_vec())];
+    let keys = [Key::from_secret(SECRET.to_vec())];
     let verify = |text: &str, keys: &[Key]| token::verify(text, keys, &auth, 0);
     assert!(verify(&String::from_utf8_lossy(bytes), &keys).is_err());
     let claims: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
@@ -122,7 +122,7 @@ pub fn token(bytes: &[u8]) {
     if let Ok(verified) = verify(&signed, &keys) {
         assert_eq!(claims["sub"], *verified.user.as_str());
     }
-    assert!(verify(&signed, &Key::all_of_file(bytes)).is_err());
+    assert!(verify(&signed, &Key::parse_key_file(bytes)).is_err());
 }
 
 #[cfg(test)]

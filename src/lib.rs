@@ -42,6 +42,6 @@ mod telemetry;
 #[doc(hidden)]
 pub mod hot_path {
     pub use crate::delivery::encode::frames;
-    pub use crate::delivery::websocket::bytes_of;
+    pub use crate::delivery::websocket::encode_frames;
     pub use crate::socket::wire::Wire;
 }

@@ -63,7 +63,7 @@ fn websocket(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("fan_out_of_64");
     group.throughput(Throughput::Elements(MESSAGES));
     group.bench_function("for_all_that_sleep", |bench| {
-        bench.iter(|| hot_path::bytes_of(&frames));
+        bench.iter(|| hot_path::encode_frames(&frames));
     });
     group.bench_function("to_one_socket", |bench| {
         bench.iter(|| runtime.block_on(wire.send_all(&frames)).is_ok());

@@ -22,7 +22,7 @@ use rustix::net::RecvFlags;
 use rustix::net::SendFlags;
 
 /// The maximum number of transfers in a batch.
-pub const AT_ONCE_MAX: usize = 32;
+pub const BATCH_MAX: usize = 32;
 /// Sends never block on a full socket buffer, and never raise `SIGPIPE`.
 const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 const RECEIVE: RecvFlags = RecvFlags::DONTWAIT;
@@ -40,29 +40,29 @@ pub enum Transfer<'a> {
 }
 
 /// The number of bytes transferred, or the error.
-pub type Transferred = Result<usize, Errno>;
+pub type TransferResult = Result<usize, Errno>;
 
 /// Returns the number of transfers that this thread can batch into one system call.
-pub fn at_once() -> usize {
+pub fn batch_size() -> usize {
     match URING.with_borrow(Option::is_some) {
-        true => AT_ONCE_MAX,
+        true => BATCH_MAX,
         false => 1,
     }
 }
 
-/// Performs up to `AT_ONCE_MAX` transfers and returns their results in the same order.
+/// Performs up to `BATCH_MAX` transfers and returns their results in the same order.
 pub fn transfer_all<'a>(
     mut transfers: impl Iterator<Item = Transfer<'a>>,
-) -> [Transferred; AT_ONCE_MAX] {
-    let mut transfers: [_; AT_ONCE_MAX] = array::from_fn(|_| transfers.next());
-    let mut results = [Ok(0); AT_ONCE_MAX];
+) -> [TransferResult; BATCH_MAX] {
+    let mut transfers: [_; BATCH_MAX] = array::from_fn(|_| transfers.next());
+    let mut results = [Ok(0); BATCH_MAX];
     let count = transfers.iter().flatten().count();
     let mut done = 0;
     // Batching a single transfer saves nothing.
     if count > 1
         && let Some(mut ring) = URING.take()
     {
-        done = by_uring(&mut ring, &mut transfers, &mut results);
+        done = submit_batch(&mut ring, &mut transfers, &mut results);
         // After a partial submission, drop the ring to discard its unsubmitted entries.
         if done == count {
             URING.set(Some(ring));
@@ -70,13 +70,13 @@ pub fn transfer_all<'a>(
     }
     let left = transfers.iter_mut().flatten().zip(&mut results).skip(done);
     for (transfer, result) in left {
-        *result = transfer.make();
+        *result = transfer.execute();
     }
     results
 }
 
 impl Transfer<'_> {
-    fn make(&mut self) -> Transferred {
+    fn execute(&mut self) -> TransferResult {
         match self {
             Transfer::Send(socket, bytes) => rustix::net::send(socket, bytes, SEND),
             Transfer::Receive(socket, buffer) => {
@@ -104,7 +104,7 @@ impl Transfer<'_> {
 }
 
 fn uring() -> io::Result<IoUring> {
-    let ring = IoUring::new(AT_ONCE_MAX as u32)?;
+    let ring = IoUring::new(BATCH_MAX as u32)?;
     let mut probe = Probe::new();
     ring.submitter().register_probe(&mut probe)?;
     match probe.is_supported(opcode::Send::CODE) && probe.is_supported(opcode::Recv::CODE) {
@@ -119,10 +119,10 @@ fn uring() -> io::Result<IoUring> {
     unsafe_code,
     reason = "io_uring takes raw pointers and has no safe interface"
 )]
-fn by_uring(
+fn submit_batch(
     ring: &mut IoUring,
     transfers: &mut [Option<Transfer<'_>>],
-    results: &mut [Transferred],
+    results: &mut [TransferResult],
 ) -> usize {
     let mut queued = 0;
     for transfer in transfers.iter_mut().flatten() {
@@ -161,19 +161,19 @@ mod tests {
 
     /// One that is closed, one that is full, and others; those get their number as often as that.
     fn check() {
-        let mut pairs: Vec<_> = (0..AT_ONCE_MAX)
+        let mut pairs: Vec<_> = (0..BATCH_MAX)
             .map(|_| UnixStream::pair().unwrap())
             .collect();
-        let bytes: Vec<_> = (0..AT_ONCE_MAX).map(|i| vec![i as u8; i + 1]).collect();
+        let bytes: Vec<_> = (0..BATCH_MAX).map(|i| vec![i as u8; i + 1]).collect();
         pairs[1].1 = UnixStream::pair().unwrap().0;
         while rustix::net::send(&pairs[2].0, &[0; 1 << 16], SEND).is_ok() {}
         let sends = pairs.iter().zip(&bytes);
         let sent = transfer_all(sends.map(|(p, b)| Transfer::Send(p.0.as_fd(), b)));
         assert_eq!(sent[1..3], [Err(Errno::PIPE), Err(Errno::AGAIN)]);
-        let mut read = vec![[0xff; AT_ONCE_MAX + 1]; AT_ONCE_MAX];
+        let mut read = vec![[0xff; BATCH_MAX + 1]; BATCH_MAX];
         let rooms = pairs.iter().zip(&mut read);
         let received = transfer_all(rooms.map(|(p, b)| Transfer::Receive(p.1.as_fd(), b)));
-        for index in (0..AT_ONCE_MAX).filter(|index| !(1..3).contains(index)) {
+        for index in (0..BATCH_MAX).filter(|index| !(1..3).contains(index)) {
             assert_eq!(sent[index], Ok(index + 1));
             assert_eq!(received[index], sent[index]);
             assert_eq!(read[index][..=index], bytes[index]);
@@ -193,7 +193,7 @@ mod tests {
     fn what_the_ring_refuses_is_done_without_it() {
         let Ok(disabled) = IoUring::builder()
             .setup_r_disabled()
-            .build(AT_ONCE_MAX as u32)
+            .build(BATCH_MAX as u32)
         else {
             // It is denied here.
             return;

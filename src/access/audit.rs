@@ -28,14 +28,14 @@ use crate::telemetry::logging::lines;
 const REFUSALS_PER_SECOND: u32 = 20;
 const REFUSALS_BURST: u32 = 500;
 /// The HTTP status codes of denied requests.
-pub const REFUSALS: [u16; 3] = [401, 403, 429];
+pub const REFUSAL_STATUSES: [u16; 3] = [401, 403, 429];
 
 /// A handle to the audit log.
 pub struct Audit {
     has_file: bool,
     /// False if the cluster has no credentials and no audit file, because events would then identify no user.
     is_on: bool,
-    /// One rate limiter per status in [`REFUSALS`], so that a flood of 429s cannot hide an attacker who
+    /// One rate limiter per status in [`REFUSAL_STATUSES`], so that a flood of 429s cannot hide an attacker who
     /// guesses tokens.
     buckets: Mutex<[Bucket; 3]>,
     pub refused: [Counter; 3],
@@ -57,14 +57,14 @@ pub struct Event<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<&'a str>,
     #[serde(flatten)]
-    pub made: Option<&'a Made>,
+    pub made: Option<&'a ActionDetails>,
 }
 
 /// Details of an action that its path does not show: the new id, or the granted rights. Handlers add this to
 /// the response extensions.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Made {
+pub enum ActionDetails {
     Id(uuid::Uuid),
     Allow(Vec<Right>),
 }
@@ -87,27 +87,29 @@ impl Audit {
                 |lost| tracing::warn!(lost, "audit log lines have been lost since startup");
             std::thread::Builder::new()
                 .name("audit".into())
-                .spawn(move || AUDIT_LINES.write_by(write, report_lost))?;
+                .spawn(move || AUDIT_LINES.run_writer(write, report_lost))?;
         }
         let bucket = |_| Bucket::new(REFUSALS_PER_SECOND, REFUSALS_BURST, Instant::now());
         Ok(Audit {
             has_file: file.is_some(),
             is_on: file.is_some() || has_credentials,
-            buckets: Mutex::new(REFUSALS.map(bucket)),
+            buckets: Mutex::new(REFUSAL_STATUSES.map(bucket)),
             refused: Default::default(),
             skipped: Counter::default(),
         })
     }
 
     pub fn write(&self, event: &Event<'_>) {
-        let refusal = REFUSALS.iter().position(|status| *status == event.status);
+        let refusal = REFUSAL_STATUSES
+            .iter()
+            .position(|status| *status == event.status);
         if let Some(kind) = refusal {
             self.refused[kind].one();
         }
         if !self.is_on {
             return;
         }
-        if refusal.is_some_and(|kind| !lock(&self.buckets)[kind].allows(Instant::now())) {
+        if refusal.is_some_and(|kind| !lock(&self.buckets)[kind].try_acquire(Instant::now())) {
             return self.skipped.one();
         }
         let line = serde_json::to_vec(&Line {
@@ -117,7 +119,7 @@ impl Audit {
         .expect("an audit event serializes to JSON");
         match self.has_file {
             true => AUDIT_LINES.push(&[&line[..], b"\n"].concat()),
-            false => logging::say(&String::from_utf8_lossy(&line)),
+            false => logging::write_line(&String::from_utf8_lossy(&line)),
         }
     }
 

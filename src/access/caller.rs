@@ -15,9 +15,9 @@ use super::API_KEY_PREFIX;
 use super::Access;
 use super::Refusal;
 use super::audit::Event;
-use super::rates::Act;
-use super::rates::Counted;
-use super::rates::Party;
+use super::rates::ConnectionGuard;
+use super::rates::LimitKey;
+use super::rates::LimitedAction;
 use super::rights;
 use super::rights::Grant;
 use super::rights::Id;
@@ -76,14 +76,14 @@ impl Caller {
     ) -> Result<(), Refusal> {
         let config = &access.config;
         let (Some(auth), Some(credential)) = (&config.auth, credential) else {
-            return self.count(access, Act::Request);
+            return self.count(access, LimitedAction::Request);
         };
         if credential.starts_with(API_KEY_PREFIX) {
             // The comparison need not be constant-time, because timing reveals only the hash.
             let sha256: [u8; 32] = Sha256::digest(credential).into();
             let Some(key) = config.api_keys.iter().find(|key| key.sha256 == sha256) else {
                 return self
-                    .count(access, Act::Request)
+                    .count(access, LimitedAction::Request)
                     .and(Err(Refusal::UnknownKey));
             };
             self.identity = Identity::Key(key.name.clone());
@@ -91,7 +91,7 @@ impl Caller {
             return Ok(());
         }
         // Check the address's rate limit first, because verifying a signature is expensive.
-        self.count(access, Act::Request)?;
+        self.count(access, LimitedAction::Request)?;
         let claims = access
             .keyring
             .verify(credential, auth, access.node.now_ms())
@@ -101,24 +101,24 @@ impl Caller {
         self.grants
             .push(Grant::new(Scope::All, auth.authenticated.rights()));
         self.grants.extend(claims.grants);
-        count(access, Act::Request, Party::User(claims.user)).inspect_err(|_| {
+        count(access, LimitedAction::Request, LimitKey::User(claims.user)).inspect_err(|_| {
             // A rate-limited user must not use up the quota of other users at the same address.
             if let Some(rates) = &access.rates {
-                rates.refund(Act::Request, &Party::at(self.address));
+                rates.refund(LimitedAction::Request, &LimitKey::at(self.address));
             }
         })
     }
 
     /// Counts an in-flight request against the user's connection limit, because a request with a stalled body
     /// holds memory.
-    pub fn begin_request(&self, access: &Access) -> Result<Option<Counted>, Refusal> {
+    pub fn begin_request(&self, access: &Access) -> Result<Option<ConnectionGuard>, Refusal> {
         let (Some(rates), Identity::User(user)) = (&access.rates, &self.identity) else {
             return Ok(None);
         };
-        let counted = rates.open_connection(Party::User(user.clone()));
+        let counted = rates.open_connection(LimitKey::User(user.clone()));
         counted
             .map(Some)
-            .map_err(|most| Refusal::TooMany("user", most))
+            .map_err(|most| Refusal::ConnectionLimit("user", most))
     }
 
     /// Brings the local directory up to date before a user's rights are checked.
@@ -131,7 +131,7 @@ impl Caller {
         if let Identity::User(user) = &self.identity
             && (manages || !has_caught_up.load(Ordering::Acquire))
         {
-            access.node.fresh_rules(user).await?;
+            access.node.linearizable_rules(user).await?;
             has_caught_up.store(true, Ordering::Release);
         }
         Ok(())
@@ -147,7 +147,7 @@ impl Caller {
 
     /// Checks that the caller has `right` in `scope`, using the local directory.
     pub fn check(&self, access: &Access, right: Right, scope: Scope) -> Result<(), Refusal> {
-        self.judge(&self.rules(access)?, right, scope)
+        self.check_rules(&self.rules(access)?, right, scope)
     }
 
     /// Like `check`, but confirms a denial with a linearizable read. The right may have just been granted
@@ -160,7 +160,7 @@ impl Caller {
     ) -> Result<(), Refusal> {
         match (self.check(access, right, scope), &self.identity) {
             (Err(_), Identity::User(user)) => {
-                self.judge(&access.node.fresh_rules(user).await?, right, scope)
+                self.check_rules(&access.node.linearizable_rules(user).await?, right, scope)
             }
             (checked, _) => checked,
         }
@@ -168,19 +168,19 @@ impl Caller {
 
     /// Rejects a caller that no later grant could allow to read: one that lacks a required token, or is
     /// banned from the whole cluster.
-    pub fn check_entry(&self, access: &Access) -> Result<(), Refusal> {
+    pub fn check_connect(&self, access: &Access) -> Result<(), Refusal> {
         match self.check(access, Right::Read, Scope::All) {
-            Err(Refusal::Lacks(..)) => Ok(()),
+            Err(Refusal::MissingRight(..)) => Ok(()),
             checked => checked,
         }
     }
 
-    /// Like `check_entry`, but confirms a ban with a linearizable read.
-    pub async fn require_entry(&self, access: &Access) -> Result<(), Refusal> {
-        match (self.check_entry(access), &self.identity) {
+    /// Like `check_connect`, but confirms a ban with a linearizable read.
+    pub async fn require_connect(&self, access: &Access) -> Result<(), Refusal> {
+        match (self.check_connect(access), &self.identity) {
             (Err(_), Identity::User(user)) => {
-                access.node.fresh_rules(user).await?;
-                self.check_entry(access)
+                access.node.linearizable_rules(user).await?;
+                self.check_connect(access)
             }
             (checked, _) => checked,
         }
@@ -196,13 +196,13 @@ impl Caller {
         let scope = server.map_or(Scope::All, Scope::Server);
         let mut rules = self.rules(access)?;
         if let (Err(_), Identity::User(user), Consistency::Linearizable) = (
-            self.judge(&rules, Right::Read, scope),
+            self.check_rules(&rules, Right::Read, scope),
             &self.identity,
             consistency,
         ) {
-            rules = access.node.fresh_rules(user).await?;
+            rules = access.node.linearizable_rules(user).await?;
         }
-        let Err(refusal) = self.judge(&rules, Right::Read, scope) else {
+        let Err(refusal) = self.check_rules(&rules, Right::Read, scope) else {
             return Ok(None);
         };
         let some = rights::readable(&self.grants, &rules, server);
@@ -227,8 +227,8 @@ impl Caller {
             None if !access.config.has_credentials() => return Ok(()),
             None => {}
         }
-        let held = rights::held(&[], &access.node.rules(name)?, scope);
-        held.map(drop).ok_or(Refusal::Banned)
+        let effective_rights = rights::effective_rights(&[], &access.node.rules(name)?, scope);
+        effective_rights.map(drop).ok_or(Refusal::Banned)
     }
 
     /// Like `check_name`, but confirms a ban with a linearizable read.
@@ -240,7 +240,7 @@ impl Caller {
     ) -> Result<(), Refusal> {
         match self.check_name(access, name, scope) {
             Err(Refusal::Banned) => {
-                access.node.fresh_rules(name).await?;
+                access.node.linearizable_rules(name).await?;
                 self.check_name(access, name, scope)
             }
             checked => checked,
@@ -248,7 +248,7 @@ impl Caller {
     }
 
     /// Whether the caller may see and cancel other users' scheduled messages and agent jobs.
-    pub fn acts_for_all(&self, access: &Access, scope: Scope) -> bool {
+    pub fn can_act_for_others(&self, access: &Access, scope: Scope) -> bool {
         let has = |right| self.check(access, right, scope).is_ok();
         self.is_open || has(Right::Manage) || has(Right::Impersonate)
     }
@@ -258,36 +258,36 @@ impl Caller {
     }
 
     /// Charges `act` to the caller's rate limits, and fails if one is exceeded.
-    pub fn count(&self, access: &Access, act: Act) -> Result<(), Refusal> {
-        self.parties()
-            .try_for_each(|party| count(access, act, party))
+    pub fn count(&self, access: &Access, act: LimitedAction) -> Result<(), Refusal> {
+        self.limit_keys()
+            .try_for_each(|limit_key| count(access, act, limit_key))
     }
 
     /// Counts a socket or event stream against the connection limits until the returned guards are dropped.
-    pub fn open_stream(&self, access: &Access) -> Result<Vec<Counted>, Refusal> {
+    pub fn open_stream(&self, access: &Access) -> Result<Vec<ConnectionGuard>, Refusal> {
         let Some(rates) = &access.rates else {
             return Ok(Vec::new());
         };
-        let open = |party: Party| {
-            let kind = party.kind();
+        let open = |limit_key: LimitKey| {
+            let kind = limit_key.kind();
             rates
-                .open_stream(party)
-                .map_err(|most| Refusal::TooMany(kind, most))
+                .open_stream(limit_key)
+                .map_err(|most| Refusal::ConnectionLimit(kind, most))
         };
-        self.parties().map(open).collect()
+        self.limit_keys().map(open).collect()
     }
 
     /// Returns the keys that the caller's rate limits are tracked under. The user comes first, so that a
     /// rate-limited user does not use up the address's quota. API keys are exempt, because a backend acts for
     /// many users.
-    fn parties(&self) -> impl Iterator<Item = Party> + use<> {
-        let address = Some(Party::at(self.address));
-        let parties = match &self.identity {
+    fn limit_keys(&self) -> impl Iterator<Item = LimitKey> + use<> {
+        let address = Some(LimitKey::at(self.address));
+        let limit_keys = match &self.identity {
             Identity::Anonymous => [None, address],
-            Identity::User(user) => [Some(Party::User(user.clone())), address],
+            Identity::User(user) => [Some(LimitKey::User(user.clone())), address],
             Identity::Key(_) => [None, None],
         };
-        parties.into_iter().flatten()
+        limit_keys.into_iter().flatten()
     }
 
     /// Builds an audit event for this caller.
@@ -314,22 +314,27 @@ impl Caller {
         }
     }
 
-    pub(super) fn judge(&self, rules: &[Rule], right: Right, scope: Scope) -> Result<(), Refusal> {
-        match rights::held(&self.grants, rules, scope) {
+    pub(super) fn check_rules(
+        &self,
+        rules: &[Rule],
+        right: Right,
+        scope: Scope,
+    ) -> Result<(), Refusal> {
+        match rights::effective_rights(&self.grants, rules, scope) {
             Some(rights) if rights.allow(right) => Ok(()),
             Some(_) if self.identity == Identity::Anonymous => Err(Refusal::NoToken(right)),
-            Some(_) => Err(Refusal::Lacks(right, scope)),
+            Some(_) => Err(Refusal::MissingRight(right, scope)),
             None => Err(Refusal::Banned),
         }
     }
 }
 
-fn count(access: &Access, act: Act, party: Party) -> Result<(), Refusal> {
+fn count(access: &Access, act: LimitedAction, limit_key: LimitKey) -> Result<(), Refusal> {
     let Some(rates) = &access.rates else {
         return Ok(());
     };
-    let party_kind = party.kind();
+    let key_kind = limit_key.kind();
     rates
-        .take(act, party, Instant::now())
-        .map_err(|rate| Refusal::TooFast(party_kind, act, rate))
+        .take(act, limit_key, Instant::now())
+        .map_err(|rate| Refusal::RateLimited(key_kind, act, rate))
 }

@@ -11,20 +11,20 @@ use tokio::sync::watch;
 
 /// The number of watch channels that users are hashed onto, which avoids per-user state. With 50,000 sockets,
 /// one change wakes about 50.
-const SIGNALS: usize = 1_024;
+const SHARDS: usize = 1_024;
 /// The retry delay while the directory is not open.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Notifications of rule changes, sharded by username.
-pub struct Changes {
+pub struct RuleChanges {
     signals: Vec<watch::Sender<()>>,
     hasher: RandomState,
 }
 
-impl Changes {
-    pub fn new() -> Changes {
-        Changes {
-            signals: (0..SIGNALS).map(|_| watch::Sender::new(())).collect(),
+impl RuleChanges {
+    pub fn new() -> RuleChanges {
+        RuleChanges {
+            signals: (0..SHARDS).map(|_| watch::Sender::new(())).collect(),
             hasher: RandomState::new(),
         }
     }
@@ -42,12 +42,12 @@ impl Changes {
             match node.rules_changed(&mut seen).await {
                 Ok(Some(users)) => users.iter().map(|user| self.signal(user)).for_each(wake),
                 Ok(None) => self.signals.iter().for_each(wake),
-                Err(_) => pause(LOOK_AGAIN).await,
+                Err(_) => pause(RETRY_DELAY).await,
             }
         }
     }
 
     fn signal(&self, user: &str) -> &watch::Sender<()> {
-        &self.signals[self.hasher.hash_one(user) as usize % SIGNALS]
+        &self.signals[self.hasher.hash_one(user) as usize % SHARDS]
     }
 }

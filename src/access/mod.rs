@@ -32,11 +32,11 @@ use crate::config::rights::Right;
 use audit::Audit;
 pub use caller::Caller;
 pub use caller::Identity;
-use changes::Changes;
+use changes::RuleChanges;
 pub use permit::Permit;
-use rates::Act;
-use rates::Counted;
-use rates::Party;
+use rates::ConnectionGuard;
+use rates::LimitKey;
+use rates::LimitedAction;
 use rates::Rates;
 use rights::Scope;
 use token::TokenError;
@@ -51,7 +51,7 @@ pub struct Access {
     pub keyring: Keyring,
     pub audit: Audit,
     rates: Option<Rates>,
-    changes: Changes,
+    changes: RuleChanges,
     /// Whether the local directory has caught up with its leader at least once since startup.
     has_caught_up: AtomicBool,
     /// Provides the directory and the cluster time.
@@ -71,15 +71,15 @@ pub enum Refusal {
     NoToken(Right),
     Token(TokenError),
     UnknownKey,
-    Lacks(Right, Scope),
+    MissingRight(Right, Scope),
     Banned,
     Origin,
     /// A rate limit was exceeded. Holds "user" or "address", the action, and the limit per second.
-    TooFast(&'static str, Act, u32),
+    RateLimited(&'static str, LimitedAction, u32),
     /// A connection limit was reached. Holds "user" or "address", and the limit.
-    TooMany(&'static str, u32),
+    ConnectionLimit(&'static str, u32),
     /// The directory could not be read.
-    Undecided(ReadError),
+    DirectoryUnavailable(ReadError),
 }
 
 impl From<TokenError> for Refusal {
@@ -90,7 +90,7 @@ impl From<TokenError> for Refusal {
 
 impl From<ReadError> for Refusal {
     fn from(error: ReadError) -> Refusal {
-        Refusal::Undecided(error)
+        Refusal::DirectoryUnavailable(error)
     }
 }
 
@@ -121,7 +121,7 @@ impl Access {
             keyring: files.keyring,
             audit: files.audit,
             rates: config.rates.clone().map(Rates::new),
-            changes: Changes::new(),
+            changes: RuleChanges::new(),
             has_caught_up: AtomicBool::new(false),
             config,
             node,
@@ -141,7 +141,7 @@ impl Access {
 
     /// Applies the per-address limits to a new connection. Trusted proxies are exempt, because they carry
     /// many clients.
-    pub fn accept(&self, peer: IpAddr, has_tls: bool) -> Result<Option<Counted>, u32> {
+    pub fn accept(&self, peer: IpAddr, has_tls: bool) -> Result<Option<ConnectionGuard>, u32> {
         let is_proxy = self
             .config
             .proxies
@@ -151,9 +151,9 @@ impl Access {
             return Ok(None);
         };
         if has_tls {
-            rates.take(Act::Handshake, Party::at(peer), Instant::now())?;
+            rates.take(LimitedAction::Handshake, LimitKey::at(peer), Instant::now())?;
         }
-        rates.open_connection(Party::at(peer)).map(Some)
+        rates.open_connection(LimitKey::at(peer)).map(Some)
     }
 }
 

@@ -7,7 +7,7 @@ use axum::http::header;
 use serde::Serialize;
 
 use crate::config::origins::Origins;
-use crate::config::origins::normal;
+use crate::config::origins::normalize_origin;
 
 /// The trust level of a request's `Origin` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +23,12 @@ pub enum Origin {
 }
 
 impl Origins {
-    pub fn judge(&self, headers: &HeaderMap, has_tls: bool) -> Origin {
+    pub fn classify(&self, headers: &HeaderMap, has_tls: bool) -> Origin {
         let Some(origin) = headers.get(header::ORIGIN).map(|origin| origin.as_bytes()) else {
             return Origin::Absent;
         };
         match (
-            is_same(headers, has_tls) || self.lists(origin),
+            is_same_origin(headers, has_tls) || self.lists(origin),
             self.lists(b"*"),
         ) {
             (true, _) => Origin::Trusted,
@@ -67,17 +67,19 @@ impl Siblings {
 
     /// Returns all nodes if the request's `Host` is a node's own address, and none otherwise. This hides the
     /// internal addresses from the clients of a proxy.
-    pub fn known_to(&self, headers: &HeaderMap) -> &[Sibling] {
-        let own = host(headers).and_then(|host| normal(&format!("{}://{host}", self.scheme)));
+    pub fn visible_to(&self, headers: &HeaderMap) -> &[Sibling] {
+        let own =
+            host(headers).and_then(|host| normalize_origin(&format!("{}://{host}", self.scheme)));
         match own.is_some_and(|own| self.include(own.as_bytes())) {
             true => &self.nodes,
             false => &[],
         }
     }
 
-    pub fn served_page_of(&self, headers: &HeaderMap) -> bool {
+    pub fn is_sibling_page(&self, headers: &HeaderMap) -> bool {
         let page = headers.get(header::ORIGIN);
-        page.is_some_and(|page| self.include(page.as_bytes())) && !self.known_to(headers).is_empty()
+        page.is_some_and(|page| self.include(page.as_bytes()))
+            && !self.visible_to(headers).is_empty()
     }
 
     fn include(&self, origin: &[u8]) -> bool {
@@ -87,7 +89,7 @@ impl Siblings {
 }
 
 /// Whether `Origin` matches `Host`. An `http` origin never matches if the node uses TLS.
-pub fn is_same(headers: &HeaderMap, has_tls: bool) -> bool {
+pub fn is_same_origin(headers: &HeaderMap, has_tls: bool) -> bool {
     let page = headers.get(header::ORIGIN).and_then(|origin| {
         let origin = origin.as_bytes();
         let clear = origin.strip_prefix(b"http://").filter(|_| !has_tls);
@@ -125,7 +127,7 @@ fn origins_of(scheme: &str, api: &str) -> Vec<String> {
     };
     hosts
         .iter()
-        .filter_map(|host| normal(&format!("{scheme}://{host}:{port}")))
+        .filter_map(|host| normalize_origin(&format!("{scheme}://{host}:{port}")))
         .collect()
 }
 
@@ -135,16 +137,16 @@ mod tests {
 
     #[test]
     fn an_origin_matches_as_a_whole() {
-        let judge = |listed: &str, origin: &str| {
+        let classify = |listed: &str, origin: &str| {
             let headers = [(header::HOST, "node.test:8081"), (header::ORIGIN, origin)];
             let headers =
                 HeaderMap::from_iter(headers.map(|(name, value)| (name, value.parse().unwrap())));
             Origins::parse(&[listed.to_owned()])
                 .unwrap()
-                .judge(&headers, true)
+                .classify(&headers, true)
         };
         for origin in ["https://chat.test", "https://node.test:8081"] {
-            assert_eq!(judge("HTTPS://Chat.test:443/", origin), Origin::Trusted);
+            assert_eq!(classify("HTTPS://Chat.test:443/", origin), Origin::Trusted);
         }
         for origin in [
             "https://chat.test.other.test",
@@ -153,8 +155,8 @@ mod tests {
             "https://node.test",
             "null",
         ] {
-            assert_eq!(judge("https://chat.test", origin), Origin::Foreign);
-            assert_eq!(judge("*", origin), Origin::Any);
+            assert_eq!(classify("https://chat.test", origin), Origin::Foreign);
+            assert_eq!(classify("*", origin), Origin::Any);
         }
     }
 }

@@ -13,8 +13,8 @@ use super::Access;
 use super::Refusal;
 use super::audit::Event;
 use super::caller::Caller;
-use super::rates::Act;
-use super::rates::Counted;
+use super::rates::ConnectionGuard;
+use super::rates::LimitedAction;
 use super::rights::Scope;
 use super::token::TokenError;
 use crate::config::rights::Right;
@@ -37,8 +37,8 @@ pub struct Permit {
     may_write: bool,
     is_warned: bool,
     /// Completes when the next review is due. `None` if the rights cannot change.
-    alarm: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
-    counted: Vec<Counted>,
+    review_timer: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+    counted: Vec<ConnectionGuard>,
 }
 
 impl Permit {
@@ -49,8 +49,8 @@ impl Permit {
         scope: Scope,
         needs: Option<Right>,
     ) -> Result<Permit, Refusal> {
-        caller.count(access, Act::Connection)?;
-        let mut permit = Permit::uncounted(access, caller, name, scope, needs).await?;
+        caller.count(access, LimitedAction::Connection)?;
+        let mut permit = Permit::authorize(access, caller, name, scope, needs).await?;
         permit.counted = permit.caller.open_stream(access)?;
         Ok(permit)
     }
@@ -61,7 +61,7 @@ impl Permit {
         caller.authenticate(access, Some(token)).await?;
         caller.catch_up(access, false).await?;
         let mut next =
-            Permit::uncounted(access, caller, self.name.clone(), self.scope, self.needs).await?;
+            Permit::authorize(access, caller, self.name.clone(), self.scope, self.needs).await?;
         match next.caller.identity == self.caller.identity {
             true => next.counted = std::mem::take(&mut self.counted),
             false => next.counted = next.caller.open_stream(access)?,
@@ -75,11 +75,11 @@ impl Permit {
 
     /// Waits until [`Permit::review`] is due. Cancel safe.
     pub async fn due(&mut self) {
-        match &mut self.alarm {
-            Some(alarm) => alarm.await,
+        match &mut self.review_timer {
+            Some(review_timer) => review_timer.await,
             None => std::future::pending().await,
         }
-        self.alarm = None;
+        self.review_timer = None;
     }
 
     /// Checks that the permit is still valid. Returns the token's remaining milliseconds once, when at most a
@@ -112,15 +112,18 @@ impl Permit {
     /// Reads the current rules once and returns a function that checks a channel against them. The function
     /// fails if the caller may not read the channel, and otherwise returns whether the caller may write to
     /// it.
-    pub fn channel_judge(&self, access: &Access) -> impl Fn(Scope) -> Result<bool, Refusal> {
+    pub fn channel_checker(&self, access: &Access) -> impl Fn(Scope) -> Result<bool, Refusal> {
         let rules = self.caller.rules(access);
         move |channel| {
             let rules = rules.as_ref().map_err(Clone::clone)?;
-            self.caller.judge(rules, Right::Read, channel)?;
+            self.caller.check_rules(rules, Right::Read, channel)?;
             if let Some(name) = &self.name {
                 self.caller.check_name(access, name, channel)?;
             }
-            Ok(self.caller.judge(rules, Right::Write, channel).is_ok())
+            Ok(self
+                .caller
+                .check_rules(rules, Right::Write, channel)
+                .is_ok())
         }
     }
 
@@ -145,7 +148,7 @@ impl Permit {
         });
     }
 
-    async fn uncounted(
+    async fn authorize(
         access: &Access,
         caller: Caller,
         name: Option<Username>,
@@ -154,7 +157,7 @@ impl Permit {
     ) -> Result<Permit, Refusal> {
         match needs {
             Some(right) => caller.require(access, right, scope).await?,
-            None => caller.require_entry(access).await?,
+            None => caller.require_connect(access).await?,
         }
         if let Some(name) = &name {
             caller.require_name(access, name, scope).await?;
@@ -166,7 +169,7 @@ impl Permit {
             needs,
             may_write: false,
             is_warned: false,
-            alarm: None,
+            review_timer: None,
             counted: Vec::new(),
         };
         permit.check(access, access.node.now_ms())?;
@@ -190,7 +193,7 @@ impl Permit {
                 + Duration::from_millis(next_ms.saturating_sub(now_ms).min(REVIEW_MS_MAX));
             let names = [self.caller.name(), self.name.as_ref()];
             let [own, used] = names.map(|name| name.map(|name| access.changes.of(name)));
-            self.alarm = Some(Box::pin(async move {
+            self.review_timer = Some(Box::pin(async move {
                 tokio::select! {
                     () = changed(own) => {}
                     () = changed(used) => {}
@@ -200,7 +203,7 @@ impl Permit {
         }
         match self.needs {
             Some(right) => self.caller.check(access, right, self.scope)?,
-            None => self.caller.check_entry(access)?,
+            None => self.caller.check_connect(access)?,
         }
         self.may_write = self.caller.check(access, Right::Write, self.scope).is_ok();
         self.name

@@ -24,7 +24,7 @@ const JOINS_PER_CONNECTION: u32 = 20;
 
 /// A rate-limited action.
 #[derive(Clone, Copy, Debug)]
-pub enum Act {
+pub enum LimitedAction {
     Message,
     /// A typing event, which is sent to all nodes. Uses the message rate, but a separate bucket.
     Typing,
@@ -39,23 +39,23 @@ pub enum Act {
 
 /// The user or address that a limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Party {
+pub enum LimitKey {
     User(Username),
     Address(IpAddr),
 }
 
-impl Party {
+impl LimitKey {
     pub fn kind(&self) -> &'static str {
         match self {
-            Party::User(_) => "user",
-            Party::Address(_) => "address",
+            LimitKey::User(_) => "user",
+            LimitKey::Address(_) => "address",
         }
     }
 
     /// Returns the key for an address. IPv6 addresses are truncated to /64, because one host can use that
     /// whole network.
-    pub fn at(address: IpAddr) -> Party {
-        Party::Address(match address {
+    pub fn at(address: IpAddr) -> LimitKey {
+        LimitKey::Address(match address {
             IpAddr::V4(_) => address,
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         })
@@ -65,7 +65,7 @@ impl Party {
 /// A node's rate limiters and connection counts.
 pub struct Rates {
     limits: RatesSection,
-    /// Token buckets, indexed by [`Act`].
+    /// Token buckets, indexed by [`LimitedAction`].
     buckets: [Mutex<Buckets>; 6],
     /// Open sockets and event streams.
     streams: Counts,
@@ -74,16 +74,16 @@ pub struct Rates {
 }
 
 /// Connection counts. An entry is removed at zero, so the node's connection limits bound the map's size.
-type Counts = Arc<Mutex<HashMap<Party, u32>>>;
+type Counts = Arc<Mutex<HashMap<LimitKey, u32>>>;
 
 #[derive(Default)]
 struct Buckets {
-    young: HashMap<Party, Bucket>,
-    old: HashMap<Party, Bucket>,
+    young: HashMap<LimitKey, Bucket>,
+    old: HashMap<LimitKey, Bucket>,
 }
 
 /// A guard that counts as one open connection until it is dropped.
-pub struct Counted(Counts, Party);
+pub struct ConnectionGuard(Counts, LimitKey);
 
 impl Rates {
     pub fn new(limits: RatesSection) -> Rates {
@@ -97,24 +97,32 @@ impl Rates {
 
     /// Takes a token from the bucket for `act`. If the bucket is empty, returns the per-second limit as the
     /// error.
-    pub fn take(&self, act: Act, party: Party, now: Instant) -> Result<(), u32> {
+    pub fn take(&self, act: LimitedAction, limit_key: LimitKey, now: Instant) -> Result<(), u32> {
         let limits = &self.limits;
-        let rate = match (&party, act) {
-            (Party::User(_), Act::Message | Act::Typing) => limits.user_messages_per_second,
-            (Party::User(_), Act::Request | Act::Handshake) => limits.user_requests_per_second,
-            (Party::User(_), Act::Connection) => limits.user_connections_per_second,
-            (Party::Address(_), Act::Message | Act::Typing) => limits.address_messages_per_second,
-            (Party::Address(_), Act::Request) => limits.address_requests_per_second,
+        let rate = match (&limit_key, act) {
+            (LimitKey::User(_), LimitedAction::Message | LimitedAction::Typing) => {
+                limits.user_messages_per_second
+            }
+            (LimitKey::User(_), LimitedAction::Request | LimitedAction::Handshake) => {
+                limits.user_requests_per_second
+            }
+            (LimitKey::User(_), LimitedAction::Connection) => limits.user_connections_per_second,
+            (LimitKey::Address(_), LimitedAction::Message | LimitedAction::Typing) => {
+                limits.address_messages_per_second
+            }
+            (LimitKey::Address(_), LimitedAction::Request) => limits.address_requests_per_second,
             // Allow more handshakes than requests, so that a client slightly over the limit gets a 429, not
             // a closed connection.
-            (Party::Address(_), Act::Handshake) => {
+            (LimitKey::Address(_), LimitedAction::Handshake) => {
                 limits.address_requests_per_second.saturating_mul(2)
             }
-            (Party::Address(_), Act::Connection) => limits.address_connections_per_second,
-            (Party::User(_), Act::Join) => limits
+            (LimitKey::Address(_), LimitedAction::Connection) => {
+                limits.address_connections_per_second
+            }
+            (LimitKey::User(_), LimitedAction::Join) => limits
                 .user_connections_per_second
                 .saturating_mul(JOINS_PER_CONNECTION),
-            (Party::Address(_), Act::Join) => limits
+            (LimitKey::Address(_), LimitedAction::Join) => limits
                 .address_connections_per_second
                 .saturating_mul(JOINS_PER_CONNECTION),
         };
@@ -127,44 +135,44 @@ impl Rates {
         }
         let full = Bucket::new(rate, rate.saturating_mul(BURST_SECONDS), now);
         let bucket = young
-            .entry(party)
-            .or_insert_with_key(|party| old.remove(party).unwrap_or(full));
-        bucket.allows(now).then_some(()).ok_or(rate)
+            .entry(limit_key)
+            .or_insert_with_key(|limit_key| old.remove(limit_key).unwrap_or(full));
+        bucket.try_acquire(now).then_some(()).ok_or(rate)
     }
 
     /// Gives back the token that [`Rates::take`] has just taken.
-    pub fn refund(&self, act: Act, party: &Party) {
-        if let Some(bucket) = lock(&self.buckets[act as usize]).young.get_mut(party) {
+    pub fn refund(&self, act: LimitedAction, limit_key: &LimitKey) {
+        if let Some(bucket) = lock(&self.buckets[act as usize]).young.get_mut(limit_key) {
             bucket.tokens += 1.0;
         }
     }
 
     /// Counts a socket or an event stream. If the limit is reached, returns it as the error.
-    pub fn open_stream(&self, party: Party) -> Result<Counted, u32> {
-        self.open(&self.streams, party)
+    pub fn open_stream(&self, limit_key: LimitKey) -> Result<ConnectionGuard, u32> {
+        self.open(&self.streams, limit_key)
     }
 
     /// Counts a plain HTTP connection or request. If the limit is reached, returns it as the error.
-    pub fn open_connection(&self, party: Party) -> Result<Counted, u32> {
-        self.open(&self.connections, party)
+    pub fn open_connection(&self, limit_key: LimitKey) -> Result<ConnectionGuard, u32> {
+        self.open(&self.connections, limit_key)
     }
 
-    fn open(&self, counts: &Counts, party: Party) -> Result<Counted, u32> {
-        let most = match party {
-            Party::User(_) => self.limits.user_connections_max,
-            Party::Address(_) => self.limits.address_connections_max,
+    fn open(&self, counts: &Counts, limit_key: LimitKey) -> Result<ConnectionGuard, u32> {
+        let most = match limit_key {
+            LimitKey::User(_) => self.limits.user_connections_max,
+            LimitKey::Address(_) => self.limits.address_connections_max,
         };
         let mut all = lock(counts);
-        let count = all.entry(party.clone()).or_default();
+        let count = all.entry(limit_key.clone()).or_default();
         if most > 0 && *count >= most {
             return Err(most);
         }
         *count += 1;
-        Ok(Counted(Arc::clone(counts), party))
+        Ok(ConnectionGuard(Arc::clone(counts), limit_key))
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if let Entry::Occupied(mut count) = lock(&self.0).entry(self.1.clone()) {
             *count.get_mut() -= 1;
@@ -194,7 +202,7 @@ impl Bucket {
         }
     }
 
-    pub fn allows(&mut self, now: Instant) -> bool {
+    pub fn try_acquire(&mut self, now: Instant) -> bool {
         let waited = now.saturating_duration_since(self.filled_at);
         self.filled_at += waited;
         let filled = self.tokens + waited.as_secs_f64() * f64::from(self.per_second);
@@ -213,8 +221,8 @@ mod tests {
 
     use super::*;
 
-    fn user(name: impl ToString) -> Party {
-        Party::User(Username::parse(name.to_string()).unwrap())
+    fn user(name: impl ToString) -> LimitKey {
+        LimitKey::User(Username::parse(name.to_string()).unwrap())
     }
 
     #[test]
@@ -222,23 +230,23 @@ mod tests {
         let start = Instant::now();
         let mut limit = Bucket::new(2, 2, start);
         let at = |ms| start + Duration::from_millis(ms);
-        assert!(limit.allows(at(0)) && limit.allows(at(0)));
-        assert!(!limit.allows(at(100)));
-        assert!(limit.allows(at(600)));
-        assert!(!limit.allows(at(600)));
-        assert!(limit.allows(at(60_000)) && limit.allows(at(60_000)));
-        assert!(!limit.allows(at(60_000)));
+        assert!(limit.try_acquire(at(0)) && limit.try_acquire(at(0)));
+        assert!(!limit.try_acquire(at(100)));
+        assert!(limit.try_acquire(at(600)));
+        assert!(!limit.try_acquire(at(600)));
+        assert!(limit.try_acquire(at(60_000)) && limit.try_acquire(at(60_000)));
+        assert!(!limit.try_acquire(at(60_000)));
     }
 
     #[test]
     fn a_crowd_takes_bounded_memory_and_frees_nobody_who_goes_on() {
         let (rates, now) = (Rates::new(RatesSection::default()), Instant::now());
-        let take = |party| rates.take(Act::Message, party, now);
+        let take = |limit_key| rates.take(LimitedAction::Message, limit_key, now);
         assert_eq!((0..100).filter(|_| take(user("loud")).is_ok()).count(), 30);
         for number in 0..10 * GENERATION_MAX {
             assert_eq!((take(user(number)), take(user("loud"))), (Ok(()), Err(10)));
         }
-        let buckets = lock(&rates.buckets[Act::Message as usize]);
+        let buckets = lock(&rates.buckets[LimitedAction::Message as usize]);
         assert!(buckets.young.len() + buckets.old.len() <= 2 * GENERATION_MAX);
     }
 
@@ -246,7 +254,7 @@ mod tests {
     fn a_network_of_ipv6_is_one_address_and_leaves_nothing_behind() {
         let rates = Rates::new(RatesSection::default());
         let open =
-            |host| rates.open_stream(Party::at(format!("2001:db8::{host}").parse().unwrap()));
+            |host| rates.open_stream(LimitKey::at(format!("2001:db8::{host}").parse().unwrap()));
         let held: Vec<_> = (0..2_000).flat_map(open).collect();
         assert_eq!(held.len(), 1_000);
         drop(held);

@@ -41,11 +41,11 @@ impl Grant {
 }
 
 /// Returns the caller's effective rights in `scope`, or `None` if the caller is banned there.
-pub fn held(grants: &[Grant], rules: &[Rule], scope: Scope) -> Option<Rights> {
+pub fn effective_rights(grants: &[Grant], rules: &[Rule], scope: Scope) -> Option<Rights> {
     let wider = match scope {
         Scope::All => Rights::default(),
-        Scope::Server(_) => held(grants, rules, Scope::All)?,
-        Scope::Channel(server, _) => held(grants, rules, Scope::Server(server))?,
+        Scope::Server(_) => effective_rights(grants, rules, Scope::All)?,
+        Scope::Channel(server, _) => effective_rights(grants, rules, Scope::Server(server))?,
     };
     let is_banned = rules
         .iter()
@@ -53,7 +53,7 @@ pub fn held(grants: &[Grant], rules: &[Rule], scope: Scope) -> Option<Rights> {
     if is_banned && !wider.allow(Right::Manage) {
         return None;
     }
-    let here = all(grants, rules).filter(|grant| grant.covers(scope));
+    let here = all_grants(grants, rules).filter(|grant| grant.covers(scope));
     Some(here.fold(wider, |rights, grant| rights | grant.rights))
 }
 
@@ -65,7 +65,7 @@ pub fn readable(grants: &[Grant], rules: &[Rule], server: Option<Id>) -> BTreeSe
         .filter(|rule| rule.is_banned)
         .map(|rule| ids(rule.scope))
         .collect();
-    let reads = all(grants, rules).filter(|grant| grant.rights.allow(Right::Read));
+    let reads = all_grants(grants, rules).filter(|grant| grant.rights.allow(Right::Read));
     let found = reads.filter_map(|grant| {
         let within = grant.server.or(server);
         let places = [(None, None), (within, None), (within, grant.channel)];
@@ -78,7 +78,7 @@ pub fn readable(grants: &[Grant], rules: &[Rule], server: Option<Id>) -> BTreeSe
     found.collect()
 }
 
-fn all(grants: &[Grant], rules: &[Rule]) -> impl Iterator<Item = Grant> {
+fn all_grants(grants: &[Grant], rules: &[Rule]) -> impl Iterator<Item = Grant> {
     let stored = rules
         .iter()
         .map(|rule| Grant::new(rule.scope, Rights(rule.rights)));
@@ -134,7 +134,7 @@ mod tests {
         }];
         let allowed = PATHS
             .into_iter()
-            .filter(|path| held(&grant, &[], scope(path)) != Some(Rights(0)));
+            .filter(|path| effective_rights(&grant, &[], scope(path)) != Some(Rights(0)));
         assert_eq!(allowed.collect::<Vec<_>>(), ["12", "22"]);
         assert!(readable(&grant, &[], None).is_empty());
     }
@@ -154,7 +154,7 @@ mod tests {
             let rules: Vec<_> = stored.chain(bans.iter().map(|at| rule(at, 0, true))).collect();
             for path in PATHS {
                 for right in Right::ALL {
-                    let found = held(&grants, &rules, scope(path)).is_some_and(|held| held.allow(right));
+                    let found = effective_rights(&grants, &rules, scope(path)).is_some_and(|effective_rights| effective_rights.allow(right));
                     prop_assert_eq!(found, model(&granted, &bans, path, right), "{:?} at {}", right, path);
                 }
             }

@@ -1,17 +1,17 @@
 //! Recognises slash commands and resolves the agent that they call. No I/O.
 //!
 //! A message is a command if it starts with a slash followed by the name of an agent on this node. If a
-//! built-in agent is configured, its [`WORDS`] are commands too. Any other message that starts with a slash,
+//! built-in agent is configured, its [`BUILTIN_COMMANDS`] are commands too. Any other message that starts with a slash,
 //! such as `/etc/hosts` or `/shrug`, is an ordinary message.
 
 use crate::config::agents::AgentConfig;
 use crate::config::agents::AgentKind;
+use crate::config::agents::BUILTIN_COMMANDS;
 use crate::config::agents::NAME_CHARS_MAX;
-use crate::config::agents::WORDS;
 
 /// A slash command, split into its name and arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spoken<'a> {
+pub struct SlashCommand<'a> {
     /// The command name, without the slash and in its original case.
     pub word: &'a str,
     /// The arguments, with surrounding white space trimmed.
@@ -19,7 +19,7 @@ pub struct Spoken<'a> {
 }
 
 /// Parses a message as a slash command. Does not check that the command exists.
-pub fn spoken(body: &str) -> Option<Spoken<'_>> {
+pub fn parse_command(body: &str) -> Option<SlashCommand<'_>> {
     let after = body.strip_prefix('/')?;
     let end = after.find(char::is_whitespace).unwrap_or(after.len());
     let (word, rest) = after.split_at(end);
@@ -27,18 +27,20 @@ pub fn spoken(body: &str) -> Option<Spoken<'_>> {
     if word.is_empty() || !word.chars().all(plain) {
         return None;
     }
-    Some(Spoken {
+    Some(SlashCommand {
         word,
         rest: rest.trim(),
     })
 }
 
 /// Returns the agent that a message calls. Command names are case-insensitive.
-pub fn called<'a>(agents: &'a [AgentConfig], body: &str) -> Option<&'a AgentConfig> {
-    let word = spoken(body)?.word;
+pub fn find_agent<'a>(agents: &'a [AgentConfig], body: &str) -> Option<&'a AgentConfig> {
+    let word = parse_command(body)?.word;
     let named = |agent: &&AgentConfig| agent.name.eq_ignore_ascii_case(word);
     agents.iter().find(named).or_else(|| {
-        let known = WORDS.iter().any(|known| known.eq_ignore_ascii_case(word));
+        let known = BUILTIN_COMMANDS
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(word));
         let builtin = |agent: &&AgentConfig| agent.kind == AgentKind::Builtin;
         agents.iter().filter(|_| known).find(builtin)
     })
@@ -51,18 +53,18 @@ pub fn hint(agents: &[AgentConfig], body: &str) -> Option<String> {
     let written = after.split(char::is_whitespace).next()?;
     let word = written.trim_end_matches(|c: char| c.is_ascii_punctuation());
     // Give no hint for file paths, or for words too long to be a name.
-    let is_name = word.len() <= NAME_CHARS_MAX && spoken(&body[..=word.len()]).is_some();
-    if !is_name || agents.is_empty() || called(agents, body).is_some() {
+    let is_name = word.len() <= NAME_CHARS_MAX && parse_command(&body[..=word.len()]).is_some();
+    if !is_name || agents.is_empty() || find_agent(agents, body).is_some() {
         return None;
     }
     let has_builtin = agents.iter().any(|agent| agent.kind == AgentKind::Builtin);
-    let words = WORDS.into_iter().filter(|_| has_builtin);
+    let words = BUILTIN_COMMANDS.into_iter().filter(|_| has_builtin);
     let names = agents.iter().map(|agent| agent.name.as_str());
     let typed = word.to_ascii_lowercase();
     // Prefer a name that matches exactly apart from trailing punctuation.
     let meant = names
         .chain(words)
-        .filter(|name| is_near(&typed, name))
+        .filter(|name| is_within_one_edit(&typed, name))
         .min_by_key(|name| *name != typed);
     Some(match (meant, has_builtin) {
         (Some(name), _) => format!("Nobody answers to /{written}. Did you mean /{name}?"),
@@ -72,7 +74,7 @@ pub fn hint(agents: &[AgentConfig], body: &str) -> Option<String> {
 }
 
 /// Returns true if two ASCII words differ by at most one insertion, deletion, substitution or transposition.
-fn is_near(one: &str, other: &str) -> bool {
+fn is_within_one_edit(one: &str, other: &str) -> bool {
     let (mut one, mut other) = (one.as_bytes(), other.as_bytes());
     while let ([a, one_rest @ ..], [b, other_rest @ ..]) = (one, other)
         && a == b
@@ -115,7 +117,7 @@ mod tests {
     #[track_caller]
     fn calls(body: &str, expected: Option<&str>) {
         let agents = [agent("accord")];
-        let found = called(&agents, body).map(|agent| agent.name.as_str());
+        let found = find_agent(&agents, body).map(|agent| agent.name.as_str());
         assert_eq!(found, expected, "{body:?}");
     }
 
@@ -141,13 +143,13 @@ mod tests {
         ] {
             calls(other, None);
         }
-        assert_eq!(called(&[], "/help"), None);
+        assert_eq!(find_agent(&[], "/help"), None);
     }
 
     #[test]
     fn what_follows_is_trimmed() {
-        let spoken = spoken("/ask   why \n").unwrap();
-        assert_eq!((spoken.word, spoken.rest), ("ask", "why"));
+        let parse_command = parse_command("/ask   why \n").unwrap();
+        assert_eq!((parse_command.word, parse_command.rest), ("ask", "why"));
     }
 
     #[track_caller]
@@ -197,8 +199,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_text_panics(text in any::<String>()) {
-            let _ = spoken(&text);
-            let _ = spoken(&format!("/{text}"));
+            let _ = parse_command(&text);
+            let _ = parse_command(&format!("/{text}"));
             let _ = hint(&[agent("ask")], &format!("/{text}"));
         }
 
@@ -211,10 +213,10 @@ mod tests {
                 format!("{head}{}", &tail[1..]),
                 format!("{head}-{}", &tail[1..]),
             ] {
-                prop_assert!(is_near(&word, &near), "{}", near);
+                prop_assert!(is_within_one_edit(&word, &near), "{}", near);
             }
             let far = format!("{head}--{tail}");
-            prop_assert!(!is_near(&word, &far), "{}", far);
+            prop_assert!(!is_within_one_edit(&word, &far), "{}", far);
         }
     }
 }

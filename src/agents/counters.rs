@@ -35,7 +35,7 @@ impl AgentCounters {
     }
 
     /// Records the duration of an attempt, regardless of its outcome.
-    pub fn took(&self, time: Duration) {
+    pub fn record_duration(&self, time: Duration) {
         let seconds = time.as_secs_f64();
         let bucket = SECONDS_BOUNDS.iter().position(|bound| seconds <= *bound);
         self.seconds[bucket.unwrap_or(SECONDS_BOUNDS.len())].one();
@@ -51,9 +51,9 @@ mod tests {
     #[test]
     fn times_fall_into_their_buckets() {
         let counters = AgentCounters::default();
-        counters.took(Duration::from_millis(5));
-        counters.took(Duration::from_secs(7));
-        counters.took(Duration::from_secs(3_600));
+        counters.record_duration(Duration::from_millis(5));
+        counters.record_duration(Duration::from_secs(7));
+        counters.record_duration(Duration::from_secs(3_600));
         let counts: Vec<u64> = counters.seconds.iter().map(Counter::get).collect();
         assert_eq!(counts, [1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1]);
         assert_eq!(counters.micros_sum.get(), 3_607_005_000);

@@ -42,28 +42,28 @@ use super::Agents;
 use super::away::Away;
 use super::delta::Delta;
 use super::delta::Ended;
-use super::http::Link;
+use super::http::Connection;
 use super::partial::Partial;
 use super::question::NO_ANSWER;
 use super::retry::Failure;
 use super::retry::FailureKind;
-use super::retry::Next;
-use super::runner::About;
-use super::runner::Surroundings;
+use super::retry::RetryDecision;
+use super::runner::AttemptContext;
+use super::runner::AttemptId;
 use super::slots::JobOrigin;
 use super::slots::Slots;
 use crate::config::agents::RetryPolicy;
-use reach::Missed;
+use reach::ConnectOutcome;
 
 mod reach;
 
 /// The minimum interval between a job's deltas. It looks smooth to users and bounds the traffic between
 /// nodes.
-const DELTA_PAUSE: Duration = Duration::from_millis(30);
-/// The maximum number of tries for a settlement. The backoff starts at `ASK_PAUSE` and doubles, for a total
+const DELTA_INTERVAL: Duration = Duration::from_millis(30);
+/// The maximum number of tries for a settlement. The backoff starts at `INITIAL_WRITE_BACKOFF` and doubles, for a total
 /// of about 25 s, which is longer than an election.
 const SETTLE_TRIES_MAX: u32 = 8;
-const ASK_PAUSE: Duration = Duration::from_millis(200);
+const INITIAL_WRITE_BACKOFF: Duration = Duration::from_millis(200);
 /// The maximum number of tries for a claim. It is low because no work is lost if a claim fails.
 const CLAIM_TRIES_MAX: u32 = 3;
 /// The retry delay for a job whose agent is not configured here. The leader or the configuration may change
@@ -91,21 +91,21 @@ struct Shared {
 }
 
 struct Jobs {
-    slots: Slots<Kept>,
-    away: Away<Kept>,
+    slots: Slots<QueuedJob>,
+    away: Away<QueuedJob>,
     tasks: HashMap<Uuid, Task>,
     /// Whether a thread is spawning runnable jobs. That thread rechecks the queue before it returns.
     is_starting: bool,
 }
 
-type Kept = (Arc<Channel>, JobTask);
+type QueuedJob = (Arc<Channel>, JobTask);
 
 /// A queued job. It omits the command's text, which may be large and can be read from the channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct JobTask {
     job: Uuid,
     seq: u64,
-    person: Arc<str>,
+    user: Arc<str>,
     /// The time at which this attempt became due, in Unix milliseconds. `None` if the previous attempt was
     /// still marked as running.
     since_ms: Option<u64>,
@@ -117,31 +117,31 @@ struct JobTask {
     attempt: u32,
     attempts_max: u32,
     /// Whether this node claimed the attempt and then abandoned it.
-    is_left: bool,
+    is_abandoned: bool,
 }
 
 impl JobTask {
     /// Determines this node's next action for a due job.
     fn of(job: &Job, agent: usize, this_node: u64) -> JobTask {
         let is_running = matches!(job.state, JobState::Running { .. });
-        let is_left = matches!(job.state, JobState::Running { node, .. } if node == this_node);
+        let is_abandoned = matches!(job.state, JobState::Running { node, .. } if node == this_node);
         JobTask {
             job: job.id,
             seq: job.seq,
-            person: job.username.as_str().into(),
+            user: job.username.as_str().into(),
             since_ms: (!is_running).then_some(job.due_ms),
             missed: 0,
             agent,
-            attempt: job.attempt + u32::from(!is_left),
+            attempt: job.attempt + u32::from(!is_abandoned),
             attempts_max: job.attempts_max,
-            is_left,
+            is_abandoned,
         }
     }
 
-    fn place(&self, channel: &Channel) -> JobOrigin {
+    fn origin(&self, channel: &Channel) -> JobOrigin {
         JobOrigin {
             channel: Uuid::from_bytes(channel.id),
-            person: Arc::clone(&self.person),
+            user: Arc::clone(&self.user),
             agent: self.agent,
         }
     }
@@ -160,16 +160,16 @@ struct Running {
     shared: Weak<Shared>,
     channel: Arc<Channel>,
     job: Uuid,
-    ran: Ran,
+    ran: RunResult,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.freed(
+            shared.release_slot(
                 &self.channel,
                 self.job,
-                std::mem::replace(&mut self.ran, Ran::Left),
+                std::mem::replace(&mut self.ran, RunResult::Abandoned),
             );
         }
     }
@@ -177,11 +177,11 @@ impl Drop for Running {
 
 /// The result of running a job, which determines how it is rescheduled.
 #[derive(Debug, PartialEq, Eq)]
-enum Ran {
+enum RunResult {
     /// The store does not need to offer the job again soon.
     Done,
     /// The job was abandoned, and the store must offer it again.
-    Left,
+    Abandoned,
     /// The agent was unreachable. The executor keeps the job and retries the connection.
     Away(JobTask),
 }
@@ -278,9 +278,9 @@ impl Shared {
 
     /// Enqueues a job and starts it if a slot is free. Returns false if the queue is full.
     fn enter(self: &Arc<Self>, channel: &Arc<Channel>, job_task: JobTask) -> bool {
-        let (job, attempt, place) = (job_task.job, job_task.attempt, job_task.place(channel));
+        let (job, attempt, origin) = (job_task.job, job_task.attempt, job_task.origin(channel));
         let kept = (Arc::clone(channel), job_task);
-        let has_place = self.state().slots.due(job, place, attempt, kept);
+        let has_place = self.state().slots.due(job, origin, attempt, kept);
         self.start_waiting();
         has_place
     }
@@ -314,7 +314,7 @@ impl Shared {
                 shared: Arc::downgrade(self),
                 channel: Arc::clone(&channel),
                 job,
-                ran: Ran::Left,
+                ran: RunResult::Abandoned,
             };
             let (shared, node) = (Arc::clone(self), node.clone());
             self.runtime.spawn(async move {
@@ -330,42 +330,42 @@ impl Shared {
         }
     }
 
-    fn freed(self: &Arc<Self>, channel: &Arc<Channel>, job: Uuid, ran: Ran) {
-        let is_left = {
+    fn release_slot(self: &Arc<Self>, channel: &Arc<Channel>, job: Uuid, ran: RunResult) {
+        let is_abandoned = {
             let mut state = self.state();
             state.slots.ended(job);
             let was_stopped = state.tasks.remove(&job).is_none();
             match ran {
                 _ if was_stopped => false,
-                Ran::Done => false,
-                Ran::Left => true,
-                Ran::Away(job_task) => {
+                RunResult::Done => false,
+                RunResult::Abandoned => true,
+                RunResult::Away(job_task) => {
                     let (agent, missed) = (job_task.agent, job_task.missed);
                     let waits = state.away.wait(job, agent, (Arc::clone(channel), job_task));
                     if waits {
-                        self.wake_later(job, agent, missed);
+                        self.requeue_after_backoff(job, agent, missed);
                     }
                     !waits
                 }
             }
         };
-        if is_left && let Some(node) = self.node.get() {
+        if is_abandoned && let Some(node) = self.node.get() {
             node.left(channel);
         }
         self.start_waiting();
     }
 
     /// Runs one attempt, from connecting to settling.
-    async fn run(&self, node: &Node, channel: &Arc<Channel>, job_task: &JobTask) -> Ran {
-        if job_task.is_left {
-            return self.give_up(node, channel, job_task).await;
+    async fn run(&self, node: &Node, channel: &Arc<Channel>, job_task: &JobTask) -> RunResult {
+        if job_task.is_abandoned {
+            return self.settle_abandoned(node, channel, job_task).await;
         }
         let agent = self.agents.all.get(job_task.agent);
         let link = match self.reach(agent, node, channel, job_task).await {
             Ok(link) => Ok(link),
-            Err(Missed::Over(failure)) => Err(failure),
-            Err(Missed::Waits { since_ms }) => {
-                return Ran::Away(JobTask {
+            Err(ConnectOutcome::Over(failure)) => Err(failure),
+            Err(ConnectOutcome::Waits { since_ms }) => {
+                return RunResult::Away(JobTask {
                     since_ms: Some(since_ms),
                     missed: job_task.missed.saturating_add(1),
                     ..job_task.clone()
@@ -373,14 +373,14 @@ impl Shared {
             }
         };
         let (job, attempt) = (job_task.job, job_task.attempt);
-        let claimed = ask_again(Asked::Claim, || node.claim(channel, job, attempt)).await;
+        let claimed = retry_write(WriteKind::Claim, || node.claim(channel, job, attempt)).await;
         if let Err(error) = claimed {
             tracing::debug!(%job, attempt, %error, "failed to claim agent attempt");
-            return left_if(may_be_offered(&error));
+            return abandoned_if(may_be_offered(&error));
         }
-        let log = Log::begin(channel, job_task, agent);
-        let mut stream = Stream::new(node, channel, job_task, agent);
-        let counting = agent.map(|agent| Counting::begin(agent, log.began));
+        let log = AttemptLog::begin(channel, job_task, agent);
+        let mut stream = DeltaStream::new(node, channel, job_task, agent);
+        let counting = agent.map(|agent| AttemptMetrics::begin(agent, log.began));
         let result = match agent {
             // The attempts ran out because their nodes died mid-attempt, possibly because of this job.
             _ if attempt > job_task.attempts_max => Err(Failure::new(
@@ -413,12 +413,17 @@ impl Shared {
             Ok(_) => stream.end(ended),
             Err(_) => stream.end(Ended::Stopped),
         }
-        left_if(settled.is_err_and(|error| may_be_offered(&error)))
+        abandoned_if(settled.is_err_and(|error| may_be_offered(&error)))
     }
 
     /// Settles an abandoned attempt as a retry. An attempt is abandoned if its result could not be committed,
     /// or if its claim was committed after this node stopped waiting for it.
-    async fn give_up(&self, node: &Node, channel: &Arc<Channel>, job_task: &JobTask) -> Ran {
+    async fn settle_abandoned(
+        &self,
+        node: &Node,
+        channel: &Arc<Channel>,
+        job_task: &JobTask,
+    ) -> RunResult {
         let settlement = Settlement::Retry {
             after: Duration::ZERO,
             reason: "the result of the attempt could not be committed".to_owned(),
@@ -427,11 +432,11 @@ impl Shared {
         match self.settle(node, channel, job_task, &settlement).await {
             Ok(_) => {
                 tracing::info!(%job, attempt, "abandoned agent attempt will be retried");
-                Ran::Done
+                RunResult::Done
             }
             Err(error) => {
                 tracing::debug!(%job, attempt, %error, "failed to settle abandoned agent attempt");
-                left_if(may_be_offered(&error))
+                abandoned_if(may_be_offered(&error))
             }
         }
     }
@@ -447,7 +452,7 @@ impl Shared {
             task.is_settling = true;
         }
         let settle = || node.settle(channel, job_task.job, job_task.attempt, settlement.clone());
-        ask_again(Asked::Settlement, settle).await.map(|_| ())
+        retry_write(WriteKind::Settlement, settle).await.map(|_| ())
     }
 
     /// Calls the agent and broadcasts its output as deltas.
@@ -457,17 +462,17 @@ impl Shared {
         node: &Node,
         channel: &Arc<Channel>,
         job_task: &JobTask,
-        link: Option<Link>,
-        stream: &mut Stream<'_>,
+        link: Option<Connection>,
+        stream: &mut DeltaStream<'_>,
     ) -> Result<MessageBody, Failure> {
-        let around = Surroundings {
+        let around = AttemptContext {
             agents: &self.agents,
             node,
             channel,
         };
         let partial = Partial::new(self.message_bytes_max);
         let result = {
-            let about = About {
+            let about = AttemptId {
                 job: job_task.job,
                 seq: job_task.seq,
                 attempt: job_task.attempt,
@@ -475,7 +480,7 @@ impl Shared {
             let asking = agent.attempt(&around, about, link, &partial);
             tokio::select! {
                 result = asking => result,
-                never = stream.follow(&partial) => match never {},
+                never = stream.forward_deltas(&partial) => match never {},
             }
         };
         result?;
@@ -498,14 +503,14 @@ impl Shared {
             ..agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry)
         };
         match policy.next(job_task.attempt, failure, self.random()) {
-            Next::RetryAfter(pause) => Settlement::Retry {
+            RetryDecision::RetryAfter(pause) => Settlement::Retry {
                 after: pause,
-                reason: failure.in_full(),
+                reason: failure.full_message(),
             },
-            Next::GiveUp => Settlement::Fail {
+            RetryDecision::GiveUp => Settlement::Fail {
                 // If the last attempt was abandoned, an extra one reports the failure. Do not count it.
                 body: self.failed(job_task.attempt.min(job_task.attempts_max), failure),
-                reason: failure.in_full(),
+                reason: failure.full_message(),
             },
         }
     }
@@ -539,8 +544,12 @@ const UNKNOWN_AGENT: RetryPolicy = RetryPolicy {
     backoff_max: UNKNOWN_AGENT_BACKOFF,
 };
 
-fn left_if(is_left: bool) -> Ran {
-    if is_left { Ran::Left } else { Ran::Done }
+fn abandoned_if(is_abandoned: bool) -> RunResult {
+    if is_abandoned {
+        RunResult::Abandoned
+    } else {
+        RunResult::Done
+    }
 }
 
 /// Returns true if the store may offer the job again after a claim or settlement failed with `error`.
@@ -552,16 +561,16 @@ fn may_be_offered(error: &JobError) -> bool {
 }
 
 /// Logs the start and end of an attempt.
-struct Log<'a> {
+struct AttemptLog<'a> {
     channel: Uuid,
     job_task: &'a JobTask,
     agent: &'a str,
     began: Instant,
 }
 
-impl<'a> Log<'a> {
-    fn begin(channel: &Channel, job_task: &'a JobTask, agent: Option<&'a Agent>) -> Log<'a> {
-        let log = Log {
+impl<'a> AttemptLog<'a> {
+    fn begin(channel: &Channel, job_task: &'a JobTask, agent: Option<&'a Agent>) -> AttemptLog<'a> {
+        let log = AttemptLog {
             channel: Uuid::from_bytes(channel.id),
             job_task,
             agent: name_of(agent),
@@ -599,7 +608,7 @@ fn name_of(agent: Option<&Agent>) -> &str {
 }
 
 /// Broadcasts the deltas of one attempt to all nodes.
-struct Stream<'a> {
+struct DeltaStream<'a> {
     node: &'a Node,
     channel: &'a Arc<Channel>,
     job: Uuid,
@@ -610,14 +619,14 @@ struct Stream<'a> {
     is_ended: bool,
 }
 
-impl<'a> Stream<'a> {
+impl<'a> DeltaStream<'a> {
     fn new(
         node: &'a Node,
         channel: &'a Arc<Channel>,
         job_task: &JobTask,
         agent: Option<&'a Agent>,
-    ) -> Stream<'a> {
-        Stream {
+    ) -> DeltaStream<'a> {
+        DeltaStream {
             node,
             channel,
             job: job_task.job,
@@ -629,9 +638,9 @@ impl<'a> Stream<'a> {
     }
 
     /// Broadcasts new output until the future is dropped.
-    async fn follow(&mut self, partial: &Partial) -> std::convert::Infallible {
+    async fn forward_deltas(&mut self, partial: &Partial) -> std::convert::Infallible {
         loop {
-            partial.grown().await;
+            partial.changed().await;
             while let Some(piece) = partial.take() {
                 let delta = Delta::of(self.job, self.agent, self.attempt, piece);
                 self.is_begun = true;
@@ -640,7 +649,7 @@ impl<'a> Stream<'a> {
                     clippy::disallowed_methods,
                     reason = "this sleep limits the delta rate"
                 )]
-                tokio::time::sleep(DELTA_PAUSE).await;
+                tokio::time::sleep(DELTA_INTERVAL).await;
             }
         }
     }
@@ -653,7 +662,7 @@ impl<'a> Stream<'a> {
     }
 }
 
-impl Drop for Stream<'_> {
+impl Drop for DeltaStream<'_> {
     /// Sends the end marker if the attempt was aborted.
     fn drop(&mut self) {
         self.end(Ended::Stopped);
@@ -661,16 +670,16 @@ impl Drop for Stream<'_> {
 }
 
 /// Records an attempt in the agent's counters. Dropping it early counts the attempt as stopped.
-struct Counting<'a> {
+struct AttemptMetrics<'a> {
     agent: &'a Agent,
     began: Instant,
     is_ended: bool,
 }
 
-impl<'a> Counting<'a> {
-    fn begin(agent: &'a Agent, began: Instant) -> Counting<'a> {
+impl<'a> AttemptMetrics<'a> {
+    fn begin(agent: &'a Agent, began: Instant) -> AttemptMetrics<'a> {
         agent.counters.attempts.one();
-        Counting {
+        AttemptMetrics {
             agent,
             began,
             is_ended: false,
@@ -680,7 +689,7 @@ impl<'a> Counting<'a> {
     fn end(mut self, settlement: &Settlement, failure: Option<&Failure>, settled: bool) {
         self.is_ended = true;
         let counters = &self.agent.counters;
-        counters.took(self.began.elapsed());
+        counters.record_duration(self.began.elapsed());
         if let Some(failure) = failure {
             counters.failed(failure.kind);
         }
@@ -693,7 +702,7 @@ impl<'a> Counting<'a> {
     }
 }
 
-impl Drop for Counting<'_> {
+impl Drop for AttemptMetrics<'_> {
     fn drop(&mut self) {
         if !self.is_ended {
             self.agent.counters.stopped.one();
@@ -703,12 +712,12 @@ impl Drop for Counting<'_> {
 
 /// The kind of write that is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum WriteKind {
     Claim,
     Settlement,
 }
 
-impl Asked {
+impl WriteKind {
     /// Returns the maximum number of tries for `error`.
     ///
     /// A claim that definitely failed is not retried, because the store offers the job again. A settlement is
@@ -718,18 +727,18 @@ impl Asked {
             return 1;
         };
         match (self, error) {
-            (Asked::Claim, WriteError::OutcomeUnknown | WriteError::Busy) => CLAIM_TRIES_MAX,
-            (Asked::Claim, WriteError::NoLeader | WriteError::NoRoom(_)) => 1,
+            (WriteKind::Claim, WriteError::OutcomeUnknown | WriteError::Busy) => CLAIM_TRIES_MAX,
+            (WriteKind::Claim, WriteError::NoLeader | WriteError::NoDiskSpace(_)) => 1,
             (
-                Asked::Settlement,
+                WriteKind::Settlement,
                 WriteError::OutcomeUnknown
                 | WriteError::Busy
                 | WriteError::NoLeader
-                | WriteError::NoRoom(_),
+                | WriteError::NoDiskSpace(_),
             ) => SETTLE_TRIES_MAX,
             // After `Stopping`, another node takes over. The other errors do not apply to these writes.
             (
-                Asked::Claim | Asked::Settlement,
+                WriteKind::Claim | WriteKind::Settlement,
                 WriteError::Stopping | WriteError::LevelTooLow { .. },
             ) => 1,
         }
@@ -737,11 +746,11 @@ impl Asked {
 }
 
 /// Retries a write with exponential backoff until it succeeds, fails permanently, or runs out of tries.
-async fn ask_again<T, F>(asked: Asked, ask: impl Fn() -> F) -> Result<T, JobError>
+async fn retry_write<T, F>(asked: WriteKind, ask: impl Fn() -> F) -> Result<T, JobError>
 where
     F: Future<Output = Result<T, JobError>>,
 {
-    let mut pause = ASK_PAUSE;
+    let mut pause = INITIAL_WRITE_BACKOFF;
     let mut tries = 1;
     loop {
         match ask().await {
@@ -784,7 +793,7 @@ mod tests {
     fn an_attempt_of_this_node_that_nobody_makes_is_given_up_and_others_are_followed() {
         let job_task = |state, attempt| {
             let job_task = JobTask::of(&job(state, attempt), 0, 2);
-            (job_task.attempt, job_task.is_left, job_task.since_ms)
+            (job_task.attempt, job_task.is_abandoned, job_task.since_ms)
         };
         assert_eq!(job_task(JobState::Pending, 0), (1, false, Some(0)));
         let waiting = JobState::Waiting { until_ms: 0 };
@@ -800,11 +809,11 @@ mod tests {
 
     /// How often it is asked for if the answers are these, and what comes of it.
     async fn asked(
-        asked: Asked,
+        asked: WriteKind,
         answers: &[Result<(), WriteError>],
     ) -> (usize, Result<(), JobError>) {
         let left = RefCell::new(answers.iter().cloned());
-        let answer = ask_again(asked, || {
+        let answer = retry_write(asked, || {
             let next = left.borrow_mut().next().expect("it is asked for too often");
             std::future::ready(next.map_err(JobError::from))
         });
@@ -815,35 +824,35 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_settlement_is_asked_for_until_there_is_a_leader_and_disk_space() {
         let no = [
-            WriteError::NoRoom(vec![2, 3]),
+            WriteError::NoDiskSpace(vec![2, 3]),
             WriteError::NoLeader,
             WriteError::OutcomeUnknown,
             WriteError::Busy,
         ];
         let answers: Vec<_> = no.into_iter().map(Err).chain([Ok(())]).collect();
-        assert_eq!(asked(Asked::Settlement, &answers).await, (5, Ok(())));
-        let never = vec![Err(WriteError::NoRoom(vec![2, 3])); 20];
-        let (times, answer) = asked(Asked::Settlement, &never).await;
+        assert_eq!(asked(WriteKind::Settlement, &answers).await, (5, Ok(())));
+        let never = vec![Err(WriteError::NoDiskSpace(vec![2, 3])); 20];
+        let (times, answer) = asked(WriteKind::Settlement, &never).await;
         assert_eq!(times, SETTLE_TRIES_MAX as usize);
         assert!(may_be_offered(&answer.unwrap_err()));
         let stopping = [Err(WriteError::Stopping)];
-        assert_eq!(asked(Asked::Settlement, &stopping).await.0, 1);
+        assert_eq!(asked(WriteKind::Settlement, &stopping).await.0, 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_claim_that_cannot_succeed_frees_its_slot() {
         for not_taken in [
             WriteError::NoLeader,
-            WriteError::NoRoom(vec![2, 3]),
+            WriteError::NoDiskSpace(vec![2, 3]),
             WriteError::Stopping,
         ] {
             let answers = [Err(not_taken)];
-            assert_eq!(asked(Asked::Claim, &answers).await.0, 1);
+            assert_eq!(asked(WriteKind::Claim, &answers).await.0, 1);
         }
         let unknown = vec![Err(WriteError::OutcomeUnknown); 20];
-        let (times, _) = asked(Asked::Claim, &unknown).await;
+        let (times, _) = asked(WriteKind::Claim, &unknown).await;
         assert_eq!(times, CLAIM_TRIES_MAX as usize);
-        let superseded = ask_again(Asked::Claim, || {
+        let superseded = retry_write(WriteKind::Claim, || {
             std::future::ready(Err::<(), _>(JobError::Rejected(
                 accord_raft::machine::channel::JobRejection::Superseded,
             )))

@@ -38,7 +38,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use accord_raft::Call;
+use accord_raft::AgentCall;
 use accord_raft::names::AgentName;
 use tokio::sync::Semaphore;
 
@@ -92,12 +92,12 @@ impl Agents {
     }
 
     /// Returns the agent call for a message, or `None` if the message is not a command.
-    pub fn call(&self, body: &str) -> Option<Call> {
-        let agent = command::called(&self.configs, body)?;
-        Some(Call {
+    pub fn call(&self, body: &str) -> Option<AgentCall> {
+        let agent = command::find_agent(&self.configs, body)?;
+        Some(AgentCall {
             agent: AgentName::parse(agent.name.clone()).ok()?,
             attempts_max: agent.retry.attempts_max,
-            is_outward: agent.kind.is_outward(),
+            is_external: agent.kind.is_external(),
         })
     }
 

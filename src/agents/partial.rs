@@ -21,13 +21,13 @@ const CUT_OFF_MARK: &str = " … (cut off)";
 /// The output of an attempt so far.
 #[derive(Debug)]
 pub struct Partial {
-    text: Mutex<Said>,
+    text: Mutex<Output>,
     more: Notify,
     bytes_max: usize,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct Output {
     text: String,
     /// The number of bytes already sent as deltas. `taken_units` is the same length in UTF-16 code units.
     taken: usize,
@@ -59,43 +59,43 @@ impl Partial {
         if text.is_empty() {
             return;
         }
-        let mut said = self.said();
+        let mut output = self.output();
         let free_bytes = self
             .bytes_max
-            .saturating_sub(TOO_LONG_MARK.len() + said.text.len());
+            .saturating_sub(TOO_LONG_MARK.len() + output.text.len());
         let end = floor_char_boundary(text, free_bytes);
-        if said.mark.is_none() {
-            said.text.push_str(&text[..end]);
-            said.mark = (end < text.len()).then_some(TOO_LONG_MARK);
+        if output.mark.is_none() {
+            output.text.push_str(&text[..end]);
+            output.mark = (end < text.len()).then_some(TOO_LONG_MARK);
         }
-        drop(said);
+        drop(output);
         self.more.notify_one();
     }
 
     /// Returns true if further output would be discarded.
     pub fn is_full(&self) -> bool {
-        self.said().mark.is_some()
+        self.output().mark.is_some()
     }
 
     /// Returns true if the text is empty or only white space.
     pub fn is_blank(&self) -> bool {
-        self.said().text.trim().is_empty()
+        self.output().text.trim().is_empty()
     }
 
     /// Marks the reply as incomplete, because generation stopped early.
     pub fn cut_off(&self) {
-        self.said().mark.get_or_insert(CUT_OFF_MARK);
+        self.output().mark.get_or_insert(CUT_OFF_MARK);
     }
 
     /// Waits until new text may be available. Wakeups can be spurious.
-    pub async fn grown(&self) {
+    pub async fn changed(&self) {
         self.more.notified().await;
     }
 
     /// Takes the next unsent chunk, if any.
     pub fn take(&self) -> Option<Piece> {
-        let mut said = self.said();
-        let rest = &said.text[said.taken..];
+        let mut output = self.output();
+        let rest = &output.text[output.taken..];
         let mut bytes = 0;
         let fits = |(_, character): &(usize, char)| {
             bytes += json_bytes(*character);
@@ -107,33 +107,35 @@ impl Partial {
             return None;
         }
         let piece = Piece {
-            offset: said.taken_units,
+            offset: output.taken_units,
             text: rest[..end].to_owned(),
         };
-        said.taken += end;
-        said.taken_units += units_of(&piece.text);
+        output.taken += end;
+        output.taken_units += utf16_len(&piece.text);
         Some(piece)
     }
 
     /// Returns the final reply, with a suffix if it was truncated.
     pub fn into_text(self) -> String {
-        let said = self.text.into_inner();
-        let mut said = said.unwrap_or_else(|error| error.into_inner());
-        if let Some(mark) = said.mark {
-            let fits = said.text.len() + mark.len() <= self.bytes_max;
-            said.text.push_str(if fits { mark } else { TOO_LONG_MARK });
+        let output = self.text.into_inner();
+        let mut output = output.unwrap_or_else(|error| error.into_inner());
+        if let Some(mark) = output.mark {
+            let fits = output.text.len() + mark.len() <= self.bytes_max;
+            output
+                .text
+                .push_str(if fits { mark } else { TOO_LONG_MARK });
         }
-        said.text
+        output.text
     }
 
-    fn said(&self) -> MutexGuard<'_, Said> {
+    fn output(&self) -> MutexGuard<'_, Output> {
         // Ignore poisoning: no lock holder panics.
         self.text.lock().unwrap_or_else(|error| error.into_inner())
     }
 }
 
 /// Returns the length of `text` in UTF-16 code units.
-pub fn units_of(text: &str) -> u64 {
+pub fn utf16_len(text: &str) -> u64 {
     text.encode_utf16().count() as u64
 }
 
@@ -164,7 +166,7 @@ mod tests {
         let partial = Partial::new(100);
         assert_eq!(partial.take(), None);
         partial.push("a🦀");
-        partial.grown().await;
+        partial.changed().await;
         let piece = |offset, text: &str| {
             Some(Piece {
                 offset,
@@ -212,7 +214,7 @@ mod tests {
                     continue;
                 }
                 while let Some(piece) = partial.take() {
-                    prop_assert_eq!(piece.offset, units_of(&joined));
+                    prop_assert_eq!(piece.offset, utf16_len(&joined));
                     let json = serde_json::to_string(&piece.text).unwrap();
                     prop_assert!(json.len() <= DELTA_BYTES_MAX + 2);
                     joined.push_str(&piece.text);

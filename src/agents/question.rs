@@ -33,7 +33,7 @@ pub struct Line {
 
 /// The input to one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct AgentInput {
     /// The job id, which is the same for every attempt.
     pub job: Uuid,
     /// The attempt number, starting at 1.
@@ -49,24 +49,24 @@ pub struct Question {
 /// Estimates the token count of a message: one token per four bytes of UTF-8, rounded up, plus four for
 /// message overhead. This is about right for English; the actual count depends on the language and the
 /// tokenizer.
-pub fn tokens_of(text: &str) -> usize {
+pub fn estimate_tokens(text: &str) -> usize {
     text.len().div_ceil(4) + 4
 }
 
 /// Filters the history for a model. Removes failure and outage notices, and unanswered commands, which a
 /// model would treat as part of the current prompt.
 pub fn conversation(history: &[Line]) -> Vec<&Line> {
-    let is_excuse = |line: &Line| match line.agent {
+    let is_failure_notice = |line: &Line| match line.agent {
         Some(_) => line.body.starts_with(NO_ANSWER),
         None => line.body == away_notice(&line.username),
     };
-    let answers = history.iter().filter(|line| !is_excuse(line));
+    let answers = history.iter().filter(|line| !is_failure_notice(line));
     let answers = answers.filter(|line| line.agent.is_some());
     let answered: HashSet<Uuid> = answers.filter_map(|line| line.reply_to).collect();
     let is_open = |line: &Line| line.is_command && !answered.contains(&line.id);
     let lines = history.iter();
     lines
-        .filter(|line| !is_excuse(line) && !is_open(line))
+        .filter(|line| !is_failure_notice(line) && !is_open(line))
         .collect()
 }
 
@@ -80,7 +80,7 @@ pub fn fitting<'a, 'b>(
     let mut left = config.tokens_max.saturating_sub(fixed_tokens);
     let mut first = history.len();
     for line in history.iter().rev().take(config.messages_max) {
-        let tokens = tokens_of(&line.body) + line.username.len().div_ceil(4);
+        let tokens = estimate_tokens(&line.body) + line.username.len().div_ceil(4);
         // Stop at the first message that does not fit, because gaps would mislead the model.
         let Some(rest) = left.checked_sub(tokens) else {
             break;
@@ -119,9 +119,9 @@ pub mod testing {
         }
     }
 
-    pub fn question(body: &str, history: Vec<Line>) -> Question {
+    pub fn question(body: &str, history: Vec<Line>) -> AgentInput {
         let command = line(history.len() as u64 + 1, "ann", body);
-        Question {
+        AgentInput {
             job: command.id,
             attempt: 1,
             channel: Uuid::from_u128(99),
@@ -175,7 +175,7 @@ mod tests {
             let lines: Vec<&Line> = lines.iter().collect();
             let config = ContextConfig { messages_max, tokens_max };
             let taken = fitting(&lines, fixed, &config);
-            let tokens = |line: &&Line| tokens_of(&line.body) + 1;
+            let tokens = |line: &&Line| estimate_tokens(&line.body) + 1;
             let sum: usize = taken.iter().map(tokens).sum();
             prop_assert!(taken.is_empty() || sum + fixed <= tokens_max);
             prop_assert!(taken.len() <= messages_max);

@@ -11,9 +11,9 @@ pub const BODY_BYTES_MAX: usize = 16 << 10;
 /// The length to which an error message is truncated.
 const REASON_CHARS_MAX: usize = 400;
 /// The fields that may hold the error message, in order of preference.
-const PLACES: [&str; 5] = ["error", "message", "detail", "msg", "title"];
+const MESSAGE_FIELDS: [&str; 5] = ["error", "message", "detail", "msg", "title"];
 /// The values of an error's `type` or `code` that mean the account is out of credit. Retrying does not help.
-const BROKE: [&str; 3] = [
+const OUT_OF_CREDIT_CODES: [&str; 3] = [
     "\"insufficient_quota\"",
     "\"credit_balance_exhausted\"",
     "\"billing_not_active\"",
@@ -24,30 +24,32 @@ const BROKE: [&str; 3] = [
 pub struct Refusal {
     pub reason: Option<String>,
     /// Whether the account is out of credit.
-    pub is_broke: bool,
+    pub is_out_of_credit: bool,
 }
 
 impl Refusal {
     pub fn read(media_type: &str, body: &[u8]) -> Refusal {
         let text = String::from_utf8_lossy(body);
         let reason = match serde_json::from_slice::<Value>(body) {
-            Ok(value) => words(&value).and_then(shortened),
+            Ok(value) => find_message(&value).and_then(shortened),
             Err(_) if media_type == "text/plain" => shortened(&text),
             // Ignore other formats, such as HTML error pages.
             Err(_) => None,
         };
         Refusal {
             reason,
-            is_broke: BROKE.iter().any(|code| text.contains(code)),
+            is_out_of_credit: OUT_OF_CREDIT_CODES.iter().any(|code| text.contains(code)),
         }
     }
 }
 
-fn words(value: &Value) -> Option<&str> {
+fn find_message(value: &Value) -> Option<&str> {
     match value {
         Value::String(text) => Some(text),
-        Value::Array(items) => words(items.first()?),
-        Value::Object(fields) => PLACES.iter().find_map(|place| words(fields.get(*place)?)),
+        Value::Array(items) => find_message(items.first()?),
+        Value::Object(fields) => MESSAGE_FIELDS
+            .iter()
+            .find_map(|place| find_message(fields.get(*place)?)),
         Value::Null | Value::Bool(_) | Value::Number(_) => None,
     }
 }
@@ -70,7 +72,7 @@ mod tests {
     fn check(body: &str, reason: Option<&str>) {
         let found = Refusal::read("application/json", body.as_bytes());
         assert_eq!(found.reason.as_deref(), reason, "{body}");
-        assert!(!found.is_broke);
+        assert!(!found.is_out_of_credit);
     }
 
     #[test]
@@ -110,12 +112,12 @@ mod tests {
 
     #[test]
     fn an_empty_account_differs_from_a_busy_server() {
-        let is_broke = |kind: &str| {
+        let is_out_of_credit = |kind: &str| {
             let body = format!(r#"{{"error":{{"message":"no \"quota\"","type":"{kind}"}}}}"#);
-            Refusal::read("application/json", body.as_bytes()).is_broke
+            Refusal::read("application/json", body.as_bytes()).is_out_of_credit
         };
-        assert!(is_broke("insufficient_quota") && is_broke("billing_not_active"));
-        assert!(!is_broke("rate_limit_exceeded"));
+        assert!(is_out_of_credit("insufficient_quota") && is_out_of_credit("billing_not_active"));
+        assert!(!is_out_of_credit("rate_limit_exceeded"));
     }
 
     proptest! {

@@ -24,7 +24,7 @@ pub struct Failure {
     /// The delay that the service requested.
     pub retry_after: Option<Duration>,
     /// Whether the failure is transient, so that a retry may succeed.
-    pub is_passing: bool,
+    pub is_transient: bool,
 }
 
 /// The category of a failure.
@@ -48,7 +48,7 @@ pub enum FailureKind {
 
 /// The retry decision after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum RetryDecision {
     RetryAfter(Duration),
     GiveUp,
 }
@@ -60,20 +60,20 @@ impl Failure {
             detail: detail.into(),
             reason: None,
             retry_after: None,
-            is_passing: kind.is_passing(),
+            is_transient: kind.is_transient(),
         }
     }
 
     /// Creates a permanent failure, even if `kind` is normally transient.
-    pub fn lasting(kind: FailureKind, detail: impl Into<String>) -> Failure {
+    pub fn permanent(kind: FailureKind, detail: impl Into<String>) -> Failure {
         Failure {
-            is_passing: false,
+            is_transient: false,
             ..Failure::new(kind, detail)
         }
     }
 
     /// Returns the description and the service's error message, for the log and the job record.
-    pub fn in_full(&self) -> String {
+    pub fn full_message(&self) -> String {
         match &self.reason {
             Some(reason) => format!("{}: {reason}", self.detail),
             None => self.detail.clone(),
@@ -107,7 +107,7 @@ impl FailureKind {
     }
 
     /// Returns true if failures of this kind are transient by default.
-    fn is_passing(self) -> bool {
+    fn is_transient(self) -> bool {
         match self {
             // Request Timeout, Too Early and Too Many Requests are transient despite being 4xx. A service
             // returns Conflict while it still processes the previous attempt with the same idempotency key.
@@ -125,9 +125,9 @@ impl FailureKind {
 
 impl RetryPolicy {
     /// Decides whether and when to retry. `attempt` starts at 1, and `random` provides the jitter.
-    pub fn next(&self, attempt: u32, failure: &Failure, random: u64) -> Next {
-        if attempt >= self.attempts_max || !failure.is_passing {
-            return Next::GiveUp;
+    pub fn next(&self, attempt: u32, failure: &Failure, random: u64) -> RetryDecision {
+        if attempt >= self.attempts_max || !failure.is_transient {
+            return RetryDecision::GiveUp;
         }
         let pause = self.pause(attempt, random);
         let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
@@ -136,7 +136,7 @@ impl RetryPolicy {
             true => asked.saturating_add(pause / 4),
             false => pause,
         };
-        Next::RetryAfter(pause)
+        RetryDecision::RetryAfter(pause)
     }
 
     /// Returns the exponential backoff for `attempt`, jittered to between 50% and 100% of its value.
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn what_can_get_better_is_tried_again() {
-        let retried = |kind: FailureKind| kind.is_passing();
+        let retried = |kind: FailureKind| kind.is_transient();
         for kind in [
             FailureKind::Connect,
             FailureKind::Timeout,
@@ -205,8 +205,8 @@ mod tests {
             assert!(!retried(FailureKind::Status(status)), "{status}");
         }
         assert!(!retried(FailureKind::TooLarge));
-        let lasting = Failure::lasting(FailureKind::Status(429), "no money");
-        assert_eq!(POLICY.next(1, &lasting, 0), Next::GiveUp);
+        let permanent = Failure::permanent(FailureKind::Status(429), "no money");
+        assert_eq!(POLICY.next(1, &permanent, 0), RetryDecision::GiveUp);
     }
 
     #[test]
@@ -265,7 +265,7 @@ mod tests {
             let mut whole = policy.backoff;
             for attempt in 1..policy.attempts_max {
                 let next = policy.next(attempt, &failure(FailureKind::Connect), random);
-                let Next::RetryAfter(pause) = next else {
+                let RetryDecision::RetryAfter(pause) = next else {
                     panic!("given up at {attempt} of {}", policy.attempts_max);
                 };
                 prop_assert!(pause >= whole / 2 && pause <= whole, "{pause:?} of {whole:?}");
@@ -281,7 +281,7 @@ mod tests {
         ) {
             let attempt = policy.attempts_max + over;
             let next = policy.next(attempt, &failure(FailureKind::Connect), random);
-            prop_assert_eq!(next, Next::GiveUp);
+            prop_assert_eq!(next, RetryDecision::GiveUp);
         }
 
         #[test]
@@ -295,7 +295,7 @@ mod tests {
                 retry_after: Some(asked),
                 ..failure(FailureKind::Status(429))
             };
-            let Next::RetryAfter(pause) = POLICY.next(attempt, &failure, random) else {
+            let RetryDecision::RetryAfter(pause) = POLICY.next(attempt, &failure, random) else {
                 panic!("given up at {attempt}");
             };
             prop_assert!(pause >= asked.min(RETRY_AFTER_MAX));

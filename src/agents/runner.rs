@@ -19,13 +19,13 @@ use uuid::Uuid;
 use super::Agents;
 use super::builtin;
 use super::builtin::Request;
-use super::command::called;
+use super::command::find_agent;
 use super::counters::AgentCounters;
-use super::http::Link;
+use super::http::Connection;
 use super::openai::OpenAi;
 use super::partial::Partial;
+use super::question::AgentInput;
 use super::question::Line;
-use super::question::Question;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::webhook::Webhook;
@@ -54,7 +54,7 @@ enum Runner {
 }
 
 /// The dependencies of an attempt.
-pub struct Surroundings<'a> {
+pub struct AttemptContext<'a> {
     pub agents: &'a Agents,
     pub node: &'a Node,
     pub channel: &'a Arc<Channel>,
@@ -62,7 +62,7 @@ pub struct Surroundings<'a> {
 
 /// Identifies an attempt and its job.
 #[derive(Clone, Copy, Debug)]
-pub struct About {
+pub struct AttemptId {
     pub job: Uuid,
     /// The seq of the command.
     pub seq: u64,
@@ -108,7 +108,7 @@ impl Agent {
     }
 
     /// Opens a connection for the next attempt. Returns `None` for the built-in agent.
-    pub async fn connect(&self, agents: &Agents) -> Result<Option<Link>, Failure> {
+    pub async fn connect(&self, agents: &Agents) -> Result<Option<Connection>, Failure> {
         let (endpoint, timeouts) = match &self.config.kind {
             AgentKind::Builtin => return Ok(None),
             AgentKind::OpenAi(config) => (&config.endpoint, &config.timeouts),
@@ -120,9 +120,9 @@ impl Agent {
     /// Runs one attempt with a timeout. A panic becomes an ordinary failure.
     pub async fn attempt(
         &self,
-        context: &Surroundings<'_>,
-        id: About,
-        link: Option<Link>,
+        context: &AttemptContext<'_>,
+        id: AttemptId,
+        link: Option<Connection>,
         partial: &Partial,
     ) -> Result<(), Failure> {
         let (timeout, history_max) = match &self.config.kind {
@@ -156,10 +156,10 @@ impl Agent {
 
     async fn call(
         &self,
-        context: &Surroundings<'_>,
-        id: About,
-        question: &Question,
-        link: Option<Link>,
+        context: &AttemptContext<'_>,
+        id: AttemptId,
+        question: &AgentInput,
+        link: Option<Connection>,
         partial: &Partial,
     ) -> Result<(), Failure> {
         let client = &context.agents.client;
@@ -186,10 +186,10 @@ impl Agent {
 
     async fn question(
         &self,
-        context: &Surroundings<'_>,
-        id: About,
+        context: &AttemptContext<'_>,
+        id: AttemptId,
         history_max: usize,
-    ) -> Result<Question, Failure> {
+    ) -> Result<AgentInput, Failure> {
         // The range includes the command. This node is the leader, so it has applied the command.
         let range = Range::Before {
             seq: id.seq + 1,
@@ -206,7 +206,7 @@ impl Agent {
         let command = command.ok_or_else(|| internal("this node does not have the command"))?;
         let mut history: Vec<Line> = lines.collect();
         history.reverse();
-        Ok(Question {
+        Ok(AgentInput {
             job: id.job,
             attempt: id.attempt,
             channel: Uuid::from_bytes(context.channel.id),
@@ -218,7 +218,7 @@ impl Agent {
 }
 
 /// Returns the `Idempotency-Key` header, which is the same for all attempts of a job.
-pub fn idempotency_header(question: &Question) -> (HeaderName, HeaderValue) {
+pub fn idempotency_header(question: &AgentInput) -> (HeaderName, HeaderValue) {
     let value = HeaderValue::try_from(question.job.to_string()).expect("an id is visible ASCII");
     (IDEMPOTENCY_KEY, value)
 }
@@ -227,7 +227,7 @@ pub fn idempotency_header(question: &Question) -> (HeaderName, HeaderValue) {
 /// and the next one starts only then.
 async fn summarize(
     agents: &Agents,
-    question: Question,
+    question: AgentInput,
     messages: usize,
 ) -> Result<String, Failure> {
     let failed = || internal("an internal error occurred on this node");
@@ -242,7 +242,7 @@ async fn summarize(
 
 /// Cancels the command that this one replies to, or else all earlier pending commands of the same user. Both
 /// are idempotent, so an attempt can be repeated after a failover.
-async fn cancel(context: &Surroundings<'_>, question: &Question) -> Result<String, Failure> {
+async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<String, Failure> {
     let unreadable = |_| internal("this node could not read the channel's jobs");
     let (node, channel) = (context.node, context.channel);
     let (user, before) = (&question.command.username, question.command.seq);
@@ -290,7 +290,7 @@ fn line(message: &Message, agents: &[AgentConfig]) -> Line {
         body: message.body.to_string(),
         agent: message.agent.as_ref().map(ToString::to_string),
         reply_to: message.reply_to.map(Uuid::from_bytes),
-        is_command: message.agent.is_none() && called(agents, &message.body).is_some(),
+        is_command: message.agent.is_none() && find_agent(agents, &message.body).is_some(),
     }
 }
 

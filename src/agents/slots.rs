@@ -45,7 +45,7 @@ pub struct Slots<J> {
 pub struct JobOrigin {
     pub channel: Uuid,
     /// The author of the command.
-    pub person: Arc<str>,
+    pub user: Arc<str>,
     /// The agent's index.
     pub agent: usize,
 }
@@ -56,12 +56,12 @@ struct Queue<J> {
     /// The maximum number of concurrent attempts.
     concurrency: usize,
     /// Whether the agent calls an external service.
-    is_outward: bool,
+    is_external: bool,
     running: usize,
     /// The number of running attempts, by channel and user.
     running_in: HashMap<Uuid, HashMap<Arc<str>, usize>>,
     /// The users with queued jobs, by channel, in round-robin order.
-    waiting: HashMap<Uuid, VecDeque<Person<J>>>,
+    waiting: HashMap<Uuid, VecDeque<UserQueue<J>>>,
     /// The channels with queued jobs, in round-robin order.
     turns: VecDeque<Uuid>,
     waiting_count: usize,
@@ -69,7 +69,7 @@ struct Queue<J> {
 
 /// One user's queued jobs in a channel. The queue is never empty.
 #[derive(Debug)]
-struct Person<J> {
+struct UserQueue<J> {
     name: Arc<str>,
     jobs: VecDeque<Waiting<J>>,
 }
@@ -83,7 +83,7 @@ struct Waiting<J> {
 
 #[derive(Debug)]
 struct Running<J> {
-    place: JobOrigin,
+    origin: JobOrigin,
     /// The running attempt's number. Set to zero on cancellation, so that any later offer counts as newer.
     attempt: u32,
     /// A newer attempt to enqueue when this one ends.
@@ -94,9 +94,9 @@ impl<J> Slots<J> {
     /// Creates a scheduler. Each item gives an agent's concurrency limit and whether it calls an external
     /// service.
     pub fn new(agents: impl IntoIterator<Item = (usize, bool)>) -> Slots<J> {
-        let queues = agents.into_iter().map(|(concurrency, is_outward)| Queue {
+        let queues = agents.into_iter().map(|(concurrency, is_external)| Queue {
             concurrency,
-            is_outward,
+            is_external,
             running: 0,
             running_in: HashMap::new(),
             waiting: HashMap::new(),
@@ -114,7 +114,7 @@ impl<J> Slots<J> {
 
     /// Enqueues an attempt, unless it is already running. If an earlier attempt of the job is running, the
     /// new one is enqueued when that one ends. Returns false if the queue is full.
-    pub fn due(&mut self, job: Uuid, place: JobOrigin, attempt: u32, kept: J) -> bool {
+    pub fn due(&mut self, job: Uuid, origin: JobOrigin, attempt: u32, kept: J) -> bool {
         if let Some(running) = self.running.get_mut(&job) {
             if attempt > running.attempt {
                 running.then = Some((attempt, kept));
@@ -122,17 +122,17 @@ impl<J> Slots<J> {
             return true;
         }
         let waiting = Waiting { job, attempt, kept };
-        let queue = &mut self.queues[place.agent];
+        let queue = &mut self.queues[origin.agent];
         if self.waiting.contains_key(&job) {
             // The attempt number or the payload may have changed.
-            queue.replace(&place, waiting);
+            queue.replace(&origin, waiting);
             return true;
         }
         if queue.waiting_count >= WAITING_MAX {
             return false;
         }
-        queue.push(&place, waiting);
-        self.waiting.insert(job, place);
+        queue.push(&origin, waiting);
+        self.waiting.insert(job, origin);
         true
     }
 
@@ -144,18 +144,18 @@ impl<J> Slots<J> {
         for step in 0..count {
             let agent = (self.turn + step) % count;
             let queue = &mut self.queues[agent];
-            if queue.is_outward && !outward_may {
+            if queue.is_external && !outward_may {
                 continue;
             }
-            if let Some((channel, person, waiting)) = queue.next() {
+            if let Some((channel, user, waiting)) = queue.next() {
                 self.turn = agent + 1;
-                self.running_outward += usize::from(queue.is_outward);
+                self.running_outward += usize::from(queue.is_external);
                 let Waiting { job, attempt, kept } = waiting;
                 self.waiting.remove(&job);
                 let running = Running {
-                    place: JobOrigin {
+                    origin: JobOrigin {
                         channel,
-                        person,
+                        user,
                         agent,
                     },
                     attempt,
@@ -173,12 +173,12 @@ impl<J> Slots<J> {
         let Some(running) = self.running.remove(&job) else {
             return;
         };
-        let Running { place, then, .. } = running;
-        let queue = &mut self.queues[place.agent];
-        queue.ended(&place);
-        self.running_outward -= usize::from(queue.is_outward);
+        let Running { origin, then, .. } = running;
+        let queue = &mut self.queues[origin.agent];
+        queue.ended(&origin);
+        self.running_outward -= usize::from(queue.is_external);
         if let Some((attempt, kept)) = then {
-            self.due(job, place, attempt, kept);
+            self.due(job, origin, attempt, kept);
         }
     }
 
@@ -187,8 +187,8 @@ impl<J> Slots<J> {
         if let Some(running) = self.running.get_mut(&job) {
             (running.attempt, running.then) = (0, None);
         }
-        if let Some(place) = self.waiting.remove(&job) {
-            self.queues[place.agent].remove(&place, job);
+        if let Some(origin) = self.waiting.remove(&job) {
+            self.queues[origin.agent].remove(&origin, job);
         }
     }
 
@@ -204,24 +204,24 @@ impl<J> Slots<J> {
 }
 
 impl<J> Queue<J> {
-    fn push(&mut self, place: &JobOrigin, waiting: Waiting<J>) {
-        let people = self.waiting.entry(place.channel).or_default();
-        if people.is_empty() {
-            self.turns.push_back(place.channel);
+    fn push(&mut self, origin: &JobOrigin, waiting: Waiting<J>) {
+        let users = self.waiting.entry(origin.channel).or_default();
+        if users.is_empty() {
+            self.turns.push_back(origin.channel);
         }
         self.waiting_count += 1;
-        match people.iter_mut().find(|person| person.name == place.person) {
-            Some(person) => person.jobs.push_back(waiting),
-            None => people.push_back(Person {
-                name: Arc::clone(&place.person),
+        match users.iter_mut().find(|user| user.name == origin.user) {
+            Some(user) => user.jobs.push_back(waiting),
+            None => users.push_back(UserQueue {
+                name: Arc::clone(&origin.user),
                 jobs: VecDeque::from([waiting]),
             }),
         }
     }
 
-    fn replace(&mut self, place: &JobOrigin, waiting: Waiting<J>) {
-        let people = self.waiting.get_mut(&place.channel).into_iter().flatten();
-        let mut jobs = people.flat_map(|person| &mut person.jobs);
+    fn replace(&mut self, origin: &JobOrigin, waiting: Waiting<J>) {
+        let users = self.waiting.get_mut(&origin.channel).into_iter().flatten();
+        let mut jobs = users.flat_map(|user| &mut user.jobs);
         if let Some(known) = jobs.find(|known| known.job == waiting.job) {
             *known = waiting;
         }
@@ -235,19 +235,19 @@ impl<J> Queue<J> {
         // Channels and users at their limit are skipped but keep their position. Each has a running attempt,
         // so the agent's concurrency bounds the number skipped.
         let (turn, at) = self.turns.iter().enumerate().find_map(|(turn, channel)| {
-            let people = self.waiting.get(channel)?;
-            let may = |person: &Person<J>| self.may_run(channel, &person.name);
-            Some((turn, people.iter().position(may)?))
+            let users = self.waiting.get(channel)?;
+            let may = |user: &UserQueue<J>| self.may_run(channel, &user.name);
+            Some((turn, users.iter().position(may)?))
         })?;
         let channel = self.turns.remove(turn)?;
-        let people = self.waiting.get_mut(&channel)?;
-        let mut person = people.remove(at)?;
-        let waiting = person.jobs.pop_front()?;
-        let name = Arc::clone(&person.name);
-        if !person.jobs.is_empty() {
-            people.push_back(person);
+        let users = self.waiting.get_mut(&channel)?;
+        let mut user = users.remove(at)?;
+        let waiting = user.jobs.pop_front()?;
+        let name = Arc::clone(&user.name);
+        if !user.jobs.is_empty() {
+            users.push_back(user);
         }
-        match people.is_empty() {
+        match users.is_empty() {
             true => drop(self.waiting.remove(&channel)),
             false => self.turns.push_back(channel),
         }
@@ -259,44 +259,44 @@ impl<J> Queue<J> {
     }
 
     /// Returns true if both the channel and the user are below their limits.
-    fn may_run(&self, channel: &Uuid, person: &str) -> bool {
+    fn may_run(&self, channel: &Uuid, user: &str) -> bool {
         // Reserve half of the slots for other channels, unless there is only one slot.
         let of_channel = self.concurrency.div_ceil(2).min(ATTEMPTS_PER_CHANNEL_MAX);
         // Reserve one of the channel's slots for other users.
         let of_person = of_channel.saturating_sub(1).max(1);
         self.running_in.get(channel).is_none_or(|running| {
             running.values().sum::<usize>() < of_channel
-                && running.get(person).is_none_or(|count| *count < of_person)
+                && running.get(user).is_none_or(|count| *count < of_person)
         })
     }
 
-    fn ended(&mut self, place: &JobOrigin) {
+    fn ended(&mut self, origin: &JobOrigin) {
         self.running -= 1;
-        let Some(running) = self.running_in.get_mut(&place.channel) else {
+        let Some(running) = self.running_in.get_mut(&origin.channel) else {
             return;
         };
-        if let Some(count) = running.get_mut(&place.person) {
+        if let Some(count) = running.get_mut(&origin.user) {
             *count -= 1;
         }
         running.retain(|_, count| *count > 0);
         if running.is_empty() {
-            self.running_in.remove(&place.channel);
+            self.running_in.remove(&origin.channel);
         }
     }
 
-    fn remove(&mut self, place: &JobOrigin, job: Uuid) {
-        let Some(people) = self.waiting.get_mut(&place.channel) else {
+    fn remove(&mut self, origin: &JobOrigin, job: Uuid) {
+        let Some(users) = self.waiting.get_mut(&origin.channel) else {
             return;
         };
-        for person in people.iter_mut() {
-            let before = person.jobs.len();
-            person.jobs.retain(|known| known.job != job);
-            self.waiting_count -= before - person.jobs.len();
+        for user in users.iter_mut() {
+            let before = user.jobs.len();
+            user.jobs.retain(|known| known.job != job);
+            self.waiting_count -= before - user.jobs.len();
         }
-        people.retain(|person| !person.jobs.is_empty());
-        if people.is_empty() {
-            self.waiting.remove(&place.channel);
-            self.turns.retain(|turn| *turn != place.channel);
+        users.retain(|user| !user.jobs.is_empty());
+        if users.is_empty() {
+            self.waiting.remove(&origin.channel);
+            self.turns.retain(|turn| *turn != origin.channel);
         }
     }
 }
@@ -311,14 +311,14 @@ mod tests {
         Uuid::from_u128(id as u128)
     }
 
-    fn place(channel: usize, agent: usize) -> JobOrigin {
+    fn origin(channel: usize, agent: usize) -> JobOrigin {
         asked_by("ann", channel, agent)
     }
 
-    fn asked_by(person: &str, channel: usize, agent: usize) -> JobOrigin {
+    fn asked_by(user: &str, channel: usize, agent: usize) -> JobOrigin {
         JobOrigin {
             channel: id(channel),
-            person: person.into(),
+            user: user.into(),
             agent,
         }
     }
@@ -334,10 +334,10 @@ mod tests {
     fn an_agent_that_hangs_holds_up_only_itself() {
         let mut slots = Slots::new([(6, true), (2, true), (1, false)]);
         for job in 0..5 {
-            assert!(slots.due(id(job), place(1, 0), 1, ()));
+            assert!(slots.due(id(job), origin(1, 0), 1, ()));
         }
-        slots.due(id(5), place(1, 1), 1, ());
-        slots.due(id(6), place(1, 2), 1, ());
+        slots.due(id(5), origin(1, 1), 1, ());
+        slots.due(id(6), origin(1, 2), 1, ());
         let all = started(&mut slots);
         assert_eq!(all, [id(0), id(5), id(6), id(1)]);
         assert_eq!((slots.running_of(0), slots.waiting()), (2, 3));
@@ -350,12 +350,12 @@ mod tests {
     fn a_queue_that_is_full_is_that_of_one_agent() {
         let mut slots = Slots::new([(1, true), (1, false)]);
         for job in 0..WAITING_MAX {
-            assert!(slots.due(id(job), place(job / 200, 0), 1, ()));
+            assert!(slots.due(id(job), origin(job / 200, 0), 1, ()));
         }
         let more = id(WAITING_MAX);
-        assert!(!slots.due(more, place(0, 0), 1, ()), "there is no place");
-        assert!(slots.due(id(7), place(0, 0), 1, ()), "it has one");
-        assert!(slots.due(more, place(0, 1), 1, ()));
+        assert!(!slots.due(more, origin(0, 0), 1, ()), "there is no place");
+        assert!(slots.due(id(7), origin(0, 0), 1, ()), "it has one");
+        assert!(slots.due(more, origin(0, 1), 1, ()));
         assert_eq!(started(&mut slots), [id(0), more]);
     }
 
@@ -363,9 +363,9 @@ mod tests {
     fn one_channel_does_not_take_all() {
         let mut slots = Slots::new([(100, true), (5, false), (1, true)]);
         for job in 0..20 {
-            slots.due(id(job), place(job / 19, 0), 1, ());
-            slots.due(id(100 + job), place(job / 19, 1), 1, ());
-            slots.due(id(200 + job), place(job / 19, 2), 1, ());
+            slots.due(id(job), origin(job / 19, 0), 1, ());
+            slots.due(id(100 + job), origin(job / 19, 1), 1, ());
+            slots.due(id(200 + job), origin(job / 19, 2), 1, ());
         }
         started(&mut slots);
         let running = [0, 1, 2].map(|agent| slots.running_of(agent));
@@ -383,7 +383,7 @@ mod tests {
         for (concurrency, first, next) in [(8, &[0, 20, 1, 2][..], 3), (1, &[0], 20)] {
             let mut slots = Slots::new([(concurrency, true)]);
             for job in 0..20 {
-                slots.due(id(job), place(1, 0), 1, ());
+                slots.due(id(job), origin(1, 0), 1, ());
             }
             slots.due(id(20), asked_by("bea", 1, 0), 1, ());
             let expected: Vec<Uuid> = first.iter().copied().map(id).collect();
@@ -397,11 +397,11 @@ mod tests {
     fn channels_take_turns() {
         let mut slots = Slots::new([(2, true)]);
         for job in 0..3 {
-            slots.due(id(job), place(1, 0), 1, ());
+            slots.due(id(job), origin(1, 0), 1, ());
         }
-        slots.due(id(3), place(2, 0), 1, ());
+        slots.due(id(3), origin(2, 0), 1, ());
         assert_eq!(started(&mut slots), [id(0), id(3)]);
-        slots.due(id(4), place(3, 0), 1, ());
+        slots.due(id(4), origin(3, 0), 1, ());
         // It was the first one's turn before the third came, but its half is taken.
         slots.ended(id(3));
         assert_eq!(started(&mut slots), [id(4)]);
@@ -412,12 +412,12 @@ mod tests {
     #[test]
     fn a_job_is_in_here_once() {
         let mut slots = Slots::new([(1, true)]);
-        slots.due(id(1), place(1, 0), 1, "first");
-        slots.due(id(1), place(1, 0), 1, "second");
+        slots.due(id(1), origin(1, 0), 1, "first");
+        slots.due(id(1), origin(1, 0), 1, "second");
         assert_eq!(slots.next(), Some((id(1), "second")));
-        slots.due(id(1), place(1, 0), 1, "third");
+        slots.due(id(1), origin(1, 0), 1, "third");
         assert_eq!(slots.waiting(), 0);
-        slots.due(id(2), place(1, 0), 1, "other");
+        slots.due(id(2), origin(1, 0), 1, "other");
         slots.forget(id(2));
         slots.ended(id(1));
         assert_eq!(slots.next(), None);
@@ -426,19 +426,19 @@ mod tests {
     #[test]
     fn what_is_due_again_before_it_has_ended_is_not_forgotten() {
         let mut slots = Slots::new([(1, true)]);
-        slots.due(id(1), place(1, 0), 3, "the third");
+        slots.due(id(1), origin(1, 0), 3, "the third");
         assert_eq!(slots.next(), Some((id(1), "the third")));
-        assert!(slots.due(id(1), place(1, 0), 2, "from a look before it"));
-        assert!(slots.due(id(1), place(1, 0), 4, "the fourth"));
+        assert!(slots.due(id(1), origin(1, 0), 2, "from a look before it"));
+        assert!(slots.due(id(1), origin(1, 0), 4, "the fourth"));
         assert_eq!(slots.next(), None, "it runs");
         slots.ended(id(1));
         assert_eq!(slots.next(), Some((id(1), "the fourth")));
         // Given up, which takes a moment; meanwhile the leader is this node again.
         slots.forget(id(1));
-        slots.due(id(1), place(1, 0), 4, "the fourth was left");
+        slots.due(id(1), origin(1, 0), 4, "the fourth was left");
         slots.ended(id(1));
         assert_eq!(slots.next(), Some((id(1), "the fourth was left")));
-        slots.due(id(1), place(1, 0), 5, "of a job that is over soon");
+        slots.due(id(1), origin(1, 0), 5, "of a job that is over soon");
         slots.forget(id(1));
         slots.ended(id(1));
         assert_eq!(slots.next(), None);
@@ -487,9 +487,9 @@ mod tests {
             for step in steps {
                 match step {
                     SlotEvent::Due { job, channel, agent, attempt } => {
-                        let place = asked_by(["ann", "bea", "cid"][job % 3], channel, agent);
-                        let place = places.entry(id(job)).or_insert(place).clone();
-                        prop_assert!(slots.due(id(job), place, attempt, id(job)));
+                        let origin = asked_by(["ann", "bea", "cid"][job % 3], channel, agent);
+                        let origin = places.entry(id(job)).or_insert(origin).clone();
+                        prop_assert!(slots.due(id(job), origin, attempt, id(job)));
                     }
                     SlotEvent::Next => {
                         if let Some((job, kept)) = slots.next() {
@@ -504,15 +504,15 @@ mod tests {
                     SlotEvent::Forget { job } => slots.forget(id(job)),
                 }
                 for (agent, most) in concurrency.iter().enumerate() {
-                    let of_agent = running.values().filter(|place| place.agent == agent);
+                    let of_agent = running.values().filter(|origin| origin.agent == agent);
                     let count = of_agent.clone().count();
                     prop_assert_eq!(count, slots.running_of(agent));
                     prop_assert!(count <= *most);
                     for channel in 0..4 {
-                        let here = of_agent.clone().filter(|place| place.channel == id(channel));
+                        let here = of_agent.clone().filter(|origin| origin.channel == id(channel));
                         let most = most.div_ceil(2).min(ATTEMPTS_PER_CHANNEL_MAX);
                         prop_assert!(here.clone().count() <= most);
-                        let of_ann = here.filter(|place| *place.person == *"ann");
+                        let of_ann = here.filter(|origin| *origin.user == *"ann");
                         prop_assert!(of_ann.count() < most.max(2));
                     }
                 }
@@ -520,8 +520,8 @@ mod tests {
                 prop_assert_eq!(slots.waiting(), waiting);
                 for queue in &slots.queues {
                     prop_assert_eq!(queue.turns.len(), queue.waiting.len());
-                    let people = queue.waiting.values().flatten();
-                    let jobs: usize = people.map(|person| person.jobs.len()).sum();
+                    let users = queue.waiting.values().flatten();
+                    let jobs: usize = users.map(|user| user.jobs.len()).sum();
                     prop_assert_eq!(jobs, queue.waiting_count);
                 }
             }
@@ -548,7 +548,7 @@ mod tests {
                     match step {
                         // Jobs of three agents, told apart by their numbers; the last never answers.
                         SlotEvent::Due { job, attempt, .. } if !is_alone || job % 3 != 2 => {
-                            slots.due(id(job), place(job / 3 % 4, job % 3), attempt, job);
+                            slots.due(id(job), origin(job / 3 % 4, job % 3), attempt, job);
                         }
                         SlotEvent::Ended { job } if job % 3 != 2 => {
                             slots.ended(id(job));
@@ -573,7 +573,7 @@ mod tests {
             let mut slots = Slots::new([(1, true)]);
             for (channel, count) in counts.iter().enumerate() {
                 for job in 0..*count {
-                    slots.due(id(channel * 100 + job), place(channel, 0), 1, channel);
+                    slots.due(id(channel * 100 + job), origin(channel, 0), 1, channel);
                 }
             }
             let mut left = counts.clone();

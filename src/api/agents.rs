@@ -7,7 +7,7 @@ use axum::response::Response;
 use serde::Serialize;
 
 use super::json_of;
-use crate::config::agents::WORDS;
+use crate::config::agents::BUILTIN_COMMANDS;
 use crate::ops::app::App;
 
 /// The public description of an agent. It omits the agent's address and secrets.
@@ -27,7 +27,7 @@ pub async fn list(State(app): State<Arc<App>>) -> Response {
         .iter()
         .map(|agent| {
             let own = format!("/{}", agent.config.name);
-            let words = WORDS.iter().filter(|_| agent.is_builtin());
+            let words = BUILTIN_COMMANDS.iter().filter(|_| agent.is_builtin());
             AgentView {
                 name: &agent.config.name,
                 kind: agent.config.kind.name(),

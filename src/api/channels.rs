@@ -16,9 +16,9 @@ use uuid::Uuid;
 use super::extract;
 use super::extract::Json;
 use super::json_of;
-use super::paging::Listed;
 use super::paging::PageQuery;
-use crate::access::audit::Made;
+use super::paging::VisibleIds;
+use crate::access::audit::ActionDetails;
 use crate::delivery::encode::write_json;
 use crate::ops;
 use crate::ops::app::App;
@@ -40,12 +40,12 @@ struct ChannelView<'a> {
 
 pub async fn list(
     State(app): State<Arc<App>>,
-    Extension(Listed(listed)): Extension<Listed>,
+    Extension(VisibleIds(listed)): Extension<VisibleIds>,
     ServerId(server): ServerId,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = PageQuery::parse(query.as_deref())?;
-    let answers = app.answers.clone();
+    let responses = app.responses.clone();
     let read = move |after, limit, consistency| {
         let (app, listed) = (app.clone(), listed.clone());
         async move {
@@ -57,7 +57,7 @@ pub async fn list(
     };
     let write = |out: &mut Vec<u8>, channel: &Channel| write_json(out, &view(channel));
     let path = format!("/api/servers/{server}/channels");
-    let list = query.read(&path, &answers, write, read).await;
+    let list = query.read(&path, &responses, write, read).await;
     list.map_err(|error| Problem::of_read(error, Subject::Server))
 }
 
@@ -70,7 +70,7 @@ pub async fn create(
     let key = extract::idempotency_key(&headers)?;
     let channel = ops::create::channel(&app, server, &create.name, key).await?;
     let view = view(&channel);
-    Ok((Extension(Made::Id(view.id)), json_of(&view)).into_response())
+    Ok((Extension(ActionDetails::Id(view.id)), json_of(&view)).into_response())
 }
 
 fn view(channel: &Channel) -> ChannelView<'_> {

@@ -181,14 +181,14 @@ fn gauge(metrics: &Metrics, name: &str) -> u64 {
 }
 
 #[derive(Debug, Serialize)]
-struct Raised {
+struct UpgradeResponse {
     feature_level: u32,
 }
 
 /// Finalizes an upgrade. Afterwards no node can roll back to the previous version.
-pub async fn end_upgrade(State(app): State<Arc<App>>) -> Result<Response, Problem> {
+pub async fn finalize_upgrade(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     let feature_level = app.node.raise_feature_level().await?;
-    Ok(json_of(&Raised { feature_level }))
+    Ok(json_of(&UpgradeResponse { feature_level }))
 }
 
 pub async fn channel(

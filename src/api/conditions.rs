@@ -53,7 +53,7 @@ impl Heads {
 }
 
 /// Whether `If-None-Match` lists `head`, meaning that the client's cached copy is current.
-pub fn is_known(headers: &HeaderMap, head: u64) -> bool {
+pub fn is_cached(headers: &HeaderMap, head: u64) -> bool {
     // Ignore a malformed header. It is only an optimization and must not fail the read.
     let tags = tags(headers, header::IF_NONE_MATCH).ok().flatten();
     tags.is_some_and(|tags| tags.iter().any(|tag| tag.head == head))
@@ -148,9 +148,9 @@ mod tests {
 
     #[test]
     fn conditions_on_reads() {
-        let known = |value: &str| is_known(&headers(header::IF_NONE_MATCH, &[value]), 7);
+        let known = |value: &str| is_cached(&headers(header::IF_NONE_MATCH, &[value]), 7);
         assert!(known("\"7\"") && known("\"6\", W/\"7\""));
         assert!(!known("\"8\"") && !known("seven") && !known("*"));
-        assert!(!is_known(&HeaderMap::new(), 7));
+        assert!(!is_cached(&HeaderMap::new(), 7));
     }
 }

@@ -6,7 +6,7 @@
 //! `Last-Event-ID`, even if it has not received a message yet.
 //!
 //! A browser reconnects automatically, but stops for good after any status other than 200 (HTML standard,
-//! 9.2.3). Transient errors are therefore reported in a stream that ends immediately ([`later`]).
+//! 9.2.3). Transient errors are therefore reported in a stream that ends immediately ([`retry_stream`]).
 //!
 //! Invariants:
 //! - A connection has a cursor on the channel's tail and no queue.
@@ -44,11 +44,11 @@ use crate::access::Permit;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::CatchUp;
-use crate::delivery::Reading;
+use crate::delivery::ReadResult;
 use crate::delivery::Subscription;
-use crate::delivery::follow;
+use crate::delivery::consume_page;
 use crate::net::stall::Client;
-use crate::net::stall::Listening;
+use crate::net::stall::HalfCloseGuard;
 use crate::ops::app::App;
 use crate::ops::app::Phase;
 use crate::ops::subscribe::Subscribed;
@@ -64,7 +64,7 @@ use crate::protocol::problem::Subject;
 /// The maximum number of event streams on this node: half of the limit on HTTP connections.
 pub const EVENT_STREAMS_MAX: usize = 2_048;
 /// The maximum size of a response chunk, unless a single event is larger.
-const PIECE_BYTES_MAX: usize = 32 << 10;
+const CHUNK_BYTES_MAX: usize = 32 << 10;
 /// The idle time after which a keepalive comment is sent. It is shorter than common proxy timeouts.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The reconnection delay that browsers are asked to use.
@@ -91,7 +91,7 @@ pub async fn stream(
     let channel = app.node.channel(ids.server, ids.channel).await;
     let channel = channel.map_err(of_read)?;
     let permit = Permit::new(&app.access, caller, None, scope, Some(Right::Read)).await?;
-    let place = app.event_streams.clone().try_acquire_owned().map_err(|_| {
+    let slot = app.event_streams.clone().try_acquire_owned().map_err(|_| {
         let detail = "This node has reached its limit of event streams. Try another node.";
         Problem::new(Kind::OVERLOADED, detail)
     })?;
@@ -100,7 +100,7 @@ pub async fn stream(
         head,
         era,
     } = subscribe(&app, &channel, after, query.text("era")?).await?;
-    let mut out = Out::default();
+    let mut out = EventQueue::default();
     let hello = frames::hello(head, era, app.node.id(), Uuid::now_v7());
     out.begin(&hello, subscription.cursor());
     for said in app.hub.with_events(&mut subscription) {
@@ -113,17 +113,17 @@ pub async fn stream(
         subscription,
         catch_up: CatchUp::default(),
         out,
-        is_over: false,
-        _place: place,
-        _listening: client.only_listens(),
+        has_ended: false,
+        _slot: slot,
+        _listening: client.abort_on_half_close(),
     };
     // Read the first page now, while an HTTP status can still report that retention has removed it.
     events.first_page().await?;
-    let pieces = stream::unfold(events, |mut events| async {
-        let piece = events.next_piece().await?;
-        Some((Ok::<_, std::convert::Infallible>(piece), events))
+    let chunks = stream::unfold(events, |mut events| async {
+        let chunk = events.next_chunk().await?;
+        Some((Ok::<_, std::convert::Infallible>(chunk), events))
     });
-    let mut response = answer(Body::from_stream(pieces.boxed()));
+    let mut response = respond(Body::from_stream(chunks.boxed()));
     era::add_header(&mut response, era);
     Ok(response)
 }
@@ -136,14 +136,14 @@ pub fn is_stream(path: &str) -> bool {
 }
 
 /// Returns a stream that reports a transient problem and ends, which makes a browser reconnect.
-pub fn later(problem: &Problem) -> Response {
-    let mut out = Out::default();
+pub fn retry_stream(problem: &Problem) -> Response {
+    let mut out = EventQueue::default();
     out.retry();
     out.event(&frames::error(None, problem), None);
-    answer(Body::from(out.take().unwrap_or_default()))
+    respond(Body::from(out.take().unwrap_or_default()))
 }
 
-fn answer(body: Body) -> Response {
+fn respond(body: Body) -> Response {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     for (name, value) in [
@@ -165,26 +165,26 @@ struct Events {
     permit: Permit,
     subscription: Subscription,
     catch_up: CatchUp,
-    out: Out,
-    is_over: bool,
-    _place: OwnedSemaphorePermit,
-    _listening: Listening,
+    out: EventQueue,
+    has_ended: bool,
+    _slot: OwnedSemaphorePermit,
+    _listening: HalfCloseGuard,
 }
 
 impl Events {
     /// Reads the first messages, from history if the cursor is behind the tail.
     async fn first_page(&mut self) -> Result<(), Problem> {
-        if self.read() != Reading::Behind {
+        if self.read() != ReadResult::Behind {
             return Ok(());
         }
         let of_read = |error| Problem::of_read(error, Subject::Channel);
-        self.ask_page();
+        self.start_page_read();
         let messages = self.catch_up.page().await.map_err(of_read)?;
-        self.take_page(&messages)
+        self.apply_page(&messages)
     }
 
     /// Waits for events and returns the next chunk, or `None` when the stream has ended.
-    async fn next_piece(&mut self) -> Option<Bytes> {
+    async fn next_chunk(&mut self) -> Option<Bytes> {
         // The HTTP server polls for the next chunk only after it has written the previous one.
         self.catch_up.taken();
         // Check here too, because a busy channel never reaches the `select!` below.
@@ -192,24 +192,24 @@ impl Events {
             self.review();
         }
         let mut phase = self.app.phase.clone();
-        while self.out.is_empty() && !self.is_over {
+        while self.out.is_empty() && !self.has_ended {
             self.events();
-            if !self.catch_up.is_reading() && self.read() == Reading::Behind {
-                self.ask_page();
+            if !self.catch_up.is_reading() && self.read() == ReadResult::Behind {
+                self.start_page_read();
             }
             if !self.out.is_empty() {
                 break;
             }
-            let mut came = Vec::new();
+            let mut received = Vec::new();
             tokio::select! {
                 biased;
-                _ = phase.wait_for(|phase| *phase >= Phase::Closing) => self.is_over = true,
+                _ = phase.wait_for(|phase| *phase >= Phase::Closing) => self.has_ended = true,
                 () = self.permit.due() => self.review(),
-                page = self.catch_up.page() => self.took_page(page),
-                () = self.subscription.changed(&mut came) => {}
+                page = self.catch_up.page() => self.handle_page_result(page),
+                () = self.subscription.changed(&mut received) => {}
                 () = pause(KEEP_ALIVE) => self.out.comment(),
             }
-            for event in came {
+            for event in received {
                 self.out.event(&event, None);
             }
         }
@@ -229,7 +229,7 @@ impl Events {
                     self.permit.scope(),
                 );
                 self.out.event(&frames::error(None, &problem), None);
-                self.is_over = true;
+                self.has_ended = true;
             }
         }
     }
@@ -244,35 +244,36 @@ impl Events {
     }
 
     /// Queues the messages that are available in the tail.
-    fn read(&mut self) -> Reading {
+    fn read(&mut self) -> ReadResult {
         let mut frames = Vec::new();
         let before = self.subscription.cursor();
-        let reading = self.subscription.read(PIECE_BYTES_MAX, &mut frames);
+        let reading = self.subscription.read(CHUNK_BYTES_MAX, &mut frames);
         self.out.messages(before, frames);
         reading
     }
 
-    fn ask_page(&mut self) {
+    fn start_page_read(&mut self) {
         let cursor = self.subscription.cursor();
-        self.catch_up.ask(&self.app.history, &self.channel, cursor);
+        self.catch_up
+            .request_page(&self.app.history, &self.channel, cursor);
     }
 
-    fn took_page(&mut self, page: Result<Vec<Message>, ReadError>) {
+    fn handle_page_result(&mut self, page: Result<Vec<Message>, ReadError>) {
         let problem = match page {
-            Ok(messages) => match self.take_page(&messages) {
+            Ok(messages) => match self.apply_page(&messages) {
                 Ok(()) => return,
                 Err(problem) => problem,
             },
             Err(error) => Problem::of_read(error, Subject::Channel)
-                .explained(&self.app.node, Some(Uuid::from_bytes(self.channel.id))),
+                .with_diagnosis(&self.app.node, Some(Uuid::from_bytes(self.channel.id))),
         };
         self.out.event(&frames::error(None, &problem), None);
-        self.is_over = true;
+        self.has_ended = true;
     }
 
-    fn take_page(&mut self, messages: &[Message]) -> Result<(), Problem> {
+    fn apply_page(&mut self, messages: &[Message]) -> Result<(), Problem> {
         let cursor = self.subscription.cursor();
-        let frames = follow(&mut self.subscription, messages)?;
+        let frames = consume_page(&mut self.subscription, messages)?;
         self.out.messages(cursor, frames);
         Ok(())
     }
@@ -280,9 +281,9 @@ impl Events {
 
 /// A queue of encoded server-sent events.
 #[derive(Debug, Default)]
-struct Out(VecDeque<Bytes>);
+struct EventQueue(VecDeque<Bytes>);
 
-impl Out {
+impl EventQueue {
     fn begin(&mut self, hello: &Bytes, after: u64) {
         self.retry();
         self.event(hello, Some(after));
@@ -318,18 +319,18 @@ impl Out {
         self.0.is_empty()
     }
 
-    /// Removes the next chunk: at least one event, and otherwise at most `PIECE_BYTES_MAX` bytes. Returns
+    /// Removes the next chunk: at least one event, and otherwise at most `CHUNK_BYTES_MAX` bytes. Returns
     /// `None` if the queue is empty.
     fn take(&mut self) -> Option<Bytes> {
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         while let Some(event) = self.0.front() {
-            if !piece.is_empty() && piece.len() + event.len() > PIECE_BYTES_MAX {
+            if !chunk.is_empty() && chunk.len() + event.len() > CHUNK_BYTES_MAX {
                 break;
             }
-            piece.extend_from_slice(event);
+            chunk.extend_from_slice(event);
             self.0.pop_front();
         }
-        (!piece.is_empty()).then(|| piece.into())
+        (!chunk.is_empty()).then(|| chunk.into())
     }
 }
 
@@ -339,7 +340,7 @@ mod tests {
 
     #[test]
     fn golden() {
-        let mut out = Out::default();
+        let mut out = EventQueue::default();
         out.begin(&Bytes::from("{\"type\":\"hello\"}"), 6);
         out.event(&Bytes::from("{\"type\":\"typing\"}"), None);
         out.messages(6, vec![Bytes::from("{\"a\":1}"), Bytes::from("{\"b\":2}")]);
@@ -355,8 +356,8 @@ mod tests {
 
     #[test]
     fn pieces_are_bounded_but_never_empty() {
-        let mut out = Out::default();
-        let large = Bytes::from(vec![b'x'; PIECE_BYTES_MAX]);
+        let mut out = EventQueue::default();
+        let large = Bytes::from(vec![b'x'; CHUNK_BYTES_MAX]);
         out.messages(0, vec![large.clone(), large]);
         assert!(out.take().unwrap().starts_with(b"id: 1\n"));
         assert!(out.take().unwrap().starts_with(b"id: 2\n"));

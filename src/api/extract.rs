@@ -19,7 +19,7 @@ use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
 /// The timeout for receiving a complete request body.
-const BODY_READ_MAX: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of bytes to discard from an oversized body. Reading them lets the client see the
 /// response instead of a connection reset.
 const BODY_DISCARD_BYTES_MAX: usize = 1 << 20;
@@ -82,7 +82,7 @@ pub enum BodyError {
     #[error("The body took too long to arrive.")]
     TooSlow,
     #[error("The body is incomplete.")]
-    CutOff,
+    Truncated,
     #[error("{0}")]
     Malformed(String),
 }
@@ -100,7 +100,7 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for Json<T> {
         let is_encoded = is_encoded(request.headers());
         // Read the body even if the headers are invalid. Otherwise a client that is still sending would see
         // a connection reset instead of the response.
-        let body = tokio::time::timeout(BODY_READ_MAX, read(request.into_body(), bytes_max));
+        let body = tokio::time::timeout(BODY_TIMEOUT, read(request.into_body(), bytes_max));
         let bytes = body.await.map_err(|_| BodyError::TooSlow)?;
         if is_encoded {
             return Err(BodyError::Encoded.into());
@@ -132,7 +132,7 @@ fn is_encoded(headers: &HeaderMap) -> bool {
 /// Reads and discards a body. Otherwise a client that is still sending would see a connection reset instead
 /// of the response.
 pub async fn discard(body: Body) {
-    let _ = tokio::time::timeout(BODY_READ_MAX, read(body, 0)).await;
+    let _ = tokio::time::timeout(BODY_TIMEOUT, read(body, 0)).await;
 }
 
 async fn read(body: Body, bytes_max: usize) -> Result<Vec<u8>, BodyError> {
@@ -140,7 +140,7 @@ async fn read(body: Body, bytes_max: usize) -> Result<Vec<u8>, BodyError> {
     let mut bytes = Vec::new();
     let mut discarded = 0;
     while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(|_| BodyError::CutOff)?;
+        let chunk = chunk.map_err(|_| BodyError::Truncated)?;
         if discarded > 0 || bytes.len() + chunk.len() > bytes_max {
             discarded += chunk.len();
             if discarded > BODY_DISCARD_BYTES_MAX {
@@ -174,7 +174,7 @@ impl From<BodyError> for Problem {
             BodyError::Encoded => Problem::new(Kind::UNSUPPORTED_ENCODING, detail),
             BodyError::TooLarge { .. } => Problem::new(Kind::TOO_LARGE, detail),
             BodyError::TooSlow => Problem::new(Kind::TOO_SLOW, detail),
-            BodyError::CutOff | BodyError::Malformed(_) => Problem::bad_request(detail),
+            BodyError::Truncated | BodyError::Malformed(_) => Problem::bad_request(detail),
         }
     }
 }

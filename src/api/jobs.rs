@@ -69,7 +69,7 @@ pub async fn list(
     let ChannelIds { server, channel } = ids;
     let path = format!("/api/servers/{server}/channels/{channel}/jobs");
     Ok(
-        page.answer(&path, &found, view, |next| match query.text("state") {
+        page.respond(&path, &found, view, |next| match query.text("state") {
             Ok(Some(state)) => format!("{next}&state={state}"),
             _ => next,
         }),

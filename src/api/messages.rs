@@ -77,7 +77,7 @@ pub async fn list(
     // which is the safe choice.
     let era_now = era::check(&app.node, &channel, query.era.as_deref())?;
     // The tag contains only the head, so after a recovery it may refer to different messages.
-    let mut response = match era::is_first(era_now) && conditions::is_known(&headers, page.head) {
+    let mut response = match era::is_first(era_now) && conditions::is_cached(&headers, page.head) {
         true => StatusCode::NOT_MODIFIED.into_response(),
         false => json(encode::array(&page.messages)),
     };

@@ -14,7 +14,7 @@ use axum::http::HeaderValue;
 use axum::http::header;
 use axum::response::Response;
 
-use crate::access::audit::REFUSALS;
+use crate::access::audit::REFUSAL_STATUSES;
 use crate::agents::FailureKind;
 use crate::agents::counters::AgentCounters;
 use crate::agents::counters::SECONDS_BOUNDS;
@@ -26,20 +26,20 @@ const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn show(State(app): State<Arc<App>>) -> Response {
     let mut text = Text::default();
-    of_clients(&mut text, &app);
-    of_access(&mut text, &app);
-    of_agents(&mut text, &app);
+    write_client_metrics(&mut text, &app);
+    write_access_metrics(&mut text, &app);
+    write_agent_metrics(&mut text, &app);
     let usage = Usage::read();
-    of_process(&mut text, &usage);
+    write_process_metrics(&mut text, &usage);
     super::process_metrics::write(&mut text.0, &usage);
-    of_store(&mut text, &app.node.metrics());
+    write_store_metrics(&mut text, &app.node.metrics());
     let mut response = Response::new(Body::from(text.0));
     let value = HeaderValue::from_static(CONTENT_TYPE);
     response.headers_mut().insert(header::CONTENT_TYPE, value);
     response
 }
 
-fn of_clients(text: &mut Text, app: &App) {
+fn write_client_metrics(text: &mut Text, app: &App) {
     let counters = &app.counters;
     let ready = f64::from(u8::from(app.ready().is_ok()));
     text.gauge(
@@ -52,7 +52,7 @@ fn of_clients(text: &mut Text, app: &App) {
         "HTTP responses by status class.",
         "counter",
     );
-    for (index, counter) in counters.http_answers.iter().enumerate() {
+    for (index, counter) in counters.http_responses.iter().enumerate() {
         let class = format!("{}xx", index + 1);
         text.labelled("http_requests_total", "class", &class, counter.get() as f64);
     }
@@ -83,16 +83,16 @@ fn of_clients(text: &mut Text, app: &App) {
     );
     let taken = app.sockets.taken() as f64;
     text.gauge("sockets", "Open WebSockets.", taken);
-    let (commands, answers) = (app.node.commands(), &app.answers);
+    let (commands, responses) = (app.node.commands(), &app.responses);
     text.gauge(
         "memory_budget_bytes",
         "Memory limit for unacknowledged messages and unread responses.",
-        (commands.bytes_max() + answers.bytes_max()) as f64,
+        (commands.bytes_max() + responses.bytes_max()) as f64,
     );
     text.gauge(
         "memory_in_flight_bytes",
         "Memory used by unacknowledged messages and unread responses.",
-        (commands.taken() + answers.taken()) as f64,
+        (commands.taken() + responses.taken()) as f64,
     );
     let (channels, subscribers) = app.hub.size();
     text.gauge(
@@ -161,14 +161,14 @@ fn of_clients(text: &mut Text, app: &App) {
     }
 }
 
-fn of_access(text: &mut Text, app: &App) {
+fn write_access_metrics(text: &mut Text, app: &App) {
     let access = &app.access;
     text.head(
         "refused_total",
         "Requests, frames and sockets rejected by access checks or rate limits.",
         "counter",
     );
-    for (status, counter) in REFUSALS.iter().zip(&access.audit.refused) {
+    for (status, counter) in REFUSAL_STATUSES.iter().zip(&access.audit.refused) {
         text.labelled(
             "refused_total",
             "status",
@@ -214,7 +214,7 @@ fn of_access(text: &mut Text, app: &App) {
     }
 }
 
-fn of_agents(text: &mut Text, app: &App) {
+fn write_agent_metrics(text: &mut Text, app: &App) {
     let load = app.executor.load();
     text.gauge(
         "agent_jobs_waiting",
@@ -293,7 +293,7 @@ fn agent_seconds(text: &mut Text, agent: &str, counters: &AgentCounters) {
     text.labelled("agent_seconds_count", "agent", agent, count as f64);
 }
 
-fn of_process(text: &mut Text, usage: &Usage) {
+fn write_process_metrics(text: &mut Text, usage: &Usage) {
     let gauge = |text: &mut Text, name, help, value: Option<u64>| {
         if let Some(value) = value {
             text.gauge(name, help, value as f64);
@@ -327,7 +327,7 @@ fn of_process(text: &mut Text, usage: &Usage) {
     );
 }
 
-fn of_store(text: &mut Text, metrics: &Metrics) {
+fn write_store_metrics(text: &mut Text, metrics: &Metrics) {
     for (name, help, is_counter, value) in &metrics.values {
         if *is_counter {
             text.counter(name, help, *value);
@@ -429,7 +429,7 @@ mod tests {
     #[test]
     fn golden() {
         let mut text = Text::default();
-        of_store(
+        write_store_metrics(
             &mut text,
             &Metrics {
                 values: vec![
@@ -474,8 +474,8 @@ accord_fsync_seconds_count 6
     #[test]
     fn times_of_agents_are_cumulative() {
         let counters = AgentCounters::default();
-        counters.took(std::time::Duration::from_millis(200));
-        counters.took(std::time::Duration::from_secs(100));
+        counters.record_duration(std::time::Duration::from_millis(200));
+        counters.record_duration(std::time::Duration::from_secs(100));
         let mut text = Text::default();
         agent_seconds(&mut text, "ask", &counters);
         for line in [

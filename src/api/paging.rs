@@ -27,7 +27,7 @@ use crate::parse::query::QueryError;
 /// The maximum and default page size.
 pub const ITEMS_MAX: usize = 1_000;
 /// The number of items per read when streaming a whole list.
-const ITEMS_AT_ONCE: usize = 250;
+const STREAM_PAGE_ITEMS: usize = 250;
 
 /// The pagination and consistency parameters of a list request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct PageQuery {
     pub limit: usize,
     pub consistency: Consistency,
     /// Whether the request has neither a cursor nor a limit.
-    pub is_plain: bool,
+    pub is_unpaged: bool,
 }
 
 impl PageQuery {
@@ -48,7 +48,7 @@ impl PageQuery {
             after,
             limit: limit.unwrap_or(ITEMS_MAX),
             consistency: query.consistency()?,
-            is_plain: after.is_none() && limit.is_none(),
+            is_unpaged: after.is_none() && limit.is_none(),
         })
     }
 
@@ -57,7 +57,7 @@ impl PageQuery {
     pub async fn read<T, F>(
         &self,
         path: &str,
-        answers: &Arc<Budget>,
+        responses: &Arc<Budget>,
         write: fn(&mut Vec<u8>, &T),
         read: impl Fn(Option<u64>, usize, Consistency) -> F + Clone + Send + 'static,
     ) -> Result<Response, ReadError>
@@ -68,7 +68,7 @@ impl PageQuery {
         let first = read(self.after, self.limit, self.consistency).await?;
         let mut out = vec![b'['];
         write_items(&mut out, &first.items, write);
-        let Some(next) = first.next.filter(|_| self.is_plain) else {
+        let Some(next) = first.next.filter(|_| self.is_unpaged) else {
             out.push(b']');
             let mut response = json(out);
             if let Some(next) = first.next {
@@ -78,17 +78,17 @@ impl PageQuery {
         };
         // The first read brought this node up to the requested consistency, so stale reads suffice for the
         // rest.
-        let memory = answers.clone().hold(out.len()).await;
-        let answers = answers.clone();
+        let memory = responses.clone().hold(out.len()).await;
+        let responses = responses.clone();
         let rest = stream::try_unfold((Some(next), memory), move |(cursor, memory)| {
-            let (read, answers) = (read.clone(), answers.clone());
+            let (read, responses) = (read.clone(), responses.clone());
             async move {
                 // The HTTP server polls for the next chunk only after it has written the previous one.
                 drop(memory);
                 let Some(cursor) = cursor else {
                     return Ok::<_, ReadError>(None);
                 };
-                let page = read(Some(cursor), ITEMS_AT_ONCE, Consistency::Stale).await?;
+                let page = read(Some(cursor), STREAM_PAGE_ITEMS, Consistency::Stale).await?;
                 let mut out = Vec::new();
                 if !page.items.is_empty() {
                     out.push(b',');
@@ -97,17 +97,17 @@ impl PageQuery {
                 if page.next.is_none() {
                     out.extend_from_slice(b"]\n");
                 }
-                let memory = answers.hold(out.len()).await;
+                let memory = responses.hold(out.len()).await;
                 Ok(Some((out, (page.next, memory))))
             }
         });
-        let pieces = stream::iter([Ok(out)]).chain(rest);
-        Ok(json_body(Body::from_stream(pieces)))
+        let chunks = stream::iter([Ok(out)]).chain(rest);
+        Ok(json_body(Body::from_stream(chunks)))
     }
 
     /// Responds with a page as a JSON array, and links to the next page if there is one. `with` adds the
     /// request's other parameters to the link's query.
-    pub fn answer<'a, T, V: serde::Serialize>(
+    pub fn respond<'a, T, V: serde::Serialize>(
         &self,
         path: &str,
         page: &'a Page<T>,
@@ -142,7 +142,7 @@ fn write_items<T>(out: &mut Vec<u8>, items: &[T], write: fn(&mut Vec<u8>, &T)) {
 
 /// The ids that the caller may list, or `None` if it may list all.
 #[derive(Clone, Debug)]
-pub struct Listed(pub Option<Arc<BTreeSet<Id>>>);
+pub struct VisibleIds(pub Option<Arc<BTreeSet<Id>>>);
 
 #[cfg(test)]
 mod tests {
@@ -167,9 +167,9 @@ mod tests {
             items: vec![1, 2],
             next,
         };
-        let last = query.answer("/api/jobs", &page(None), |item| *item, |next| next);
+        let last = query.respond("/api/jobs", &page(None), |item| *item, |next| next);
         assert!(!last.headers().contains_key("link"));
-        let first = query.answer("/api/jobs", &page(Some(7)), |item| *item, |next| next);
+        let first = query.respond("/api/jobs", &page(Some(7)), |item| *item, |next| next);
         assert_eq!(
             first.headers()["link"],
             "</api/jobs?cursor=7&limit=2>; rel=\"next\""

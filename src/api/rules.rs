@@ -18,7 +18,7 @@ use super::extract::Json;
 use super::json_of;
 use super::link_next;
 use super::paging::ITEMS_MAX;
-use crate::access::audit::Made;
+use crate::access::audit::ActionDetails;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::config::rights::Rights;
@@ -30,7 +30,7 @@ use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
 #[derive(Debug, Deserialize)]
-pub struct Granted {
+pub struct GrantRequest {
     allow: Vec<Right>,
 }
 
@@ -61,12 +61,12 @@ pub async fn grant(
     State(app): State<Arc<App>>,
     Extension(scope): Extension<Scope>,
     User(user): User,
-    Json(granted): Json<Granted>,
-) -> (Extension<Made>, Result<StatusCode, Problem>) {
+    Json(granted): Json<GrantRequest>,
+) -> (Extension<ActionDetails>, Result<StatusCode, Problem>) {
     let rights = Rights::from_iter(granted.allow);
     let changed = ops::rules::grant(&app, &user, scope, rights).await;
     (
-        Extension(Made::Allow(rights.named())),
+        Extension(ActionDetails::Allow(rights.named())),
         changed.map(no_content),
     )
 }

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use accord_raft::Appointment;
 use accord_raft::Consistency;
 use accord_raft::Scheduled;
 use accord_raft::ScheduledCursor;
+use accord_raft::ScheduledReceipt;
 use accord_raft::names::Username;
 use axum::Extension;
 use axum::extract::RawQuery;
@@ -50,7 +50,7 @@ struct View<'a> {
 /// Builds the 202 response for a scheduled message. A retry gets the same bytes as the first request.
 pub fn accepted(
     ids: ChannelIds,
-    scheduled: Appointment,
+    scheduled: ScheduledReceipt,
     username: &Username,
     message: &str,
     reply_to: Option<Uuid>,

@@ -34,7 +34,7 @@ pub enum OwnerError {
 ///
 /// # Errors
 /// Fails if another user owns the store and this process cannot switch to that user.
-pub fn assume(dir: &Path) -> Result<(), OwnerError> {
+pub fn switch_to_owner(dir: &Path) -> Result<(), OwnerError> {
     let database = dir.join("db");
     let Some((path, owner)) = database
         .ancestors()

@@ -102,7 +102,7 @@ pub fn run() -> ExitCode {
     let code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            logging::say(&format!("accord: {error}"));
+            logging::write_line(&format!("accord: {error}"));
             ExitCode::FAILURE
         }
     };

@@ -223,7 +223,7 @@ impl AccessConfig {
     }
 
     /// Returns a security warning for a node that listens on a non-loopback address, if one applies.
-    pub fn exposure(&self, has_tls: bool) -> Option<&'static str> {
+    pub fn exposure_warning(&self, has_tls: bool) -> Option<&'static str> {
         let auth = self.auth.as_ref();
         match (
             auth.map(|auth| (auth.anonymous, auth.anonymous_from)),
@@ -255,15 +255,15 @@ impl Auth {
             return Err(invalid("auth.audience", reason));
         }
         let has_public = self.jwks_url.is_some() || self.public_key_file.is_some();
-        let has_key = |algorithm: &Algorithm| match algorithm.is_shared() {
+        let has_key = |algorithm: &Algorithm| match algorithm.is_hmac() {
             true => self.hmac_secret_file.is_some(),
             false => has_public,
         };
         if self.algorithms.is_empty() {
-            self.algorithms = Algorithm::USUAL.into_iter().filter(has_key).collect();
+            self.algorithms = Algorithm::DEFAULTS.into_iter().filter(has_key).collect();
         }
         match self.algorithms.iter().find(|algorithm| !has_key(algorithm)) {
-            Some(shared) if shared.is_shared() => Err(invalid(
+            Some(shared) if shared.is_hmac() => Err(invalid(
                 "auth.algorithms",
                 format!("has {shared:?}, which needs hmac_secret_file"),
             )),

@@ -22,7 +22,7 @@ use super::error::within;
 use super::secret::SecretSource;
 
 /// The commands of the built-in agent. These names are reserved.
-pub const WORDS: [&str; 4] = ["help", "summary", "roll", "cancel"];
+pub const BUILTIN_COMMANDS: [&str; 4] = ["help", "summary", "roll", "cancel"];
 /// The maximum number of agents. Each agent has its own metric series.
 const AGENTS_MAX: usize = 32;
 /// The maximum length of an agent's name, which is also the username of its replies.
@@ -154,7 +154,7 @@ impl AgentKind {
     }
 
     /// Whether the agent calls an external service.
-    pub fn is_outward(&self) -> bool {
+    pub fn is_external(&self) -> bool {
         match self {
             AgentKind::Builtin => false,
             AgentKind::OpenAi(_) | AgentKind::Webhook(_) => true,
@@ -188,22 +188,22 @@ pub fn check_agents(sections: Vec<AgentSection>) -> Result<Vec<AgentConfig>, Con
 
 fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
     check_name(&section.name)?;
-    let keys = Keys(&section.name);
+    let keys = KeyValidator(&section.name);
     let kind = match section.kind.as_str() {
         "builtin" => {
-            keys.none_of(
+            keys.reject_keys(
                 &section,
                 "builtin",
-                &[OPENAI_KEYS, WEBHOOK_KEYS, OUTWARD_KEYS],
+                &[OPENAI_KEYS, WEBHOOK_KEYS, EXTERNAL_KEYS],
             )?;
             AgentKind::Builtin
         }
         "openai" => {
-            keys.none_of(&section, "openai", &[WEBHOOK_KEYS])?;
+            keys.reject_keys(&section, "openai", &[WEBHOOK_KEYS])?;
             AgentKind::OpenAi(openai(&keys, &section)?)
         }
         "webhook" => {
-            keys.none_of(&section, "webhook", &[OPENAI_KEYS])?;
+            keys.reject_keys(&section, "webhook", &[OPENAI_KEYS])?;
             AgentKind::Webhook(webhook(&keys, &section)?)
         }
         _ => {
@@ -226,7 +226,7 @@ fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
     })
 }
 
-fn openai(keys: &Keys<'_>, section: &AgentSection) -> Result<OpenAiConfig, ConfigError> {
+fn openai(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<OpenAiConfig, ConfigError> {
     let base = keys.endpoint("base_url", section.base_url.as_deref())?;
     let endpoint = base.below("chat/completions");
     let model = keys.required("model", section.model.clone())?;
@@ -253,11 +253,11 @@ fn openai(keys: &Keys<'_>, section: &AgentSection) -> Result<OpenAiConfig, Confi
         stream: section.stream.unwrap_or(true),
         reply_tokens_max: section.reply_tokens_max,
         context: context(keys, section)?,
-        timeouts: timeouts(keys, section, MODEL_PATIENCE)?,
+        timeouts: timeouts(keys, section, MODEL_TIMEOUTS)?,
     })
 }
 
-fn webhook(keys: &Keys<'_>, section: &AgentSection) -> Result<WebhookConfig, ConfigError> {
+fn webhook(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<WebhookConfig, ConfigError> {
     let secret = keys.secret(
         ["secret_env", "secret_file"],
         section.secret_env.as_ref(),
@@ -269,11 +269,11 @@ fn webhook(keys: &Keys<'_>, section: &AgentSection) -> Result<WebhookConfig, Con
         // cluster.
         secret: keys.required("secret_env", secret)?,
         context: context(keys, section)?,
-        timeouts: timeouts(keys, section, SERVICE_PATIENCE)?,
+        timeouts: timeouts(keys, section, WEBHOOK_TIMEOUTS)?,
     })
 }
 
-fn context(keys: &Keys<'_>, section: &AgentSection) -> Result<ContextConfig, ConfigError> {
+fn context(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<ContextConfig, ConfigError> {
     let messages = section.context_messages;
     let tokens = section.context_tokens_max;
     Ok(ContextConfig {
@@ -283,29 +283,29 @@ fn context(keys: &Keys<'_>, section: &AgentSection) -> Result<ContextConfig, Con
 }
 
 /// The default total and idle timeouts of an agent kind.
-struct Patience {
+struct DefaultTimeouts {
     total_ms: u64,
     idle_ms: u64,
 }
 
 /// Long defaults, because a model sends nothing while it loads, reads a long prompt or reasons. Some servers
 /// discard their progress when the client disconnects, so with a short timeout no attempt would ever finish.
-const MODEL_PATIENCE: Patience = Patience {
+const MODEL_TIMEOUTS: DefaultTimeouts = DefaultTimeouts {
     total_ms: 600_000,
     idle_ms: 120_000,
 };
-const SERVICE_PATIENCE: Patience = Patience {
+const WEBHOOK_TIMEOUTS: DefaultTimeouts = DefaultTimeouts {
     total_ms: 30_000,
     idle_ms: 10_000,
 };
 
 fn timeouts(
-    keys: &Keys<'_>,
+    keys: &KeyValidator<'_>,
     section: &AgentSection,
-    patience: Patience,
+    defaults: DefaultTimeouts,
 ) -> Result<Timeouts, ConfigError> {
     let total = section.timeout_ms;
-    let total = keys.number("timeout_ms", total, patience.total_ms, 100..=3_600_000)?;
+    let total = keys.number("timeout_ms", total, defaults.total_ms, 100..=3_600_000)?;
     let away = section.away_timeout_ms;
     let away = keys.number("away_timeout_ms", away, 3_600_000, 0..=86_400_000)?;
     let within_total = 50..=total.max(50);
@@ -322,11 +322,11 @@ fn timeouts(
             section.first_byte_timeout_ms,
             total,
         )?,
-        idle: part("idle_timeout_ms", section.idle_timeout_ms, patience.idle_ms)?,
+        idle: part("idle_timeout_ms", section.idle_timeout_ms, defaults.idle_ms)?,
     })
 }
 
-fn retry(keys: &Keys<'_>, section: &AgentSection) -> Result<RetryPolicy, ConfigError> {
+fn retry(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<RetryPolicy, ConfigError> {
     let backoff = keys.number("backoff_ms", section.backoff_ms, 500, 10..=600_000)?;
     let most = section.backoff_max_ms;
     let most = keys.number(
@@ -356,7 +356,7 @@ fn check_name(name: &str) -> Result<(), ConfigError> {
         );
         return Err(invalid("agent.name", reason));
     }
-    if WORDS.contains(&name) {
+    if BUILTIN_COMMANDS.contains(&name) {
         let reason = format!("must not be \"{name}\": that is a command of the built-in agent");
         return Err(invalid("agent.name", reason));
     }
@@ -385,7 +385,7 @@ const WEBHOOK_KEYS: &[KeyGiven] = &[
 ];
 
 /// Keys shared by both kinds that call an external service.
-const OUTWARD_KEYS: &[KeyGiven] = &[
+const EXTERNAL_KEYS: &[KeyGiven] = &[
     ("context_messages", |s| s.context_messages.is_some()),
     ("context_tokens_max", |s| s.context_tokens_max.is_some()),
     ("timeout_ms", |s| s.timeout_ms.is_some()),
@@ -398,14 +398,14 @@ const OUTWARD_KEYS: &[KeyGiven] = &[
 ];
 
 /// Validates the keys of the named agent, and includes that name in errors.
-struct Keys<'a>(&'a str);
+struct KeyValidator<'a>(&'a str);
 
-impl Keys<'_> {
+impl KeyValidator<'_> {
     fn invalid(&self, key: &str, reason: impl Into<String>) -> ConfigError {
         invalid(&format!("agent \"{}\": {key}", self.0), reason)
     }
 
-    fn none_of(
+    fn reject_keys(
         &self,
         section: &AgentSection,
         kind: &str,
@@ -455,7 +455,7 @@ impl Keys<'_> {
 
     /// Parses the name of the API key header. Rejects headers that the HTTP request itself needs.
     fn header(&self, key: &str, name: Option<&str>) -> Result<Option<HeaderName>, ConfigError> {
-        const TAKEN: [HeaderName; 6] = [
+        const RESERVED: [HeaderName; 6] = [
             header::HOST,
             header::CONNECTION,
             header::CONTENT_LENGTH,
@@ -468,7 +468,7 @@ impl Keys<'_> {
         };
         // Do not echo the value, which may be the API key itself.
         match HeaderName::try_from(name) {
-            Ok(name) if !TAKEN.contains(&name) => Ok(Some(name)),
+            Ok(name) if !RESERVED.contains(&name) => Ok(Some(name)),
             _ => Err(self.invalid(key, "must be the name of a header, such as \"api-key\"")),
         }
     }
@@ -557,7 +557,7 @@ backoff_ms = 500
 
     #[test]
     fn a_model_has_minutes_and_a_service_seconds() {
-        let patience = |text: &str| match &parse(text).unwrap()[0].kind {
+        let defaults = |text: &str| match &parse(text).unwrap()[0].kind {
             AgentKind::OpenAi(config) => config.timeouts,
             AgentKind::Webhook(config) => config.timeouts,
             AgentKind::Builtin => panic!("it asks nobody"),
@@ -566,10 +566,10 @@ backoff_ms = 500
             [times.total, times.first_byte, times.idle].map(|time| time.as_secs())
         };
         let model = ASK.replace("timeout_ms = 30000\n", "");
-        assert_eq!(seconds(patience(&model)), [600, 600, 120]);
-        assert_eq!(seconds(patience(HOOK)), [30, 30, 10]);
+        assert_eq!(seconds(defaults(&model)), [600, 600, 120]);
+        assert_eq!(seconds(defaults(HOOK)), [30, 30, 10]);
         // A shorter total timeout shortens the timeouts of the parts.
-        assert_eq!(seconds(patience(ASK)), [30, 30, 30]);
+        assert_eq!(seconds(defaults(ASK)), [30, 30, 30]);
     }
 
     #[test]

@@ -22,10 +22,10 @@ pub enum Algorithm {
 
 impl Algorithm {
     /// The default algorithms. Only those with a configured key source are enabled.
-    pub const USUAL: [Algorithm; 4] = [Self::EdDSA, Self::ES256, Self::RS256, Self::HS256];
+    pub const DEFAULTS: [Algorithm; 4] = [Self::EdDSA, Self::ES256, Self::RS256, Self::HS256];
 
     /// Whether signer and verifier share a secret.
-    pub fn is_shared(self) -> bool {
+    pub fn is_hmac(self) -> bool {
         matches!(self, Self::HS256 | Self::HS384 | Self::HS512)
     }
 }

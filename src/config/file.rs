@@ -25,7 +25,7 @@ use super::error::invalid;
 use super::error::within;
 use super::mistakes;
 use super::node::NodeConfig;
-use super::node::is_everywhere;
+use super::node::is_wildcard;
 use super::path;
 use super::path::CONFIG_DIR;
 use super::path::NODE;
@@ -262,8 +262,8 @@ impl File {
     }
 
     /// Rejects a wildcard `peer` address in a cluster of several nodes, because peers cannot dial it.
-    pub fn check_peers_are_found(&self) -> Result<(), ConfigError> {
-        let nowhere = self.node.iter().find(|node| is_everywhere(&node.peer));
+    pub fn check_peers_are_dialable(&self) -> Result<(), ConfigError> {
+        let nowhere = self.node.iter().find(|node| is_wildcard(&node.peer));
         match nowhere {
             Some(NodeSection { id, peer, .. }) if self.node.len() > 1 => {
                 let reason = format!(
@@ -525,18 +525,18 @@ fn check_addresses(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
             check_address(key, address)?;
         }
         // Nodes with their own `api_listen` may advertise one address, such as a load balancer's.
-        let api_is_shared = node.api_listen.is_some() || is_everywhere(&node.api);
-        for (key, address, is_shared) in [
+        let api_is_shared = node.api_listen.is_some() || is_wildcard(&node.api);
+        for (key, address, is_hmac) in [
             ("node.api", &node.api, api_is_shared),
-            ("node.peer", &node.peer, is_everywhere(&node.peer)),
+            ("node.peer", &node.peer, is_wildcard(&node.peer)),
         ] {
-            if !is_shared && taken.contains(&address.as_str()) {
+            if !is_hmac && taken.contains(&address.as_str()) {
                 return Err(invalid(key, format!("uses {address} a second time")));
             }
             taken.push(address);
         }
         let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
-        if api == peer || (port(api) == port(peer) && (is_everywhere(api) || is_everywhere(peer))) {
+        if api == peer || (port(api) == port(peer) && (is_wildcard(api) || is_wildcard(peer))) {
             let reason = format!(
                 "needs another port: node {} listens for clients at {api}, for nodes at {peer}",
                 node.id

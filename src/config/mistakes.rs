@@ -26,8 +26,8 @@ pub fn explain(line: &str, column: usize, message: String) -> String {
     let is_open = message.contains("basic string") || message.contains("literal string");
     let last = line.trim_end().chars().next_back().filter(|_| is_open);
     let suspects = [at_column, last].into_iter().flatten();
-    let mut troubles = suspects.filter_map(|c| Some((c, trouble(c)?)));
-    if let Some((c, trouble)) = troubles.next() {
+    let mut troubles = suspects.filter_map(|c| Some((c, lookalike_advice(c)?)));
+    if let Some((c, lookalike_advice)) = troubles.next() {
         let key = line.split_once('=').map_or("", |(key, _)| key.trim());
         let is_key = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
         let place = match !key.is_empty() && key.chars().all(is_key) {
@@ -35,7 +35,7 @@ pub fn explain(line: &str, column: usize, message: String) -> String {
             false => String::new(),
         };
         let code = u32::from(c);
-        return format!("{place}the character U+{code:04X} {trouble}");
+        return format!("{place}the character U+{code:04X} {lookalike_advice}");
     }
     let begins = |text: &str| line.trim_start().starts_with(text);
     for (applies, instead) in [
@@ -64,7 +64,7 @@ pub fn explain(line: &str, column: usize, message: String) -> String {
 }
 
 /// Returns advice for a character that is invisible or looks like an ASCII character.
-fn trouble(c: char) -> Option<&'static str> {
+fn lookalike_advice(c: char) -> Option<&'static str> {
     match c {
         '“' | '”' | '„' | '‟' | '«' | '»' | '＂' => {
             Some("only looks like \": type it again")

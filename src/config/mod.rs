@@ -44,7 +44,7 @@ use agents::AgentConfig;
 use error::ConfigError;
 use error::Location;
 use file::File;
-use memory::Shares;
+use memory::MemoryLimits;
 use node::NodeConfig;
 use tls::TlsConfig;
 use web::WebConfig;
@@ -140,7 +140,7 @@ impl Config {
         let path = path.as_ref();
         let mut file = File::parse(text, &path.display().to_string())?;
         // Check before overrides: other nodes dial the address in the file.
-        file.check_peers_are_found()?;
+        file.check_peers_are_dialable()?;
         let Some(own) = file.node.iter_mut().find(|section| section.id == node) else {
             return Err(ConfigError::NoSuchNode {
                 node,
@@ -155,7 +155,7 @@ impl Config {
 
     /// Returns whether the process holds a key or a token in its memory or environment.
     pub fn has_secrets(&self) -> bool {
-        let calls_out = self.agents.iter().any(|agent| agent.kind.is_outward());
+        let calls_out = self.agents.iter().any(|agent| agent.kind.is_external());
         calls_out || self.access.has_credentials() || self.tls != TlsConfig::default()
     }
 
@@ -167,19 +167,19 @@ impl Config {
     /// Returns the number of worker threads. By default, nodes at the same address divide the machine's
     /// `cores` among them, because threads without a core of their own cost more in wakeups than they gain.
     pub fn worker_threads(&self, own: &NodeConfig, cores: usize) -> usize {
-        let share = cores / self.nodes_beside(own);
+        let share = cores / self.colocated_nodes(own);
         self.worker_threads.unwrap_or(share.max(1))
     }
 
     /// Returns the node's memory budgets. By default, nodes at the same address divide the memory of the
     /// container or machine among them.
-    pub fn memory(&self, own: &NodeConfig) -> Shares {
-        let usual = || Shares::usual(self.nodes_beside(own));
-        self.memory_bytes.map_or_else(usual, Shares::of)
+    pub fn memory(&self, own: &NodeConfig) -> MemoryLimits {
+        let usual = || MemoryLimits::usual(self.colocated_nodes(own));
+        self.memory_bytes.map_or_else(usual, MemoryLimits::of)
     }
 
     /// Counts the nodes at this node's peer host, including itself.
-    fn nodes_beside(&self, own: &NodeConfig) -> usize {
+    fn colocated_nodes(&self, own: &NodeConfig) -> usize {
         let host = |node: &NodeConfig| node.peer.rsplit_once(':').map(|(host, _)| host.to_owned());
         let here = self.nodes.iter().filter(|node| host(node) == host(own));
         here.count().max(1)
@@ -190,7 +190,7 @@ impl Config {
         &self,
         own: &NodeConfig,
         listen: std::net::SocketAddr,
-        memory: &Shares,
+        memory: &MemoryLimits,
         encryption: Option<Arc<dyn Encryption>>,
     ) -> NodeOptions {
         NodeOptions {

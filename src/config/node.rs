@@ -36,7 +36,7 @@ impl NodeConfig {
 }
 
 /// Returns whether the address is a wildcard: `0.0.0.0` or `[::]`.
-pub fn is_everywhere(address: &str) -> bool {
+pub fn is_wildcard(address: &str) -> bool {
     host_of(address)
         .parse()
         .is_ok_and(|ip: IpAddr| ip.is_unspecified())

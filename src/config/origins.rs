@@ -13,7 +13,7 @@ impl Origins {
             let reason = format!(
                 "must be \"*\" or origins such as \"https://chat.example.org\", not {text:?}"
             );
-            normal(text).ok_or_else(|| invalid("auth.allowed_origins", reason))
+            normalize_origin(text).ok_or_else(|| invalid("auth.allowed_origins", reason))
         });
         origins.collect::<Result<_, _>>().map(Origins)
     }
@@ -25,7 +25,7 @@ impl Origins {
 
 /// Normalizes an origin: converts it to lower case, and removes a trailing slash and a default port. Returns
 /// `None` if it is invalid.
-pub fn normal(text: &str) -> Option<String> {
+pub fn normalize_origin(text: &str) -> Option<String> {
     let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
     if text == "*" {
         return Some(text);

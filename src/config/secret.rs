@@ -94,7 +94,7 @@ impl Secret {
     }
 
     /// Redacts the secret from a server's response text, including a truncated copy at the end.
-    pub fn hidden_in(&self, text: &str) -> String {
+    pub fn redact(&self, text: &str) -> String {
         let mut hidden = text.replace(&self.0, "…");
         // A prefix shorter than four characters reveals little, and often matches ordinary words.
         let mut begun = (4..self.0.len()).rev().map(|end| &self.0[..end]);
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn it_is_taken_out_of_what_others_say() {
         let secret = Secret("sk-12".to_owned());
-        let check = |text, hidden| assert_eq!(secret.hidden_in(text), hidden);
+        let check = |text, hidden| assert_eq!(secret.redact(text), hidden);
         check("sk-12: no, sk-12", "…: no, …");
         check("the key sk-1", "the key ");
         check("the key", "the key");

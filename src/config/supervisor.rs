@@ -15,7 +15,7 @@ pub const VARIABLE: &str = "ACCORD_DEV_SUPERVISOR";
 pub struct Supervisor(());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum SupervisorCommand {
     Kill(u64),
     Start(u64),
 }
@@ -26,19 +26,19 @@ impl Supervisor {
         (named == parent_id()).then_some(Supervisor(()))
     }
 
-    pub fn send(self, order: Order) -> io::Result<()> {
+    pub fn send(self, order: SupervisorCommand) -> io::Result<()> {
         match order {
-            Order::Kill(node) => writeln!(io::stdout(), "kill {node}"),
-            Order::Start(node) => writeln!(io::stdout(), "start {node}"),
+            SupervisorCommand::Kill(node) => writeln!(io::stdout(), "kill {node}"),
+            SupervisorCommand::Start(node) => writeln!(io::stdout(), "start {node}"),
         }
     }
 }
 
-impl Order {
-    pub fn parse(line: &str) -> Option<Order> {
+impl SupervisorCommand {
+    pub fn parse(line: &str) -> Option<SupervisorCommand> {
         match line.split_once(' ')? {
-            ("kill", node) => node.parse().ok().map(Order::Kill),
-            ("start", node) => node.parse().ok().map(Order::Start),
+            ("kill", node) => node.parse().ok().map(SupervisorCommand::Kill),
+            ("start", node) => node.parse().ok().map(SupervisorCommand::Start),
             _ => None,
         }
     }

@@ -28,7 +28,7 @@ const PAGE_BYTES_MAX: usize = 64 << 10;
 /// The memory reserved per page, for its messages and their frames.
 const PAGE_MEMORY_BYTES: usize = 2 * PAGE_BYTES_MAX;
 /// The delay before a failed read is retried.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a page read, with its memory reservation.
 type Page = (Hold, Result<Vec<Message>, ReadError>);
@@ -44,16 +44,16 @@ pub struct History {
 
 /// The catch-up state of one connection. Every idle socket has one, so it must stay small.
 pub struct CatchUp {
-    state: Paging,
+    state: CatchUpState,
     /// The number of messages to request next, estimated from the previous page.
     limit: u8,
 }
 
-enum Paging {
+enum CatchUpState {
     CaughtUp,
     Reading(BoxFuture<'static, Page>),
     /// The last page has not been fully sent to the client yet.
-    Given {
+    Sending {
         _memory: Hold,
     },
 }
@@ -61,7 +61,7 @@ enum Paging {
 impl Default for CatchUp {
     fn default() -> CatchUp {
         CatchUp {
-            state: Paging::CaughtUp,
+            state: CatchUpState::CaughtUp,
             limit: 1,
         }
     }
@@ -69,18 +69,18 @@ impl Default for CatchUp {
 
 impl CatchUp {
     pub fn is_reading(&self) -> bool {
-        matches!(self.state, Paging::Reading(_))
+        matches!(self.state, CatchUpState::Reading(_))
     }
 
     /// Releases the last page's memory reservation. Call this once its frames have been sent.
     pub fn taken(&mut self) {
-        if let Paging::Given { .. } = self.state {
-            self.state = Paging::CaughtUp;
+        if let CatchUpState::Sending { .. } = self.state {
+            self.state = CatchUpState::CaughtUp;
         }
     }
 
     /// Requests the page after `cursor`. The read starts once memory has been reserved for it.
-    pub fn ask(&mut self, history: &History, channel: &Arc<Channel>, cursor: u64) {
+    pub fn request_page(&mut self, history: &History, channel: &Arc<Channel>, cursor: u64) {
         history.counters.catch_up_pages.one();
         self.taken();
         let fits_always = PAGE_BYTES_MAX / history.message_bytes_max;
@@ -90,7 +90,7 @@ impl CatchUp {
         };
         let memory = Arc::clone(&history.memory).hold(PAGE_MEMORY_BYTES);
         let page = read(history.node.clone(), channel.clone(), range);
-        self.state = Paging::Reading(Box::pin(async { (memory.await, page.await) }));
+        self.state = CatchUpState::Reading(Box::pin(async { (memory.await, page.await) }));
     }
 
     /// Waits for the requested page. Never resolves if no page was requested.
@@ -98,13 +98,13 @@ impl CatchUp {
     /// Returns an empty page if history is temporarily unavailable, for example during an election; the
     /// caller then retries. This method is cancel safe.
     pub async fn page(&mut self) -> Result<Vec<Message>, ReadError> {
-        let Paging::Reading(page) = &mut self.state else {
+        let CatchUpState::Reading(page) = &mut self.state else {
             return std::future::pending().await;
         };
         let (memory, page) = page.await;
-        self.state = Paging::Given { _memory: memory };
+        self.state = CatchUpState::Sending { _memory: memory };
         let mut messages = page?;
-        let count = fitting(messages.iter().map(|it| it.username.len() + it.body.len()));
+        let count = count_fitting(messages.iter().map(|it| it.username.len() + it.body.len()));
         let next = match count < messages.len() {
             true => count,
             false => 2 * messages.len(),
@@ -131,7 +131,7 @@ async fn read(node: Node, channel: Arc<Channel>, range: Range) -> Result<Vec<Mes
                 clippy::disallowed_methods,
                 reason = "a rejected read has no event to wait for"
             )]
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             Ok(Vec::new())
         }
         Err(error) => Err(error),
@@ -139,7 +139,7 @@ async fn read(node: Node, channel: Arc<Channel>, range: Range) -> Result<Vec<Mes
 }
 
 /// Returns the number of leading `sizes` that fit in a page. The first one always fits.
-fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
+fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let held = sizes.take_while(|size| {
         let is_first = bytes == 0;
@@ -162,7 +162,7 @@ pub enum Gap {
 ///
 /// # Errors
 /// Returns a [`Gap`] if the page does not start right after the cursor, or if the era has changed.
-pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<Bytes>, Gap> {
+pub fn consume_page(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<Bytes>, Gap> {
     if subscription.tail().ring().is_ended() {
         return Err(Gap::EraChanged);
     }
@@ -171,13 +171,13 @@ pub fn follow(subscription: &mut Subscription, page: &[Message]) -> Result<Vec<B
         Some(first) if first.seq != cursor + 1 => return Err(Gap::Removed { oldest: first.seq }),
         _ => {}
     }
-    let frames = subscription.framed(encode::frames_of(gapless(page)));
+    let frames = subscription.apply_framing(encode::frames_of(contiguous_prefix(page)));
     subscription.set_cursor(cursor + frames.len() as u64);
     Ok(frames)
 }
 
 /// Returns the longest prefix with consecutive seqs. This should always be the whole slice.
-fn gapless(messages: &[Message]) -> &[Message] {
+fn contiguous_prefix(messages: &[Message]) -> &[Message] {
     let gap = messages
         .windows(2)
         .position(|pair| pair[1].seq != pair[0].seq + 1);
@@ -193,11 +193,11 @@ mod tests {
 
     #[test]
     fn a_connection_holds_little_but_always_gets_on() {
-        let fitting = |sizes: &[usize]| fitting(sizes.iter().copied());
-        assert_eq!(fitting(&[]), 0);
-        assert_eq!(fitting(&[10; 128]), 128);
-        assert_eq!(fitting(&[PAGE_BYTES_MAX * 4, 1]), 1);
-        assert_eq!(fitting(&[PAGE_BYTES_MAX / 2; 5]), 2);
-        assert_eq!(fitting(&[1, PAGE_BYTES_MAX]), 1);
+        let count_fitting = |sizes: &[usize]| count_fitting(sizes.iter().copied());
+        assert_eq!(count_fitting(&[]), 0);
+        assert_eq!(count_fitting(&[10; 128]), 128);
+        assert_eq!(count_fitting(&[PAGE_BYTES_MAX * 4, 1]), 1);
+        assert_eq!(count_fitting(&[PAGE_BYTES_MAX / 2; 5]), 2);
+        assert_eq!(count_fitting(&[1, PAGE_BYTES_MAX]), 1);
     }
 }

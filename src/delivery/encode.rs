@@ -84,7 +84,7 @@ impl<'a> MessageView<'a> {
         out.push(b'}');
     }
 
-    fn bytes_guess(&self) -> usize {
+    fn estimated_size(&self) -> usize {
         FIELDS_BYTES + self.username.len() + self.message.len()
     }
 }
@@ -92,7 +92,7 @@ impl<'a> MessageView<'a> {
 /// Encodes messages as a JSON array, in the given order.
 pub fn array(messages: &[Message]) -> Vec<u8> {
     let views = || messages.iter().map(MessageView::of);
-    let mut out = Vec::with_capacity(2 + views().map(|view| view.bytes_guess()).sum::<usize>());
+    let mut out = Vec::with_capacity(2 + views().map(|view| view.estimated_size()).sum::<usize>());
     out.push(b'[');
     for (index, view) in views().enumerate() {
         if index > 0 {
@@ -112,7 +112,7 @@ pub fn frames(batch: &Committed) -> Vec<Bytes> {
 /// Encodes messages as frames that share one buffer.
 pub fn frames_of(messages: &[Message]) -> Vec<Bytes> {
     let views = || messages.iter().map(MessageView::of);
-    let mut out = Vec::with_capacity(views().map(|view| view.bytes_guess()).sum());
+    let mut out = Vec::with_capacity(views().map(|view| view.estimated_size()).sum());
     let mut ranges: Vec<Range<usize>> = Vec::with_capacity(messages.len());
     for view in views() {
         let start = out.len();

@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::thread;
 
-use accord_os::transfers::AT_ONCE_MAX;
+use accord_os::transfers::BATCH_MAX;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use uuid::Uuid;
@@ -25,9 +25,9 @@ use super::tail::Tail;
 
 /// The maximum number of sockets in a shard, which is written as one batch. Writing a small message to a full
 /// shard takes about a third of a millisecond.
-const SHARD_SOCKETS_MAX: usize = AT_ONCE_MAX;
+const SHARD_SOCKETS_MAX: usize = BATCH_MAX;
 /// The number of bytes that a task writes before it yields.
-const TURN_BYTES: usize = 256 << 10;
+const YIELD_AFTER_BYTES: usize = 256 << 10;
 
 /// The sockets subscribed to one channel, and the queue of pending writes to them.
 #[derive(Debug)]
@@ -54,9 +54,9 @@ struct Shard {
 
 /// Decrements the task count if a writer task panics. Otherwise no replacement would be spawned, and delivery
 /// would stop.
-struct Task<'a>(&'a Fanout);
+struct WriterGuard<'a>(&'a Fanout);
 
-impl Drop for Task<'_> {
+impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         lock(&self.0.state).tasks -= usize::from(thread::panicking());
     }
@@ -64,11 +64,11 @@ impl Drop for Task<'_> {
 
 /// The result of one pass over a shard.
 #[derive(Debug, Default)]
-struct Served {
+struct ShardPass {
     /// The largest number of messages written to a single socket.
     messages: u64,
     /// Whether some sockets still have undelivered messages.
-    goes_on: bool,
+    has_more: bool,
 }
 
 /// A socket's registration in a shard. Pass it to [`Fanout::leave`] to unregister the socket.
@@ -134,13 +134,13 @@ impl Fanout {
         let wanted = due.len().min(runtime.metrics().num_workers());
         while *tasks < wanted {
             *tasks += 1;
-            runtime.spawn(work(Arc::clone(tail)));
+            runtime.spawn(run_writer(Arc::clone(tail)));
         }
     }
 
     /// Wakes the multiplexed sockets for an ephemeral event in `channel`. Other sockets wait on the event
     /// channel directly.
-    pub fn wake_named(&self, channel: Uuid) {
+    pub fn wake_multiplexed(&self, channel: Uuid) {
         let shards = lock(&self.state).shards.clone();
         for shard in shards {
             let outlets = lock(&shard.outlets).clone();
@@ -152,7 +152,7 @@ impl Fanout {
     }
 
     /// Moves a shard to the back of the queue, unless it is already queued.
-    fn again(&self, shard: Arc<Shard>) {
+    fn requeue(&self, shard: Arc<Shard>) {
         let mut state = lock(&self.state);
         if !shard.is_due.swap(true, Ordering::AcqRel) {
             state.due.push_back(shard);
@@ -178,13 +178,13 @@ impl Fanout {
 /// keep the CPU for a 4 ms time slice and delay the storage writer, or nodes and clients on the same machine.
 /// It skips the OS yield if the last pass wrote more than one message to a socket, because its own sockets
 /// are then falling behind.
-async fn work(tail: Arc<Tail>) {
+async fn run_writer(tail: Arc<Tail>) {
     let fanout = tail.fanout();
-    let _task = Task(fanout);
+    let _task = WriterGuard(fanout);
     while let Some(shard) = fanout.next() {
         let turn = shard.serve(&tail).await;
-        if turn.goes_on {
-            fanout.again(shard);
+        if turn.has_more {
+            fanout.requeue(shard);
         }
         if fanout.is_idle() {
             continue;
@@ -199,24 +199,24 @@ async fn work(tail: Arc<Tail>) {
 
 impl Shard {
     /// Sends each socket the messages after its cursor, up to the limit of one write.
-    async fn serve(&self, tail: &Tail) -> Served {
+    async fn serve(&self, tail: &Tail) -> ShardPass {
         // Clear the flag before reading the tail, so that a message that this pass misses requeues the
         // shard.
         self.is_due.store(false, Ordering::Release);
         // Clone the list, so that joining and leaving do not block on network writes.
         let outlets = lock(&self.outlets).clone();
         let mut news = tail.news();
-        let (mut bytes, mut turn) = (0, Served::default());
+        let (mut bytes, mut turn) = (0, ShardPass::default());
         let mut waiting = &outlets[..];
         while !waiting.is_empty() {
-            if bytes >= TURN_BYTES {
+            if bytes >= YIELD_AFTER_BYTES {
                 bytes = 0;
                 yield_now().await;
             }
-            let delivered = deliver(waiting, &mut news, TURN_BYTES - bytes);
+            let delivered = deliver(waiting, &mut news, YIELD_AFTER_BYTES - bytes);
             tail.count(delivered.messages);
             turn.messages = turn.messages.max(delivered.messages_max);
-            turn.goes_on |= delivered
+            turn.has_more |= delivered
                 .reached
                 .is_some_and(|reached| reached < tail.head());
             bytes += delivered.bytes;
@@ -254,14 +254,14 @@ mod tests {
         let tail = Arc::clone(sockets[0].0.tail());
         assert_eq!(lock(&tail.fanout().state).shards.len(), 2);
         let frames = vec![Bytes::from(vec![b'x'; 1_000]); 100];
-        let expected = crate::delivery::websocket::bytes_of(&frames);
+        let expected = crate::delivery::websocket::encode_frames(&frames);
         tail.push(1, frames);
         hub.announce(CHANNEL);
         for (subscription, client) in &mut sockets {
             let mut bytes = vec![0; expected.len()];
             client.read_exact(&mut bytes).await.unwrap();
             assert!(bytes == expected);
-            subscription.take_back();
+            subscription.undelegate();
             assert_eq!(subscription.cursor(), 100);
         }
         drop(sockets);
@@ -272,11 +272,11 @@ mod tests {
     async fn a_task_that_panics_makes_room_for_another() {
         let fanout = Arc::new(Fanout::new(Handle::current()));
         lock(&fanout.state).tasks = 2;
-        drop(Task(&fanout));
+        drop(WriterGuard(&fanout));
         assert_eq!(lock(&fanout.state).tasks, 2);
         let panicking = Arc::clone(&fanout);
         let task = tokio::spawn(async move {
-            let _task = Task(&panicking);
+            let _task = WriterGuard(&panicking);
             yield_now().await;
             panic!("on purpose");
         });
@@ -296,10 +296,10 @@ mod tests {
         // More than one write takes.
         tail.push(1, vec![Bytes::from(vec![b'x'; 1_000]); 100]);
         let shard = Arc::clone(&lock(&tail.fanout().state).shards[0]);
-        assert!(!shard.serve(tail).await.goes_on);
+        assert!(!shard.serve(tail).await.has_more);
         // It is up to the session now.
         subscription.changed(&mut Vec::new()).await;
-        subscription.take_back();
+        subscription.undelegate();
         assert_eq!(subscription.cursor(), 0);
     }
 }

@@ -34,9 +34,9 @@ use std::time::Duration;
 use accord_raft::Channel;
 use accord_raft::Delivery;
 use accord_raft::GroupId;
+use accord_raft::MemoryPool;
 use accord_raft::Node;
 use accord_raft::NodeId;
-use accord_raft::Pool;
 use accord_raft::ReadError;
 use accord_raft::machine::Committed;
 use bytes::Bytes;
@@ -47,10 +47,10 @@ use uuid::Uuid;
 pub use catch_up::CatchUp;
 pub use catch_up::Gap;
 pub use catch_up::History;
-pub use catch_up::follow;
+pub use catch_up::consume_page;
 pub use outlet::Connection;
 pub use outlet::Outlet;
-pub use ring::Reading;
+pub use ring::ReadResult;
 pub use subscription::Subscription;
 
 use crate::agents::delta::Delta;
@@ -64,7 +64,7 @@ use tail::Tail;
 const SHARDS: usize = 64;
 /// The subscriber count at which fan-out is deferred. Peers and the sender are then notified first, because
 /// waking this many subscribers takes milliseconds of CPU time.
-const WIDE: usize = 32;
+const DEFER_FANOUT_SUBSCRIBERS: usize = 32;
 /// The time for which a tail is kept after its last subscriber leaves, so that a page reload can reuse it.
 const TAIL_GRACE: Duration = Duration::from_secs(10);
 /// The maximum size of an ephemeral event. No valid frame is larger.
@@ -82,14 +82,14 @@ pub struct Hub {
     /// The runtime for fan-out to many sockets.
     writers: Handle,
     /// The memory pool shared by the tails of all channels.
-    recent: Arc<Pool>,
+    recent: Arc<MemoryPool>,
 }
 
-type Shard = HashMap<GroupId, Followed>;
+type Shard = HashMap<GroupId, TailEntry>;
 
 /// A tail and its reference count.
 #[derive(Debug)]
-struct Followed {
+struct TailEntry {
     tail: Arc<Tail>,
     subscribers: usize,
     /// Whether a task is scheduled to remove the tail, provided that it then has no subscribers.
@@ -100,7 +100,7 @@ impl Hub {
     pub fn new(
         counters: Arc<Counters>,
         writers: Handle,
-        recent: Arc<Pool>,
+        recent: Arc<MemoryPool>,
         presence: Presence,
     ) -> Arc<Hub> {
         Arc::new(Hub {
@@ -140,7 +140,7 @@ impl Hub {
     }
 
     /// Evicts the frames of idle channels while the shared pool is full. Call this periodically.
-    pub fn tidy(&self) {
+    pub fn evict_idle(&self) {
         for shard in &self.shards {
             if !self.recent.is_full() {
                 return;
@@ -157,14 +157,14 @@ impl Hub {
         let streams = lock(&self.streams);
         subscription.with_events();
         let said = streams.of(subscription.tail().group, Instant::now());
-        subscription.framed(said.iter().map(Delta::frame).collect())
+        subscription.apply_framing(said.iter().map(Delta::frame).collect())
     }
 
     /// Forwards a presence notice to the channel's subscribers.
     pub fn notify(&self, channel: GroupId, notice: &Notice) {
         match (self.tail(channel), notice) {
             (Some(tail), Notice::Presence { .. }) => tail.event(&notice.frame()),
-            (Some(tail), Notice::Occupancy(_)) => tail.named_event(&notice.frame()),
+            (Some(tail), Notice::Occupancy(_)) => tail.multiplexed_event(&notice.frame()),
             (None, _) => {}
         }
     }
@@ -172,7 +172,7 @@ impl Hub {
     fn join(self: &Arc<Self>, channel: GroupId, id: Uuid) -> Subscription {
         let tail = {
             let mut shard = self.shard(channel);
-            let followed = shard.entry(channel).or_insert_with(|| Followed {
+            let followed = shard.entry(channel).or_insert_with(|| TailEntry {
                 tail: self.new_tail(channel, id),
                 subscribers: 0,
                 retiring: false,
@@ -257,18 +257,20 @@ impl Delivery for Hub {
             return;
         };
         match Handle::try_current() {
-            Ok(runtime) if tail.subscribers() >= WIDE => drop(runtime.spawn(async move {
-                // Tokio polls a newly spawned task first. Yield to the tasks that were already woken.
-                tokio::task::yield_now().await;
-                tail.announce();
-            })),
+            Ok(runtime) if tail.subscribers() >= DEFER_FANOUT_SUBSCRIBERS => {
+                drop(runtime.spawn(async move {
+                    // Tokio polls a newly spawned task first. Yield to the tasks that were already woken.
+                    tokio::task::yield_now().await;
+                    tail.announce();
+                }))
+            }
             _ => tail.announce(),
         }
     }
 
     fn skipped(&self, channel: GroupId, head: u64) {
         if let Some(tail) = self.tail(channel) {
-            tail.reach(head);
+            tail.advance_head(head);
         }
     }
 
@@ -335,7 +337,7 @@ mod tests {
         Hub::new(
             Arc::default(),
             Handle::current(),
-            Pool::new(usize::MAX),
+            MemoryPool::new(usize::MAX),
             Presence::new([], 0),
         )
     }
@@ -357,7 +359,7 @@ mod tests {
         for subscription in [&mut one, &mut two] {
             let mut out = Vec::new();
             subscription.changed(&mut out).await;
-            assert_eq!(subscription.read(100, &mut out), Reading::Advanced(2));
+            assert_eq!(subscription.read(100, &mut out), ReadResult::Advanced(2));
             assert_eq!(texts(&out), ["a", "b"]);
         }
         assert_eq!(hub.size(), (1, 2));
@@ -366,7 +368,9 @@ mod tests {
     #[tokio::test]
     async fn a_wide_channel_s_subscribers_are_woken_once_the_rest_had_its_turn() {
         let hub = hub();
-        let mut subscriptions: Vec<_> = (0..WIDE).map(|_| hub.join(CHANNEL, Uuid::nil())).collect();
+        let mut subscriptions: Vec<_> = (0..DEFER_FANOUT_SUBSCRIBERS)
+            .map(|_| hub.join(CHANNEL, Uuid::nil()))
+            .collect();
         let tail = hub.tail(CHANNEL).unwrap();
         let order = Arc::new(Mutex::new(Vec::new()));
         let rest = tokio::spawn({
@@ -378,7 +382,7 @@ mod tests {
         for subscription in &mut subscriptions {
             let mut out = Vec::new();
             subscription.changed(&mut out).await;
-            assert_eq!(subscription.read(100, &mut out), Reading::Advanced(1));
+            assert_eq!(subscription.read(100, &mut out), ReadResult::Advanced(1));
         }
         lock(&order).push("subscribers");
         rest.await.unwrap();
@@ -392,7 +396,7 @@ mod tests {
         hub.skipped(CHANNEL, 5);
         let mut out = Vec::new();
         subscription.changed(&mut out).await;
-        assert_eq!(subscription.read(100, &mut out), Reading::Behind);
+        assert_eq!(subscription.read(100, &mut out), ReadResult::Behind);
         assert_eq!(subscription.head(), 5);
     }
 
@@ -405,10 +409,10 @@ mod tests {
         hub.era_changed(CHANNEL);
         let mut out = Vec::new();
         old.changed(&mut out).await;
-        assert_eq!(old.read(100, &mut out), Reading::Behind);
-        assert_eq!(follow(&mut old, &[]), Err(Gap::EraChanged));
+        assert_eq!(old.read(100, &mut out), ReadResult::Behind);
+        assert_eq!(consume_page(&mut old, &[]), Err(Gap::EraChanged));
         let mut new = hub.join(CHANNEL, Uuid::nil());
-        assert_eq!(new.read(100, &mut out), Reading::CaughtUp);
+        assert_eq!(new.read(100, &mut out), ReadResult::CaughtUp);
         assert_eq!(new.head(), 0);
     }
 

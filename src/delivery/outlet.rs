@@ -45,20 +45,20 @@ pub struct Outlet {
     /// message.
     stream: Option<TcpStream>,
     framing: Framing,
-    state: Mutex<Writing>,
+    state: Mutex<WriteState>,
 }
 
 #[derive(Debug, Default)]
-struct Writing {
+struct WriteState {
     cursors: Cursors,
     /// Whether fan-out tasks may write the messages after the lent cursors.
     is_delegated: bool,
     /// The unsent remainder of a partial direct write. It must be sent before any other bytes.
-    rest: Bytes,
+    unsent: Bytes,
     /// Whether the session's last write was partial.
-    is_amid: bool,
+    has_partial_write: bool,
     /// Whether the session has a pending wakeup.
-    has_news: bool,
+    needs_wakeup: bool,
     session: Option<Waker>,
 }
 
@@ -66,7 +66,7 @@ struct Writing {
 #[derive(Debug)]
 struct PendingWrite<'a> {
     socket: BorrowedFd<'a>,
-    state: MutexGuard<'a, Writing>,
+    state: MutexGuard<'a, WriteState>,
     channel: Uuid,
     bytes: Bytes,
     /// The cursor before the write; `upto` is the cursor after it.
@@ -76,7 +76,7 @@ struct PendingWrite<'a> {
 
 /// Statistics of one call to [`deliver`].
 #[derive(Debug, Default)]
-pub struct Delivered {
+pub struct DeliveryStats {
     /// The number of sockets processed, including those that needed no write.
     pub sockets: usize,
     pub bytes: usize,
@@ -89,7 +89,7 @@ pub struct Delivered {
 }
 
 /// A source of one channel's messages in wire format.
-pub trait News {
+pub trait MessageSource {
     fn channel(&self) -> Uuid;
 
     /// Returns the bytes that follow `cursor` and the new cursor, or `None` if the session must read those
@@ -120,10 +120,10 @@ impl Outlet {
     }
 
     /// Stops direct writes. Returns true if a partial direct write still needs to be flushed.
-    pub fn take_back(&self) -> bool {
+    pub fn undelegate(&self) -> bool {
         let mut state = self.state();
         state.is_delegated = false;
-        !state.rest.is_empty()
+        !state.unsent.is_empty()
     }
 
     /// Marks a channel as due and wakes the session.
@@ -132,15 +132,15 @@ impl Outlet {
     }
 
     /// Returns true if a partial direct write still needs to be flushed.
-    fn owes(&self) -> bool {
-        !self.state().rest.is_empty()
+    fn needs_flush(&self) -> bool {
+        !self.state().unsent.is_empty()
     }
 
     /// Waits until the session is woken. This method is cancel safe.
     pub async fn news(&self) {
         poll_fn(|context| {
             let mut state = self.state();
-            if std::mem::take(&mut state.has_news) {
+            if std::mem::take(&mut state.needs_wakeup) {
                 return Poll::Ready(());
             }
             let known = state.session.as_ref();
@@ -156,11 +156,11 @@ impl Outlet {
     /// is not possible.
     fn pending_write<'a>(
         &'a self,
-        mut state: MutexGuard<'a, Writing>,
-        news: &mut impl News,
+        mut state: MutexGuard<'a, WriteState>,
+        news: &mut impl MessageSource,
     ) -> Option<PendingWrite<'a>> {
         let channel = news.channel();
-        let is_free = state.is_delegated && state.rest.is_empty() && !state.is_amid;
+        let is_free = state.is_delegated && state.unsent.is_empty() && !state.has_partial_write;
         let lent = state.cursors.lent(channel).filter(|_| is_free);
         let found = lent.and_then(|lent| Some((lent, news.after(lent, self.framing)?)));
         let Some((cursor, (bytes, upto))) = found else {
@@ -182,15 +182,15 @@ impl Outlet {
         stream.expect("an outlet without a stream is never delegated or used as a connection")
     }
 
-    fn state(&self) -> MutexGuard<'_, Writing> {
+    fn state(&self) -> MutexGuard<'_, WriteState> {
         lock(&self.state)
     }
 
     /// Writes the remainder of a partial direct write. Returns true once all of it is sent.
-    fn write_rest(&self, state: &mut Writing) -> io::Result<bool> {
-        while !state.rest.is_empty() {
-            match self.stream().try_write(&state.rest) {
-                Ok(written) => state.rest.advance(written),
+    fn write_unsent(&self, state: &mut WriteState) -> io::Result<bool> {
+        while !state.unsent.is_empty() {
+            match self.stream().try_write(&state.unsent) {
+                Ok(written) => state.unsent.advance(written),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
             }
@@ -201,9 +201,13 @@ impl Outlet {
 
 /// Writes the messages after each outlet's cursor, or wakes its session if that is not possible. Stops once
 /// `bytes_max` is reached.
-pub fn deliver(outlets: &[Arc<Outlet>], news: &mut impl News, bytes_max: usize) -> Delivered {
-    let mut delivered = Delivered::default();
-    let pending_max = transfers::at_once();
+pub fn deliver(
+    outlets: &[Arc<Outlet>],
+    news: &mut impl MessageSource,
+    bytes_max: usize,
+) -> DeliveryStats {
+    let mut delivered = DeliveryStats::default();
+    let pending_max = transfers::batch_size();
     let mut pending = Vec::with_capacity(outlets.len().min(pending_max));
     for outlet in outlets {
         if delivered.bytes >= bytes_max {
@@ -231,7 +235,7 @@ pub fn deliver(outlets: &[Arc<Outlet>], news: &mut impl News, bytes_max: usize) 
     delivered
 }
 
-impl Delivered {
+impl DeliveryStats {
     /// Sends the pending writes with one system call and unlocks their outlets.
     fn send(&mut self, pending: &mut Vec<PendingWrite<'_>>) {
         let sends = pending.iter().map(|p| Transfer::Send(p.socket, &p.bytes));
@@ -241,7 +245,7 @@ impl Delivered {
             let (messages, upto) = (write.upto - write.cursor, write.upto);
             // Count an error as zero bytes sent. The session determines whether the socket is full or
             // closed.
-            if write.settle(sent.unwrap_or(0)) {
+            if write.complete(sent.unwrap_or(0)) {
                 self.messages += messages;
                 self.messages_max = self.messages_max.max(messages);
                 self.reached = Some(self.reached.map_or(upto, |least| least.min(upto)));
@@ -252,23 +256,23 @@ impl Delivered {
 
 impl PendingWrite<'_> {
     /// Records that the kernel accepted `sent` bytes. Returns true if the cursor advanced.
-    fn settle(mut self, sent: usize) -> bool {
+    fn complete(mut self, sent: usize) -> bool {
         if sent < self.bytes.len() {
             // The client is slow or disconnected. The session handles both cases.
             self.state.wake_session(self.channel);
         }
         if sent > 0 {
             self.state.cursors.lend(self.channel, self.upto);
-            self.state.rest = self.bytes.split_off(sent);
+            self.state.unsent = self.bytes.split_off(sent);
         }
         sent > 0
     }
 }
 
-impl Writing {
+impl WriteState {
     fn wake_session(&mut self, channel: Uuid) {
         self.cursors.set_due(channel);
-        self.has_news = true;
+        self.needs_wakeup = true;
         if let Some(session) = self.session.take() {
             session.wake();
         }
@@ -281,15 +285,15 @@ pub struct Connection(pub Arc<Outlet>);
 
 impl Connection {
     /// Flushes any partial direct write, then calls `write` with the lock held once the socket is writable.
-    fn poll_write_behind<T>(
+    fn poll_write_after_flush<T>(
         &self,
         context: &mut Context<'_>,
-        mut write: impl FnMut(&TcpStream, &mut Writing) -> io::Result<T>,
+        mut write: impl FnMut(&TcpStream, &mut WriteState) -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
         loop {
             ready!(self.0.stream().poll_write_ready(context))?;
             let mut state = self.0.state();
-            if !self.0.write_rest(&mut state)? {
+            if !self.0.write_unsent(&mut state)? {
                 continue;
             }
             match write(self.0.stream(), &mut state) {
@@ -341,16 +345,16 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_write_behind(context, |stream, state| {
+        self.poll_write_after_flush(context, |stream, state| {
             let written = stream.try_write(bytes)?;
-            state.is_amid = written < bytes.len();
+            state.has_partial_write = written < bytes.len();
             Ok(written)
         })
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.0.owes() {
-            true => self.poll_write_behind(context, |_, _| Ok(())),
+        match self.0.needs_flush() {
+            true => self.poll_write_after_flush(context, |_, _| Ok(())),
             false => Poll::Ready(Ok(())),
         }
     }
@@ -359,7 +363,7 @@ impl AsyncWrite for Connection {
         ready!(
             self.as_ref()
                 .get_ref()
-                .poll_write_behind(context, |_, _| Ok(()))
+                .poll_write_after_flush(context, |_, _| Ok(()))
         )?;
         let shut = rustix::net::shutdown(self.0.stream(), rustix::net::Shutdown::Write);
         Poll::Ready(shut.map_err(io::Error::from))
@@ -369,7 +373,7 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use accord_os::transfers::AT_ONCE_MAX;
+    use accord_os::transfers::BATCH_MAX;
     use std::io::Read as _;
     use std::sync::atomic::AtomicU64;
     use std::sync::atomic::Ordering;
@@ -395,7 +399,7 @@ pub(super) mod tests {
     }
 
     fn reclaim(outlet: &Outlet) -> Option<u64> {
-        outlet.take_back();
+        outlet.undelegate();
         outlet.cursors(|cursors| cursors.reclaim(ID))
     }
 
@@ -406,7 +410,7 @@ pub(super) mod tests {
     /// A fake channel with the given head. Each message contains only its seq.
     struct Numbers<'a>(&'a AtomicU64);
 
-    impl News for Numbers<'_> {
+    impl MessageSource for Numbers<'_> {
         fn channel(&self) -> Uuid {
             ID
         }
@@ -449,7 +453,7 @@ pub(super) mod tests {
         assert_eq!(deliver_to(&outlet, &head), 2);
         assert_eq!(deliver_to(&outlet, &head), 0);
         assert_eq!((read(&mut client).await, read(&mut client).await), (6, 7));
-        assert!(!outlet.state().has_news);
+        assert!(!outlet.state().needs_wakeup);
         assert_eq!(reclaim(&outlet), Some(7));
         head.store(8, Ordering::SeqCst);
         assert_eq!(deliver_to(&outlet, &head), 0);
@@ -471,7 +475,7 @@ pub(super) mod tests {
         client.read_exact(&mut vec![0; written]).await.unwrap();
         outlet.stream().writable().await.unwrap();
         assert_eq!(deliver_to(&outlet, &head), 0);
-        assert!(outlet.state().has_news);
+        assert!(outlet.state().needs_wakeup);
         connection.write_all(&words[..FRAME_BYTES]).await.unwrap();
         assert_eq!(deliver_to(&outlet, &head), 1);
     }
@@ -481,7 +485,7 @@ pub(super) mod tests {
     async fn two_that_write_to_the_same_sockets_do_not_wait_for_each_other() {
         const MESSAGES: u64 = 2_000;
         let (mut outlets, mut clients) = (Vec::new(), Vec::new());
-        for _ in 0..AT_ONCE_MAX {
+        for _ in 0..BATCH_MAX {
             let (stream, client) = pair().await;
             outlets.push(seated(stream));
             lend(&outlets[outlets.len() - 1], 0);
@@ -510,7 +514,7 @@ pub(super) mod tests {
             }
             messages + other.join().unwrap()
         });
-        assert_eq!(delivered, MESSAGES * AT_ONCE_MAX as u64);
+        assert_eq!(delivered, MESSAGES * BATCH_MAX as u64);
     }
 
     /// A small send buffer makes both writers stop in the middle of frames.

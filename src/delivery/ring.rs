@@ -12,8 +12,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use accord_raft::Kept;
-use accord_raft::Pool;
+use accord_raft::MemoryPool;
+use accord_raft::MemoryReservation;
 use bytes::Bytes;
 
 use super::websocket::FLUSH_BYTES_MAX;
@@ -24,14 +24,14 @@ pub const RING_MESSAGES_MAX: usize = 1_024;
 pub const RING_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of the buffered frames while the shared pool is full. It covers two socket writes, so
 /// that readers that keep up need no storage read.
-const REST_BYTES: usize = 2 * FLUSH_BYTES_MAX;
+const POOL_FULL_BYTES_MAX: usize = 2 * FLUSH_BYTES_MAX;
 
 /// The buffered frames of one channel.
 #[derive(Debug, Default)]
 pub struct Ring {
     /// Frames of the messages up to and including `head`.
     frames: VecDeque<Bytes>,
-    kept: Kept,
+    kept: MemoryReservation,
     head: u64,
     /// Whether frames were pushed since the last [`Ring::release_if_idle`].
     is_busy: bool,
@@ -41,7 +41,7 @@ pub struct Ring {
 
 /// The result of reading from a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum ReadResult {
     /// There are no messages after the cursor yet.
     CaughtUp,
     /// Frames were returned. The value is the new cursor.
@@ -52,10 +52,10 @@ pub enum Reading {
 
 impl Ring {
     /// Creates an empty ring whose memory counts against `pool`.
-    pub fn of(pool: &Arc<Pool>) -> Ring {
+    pub fn of(pool: &Arc<MemoryPool>) -> Ring {
         Ring {
             frames: VecDeque::new(),
-            kept: Kept::of(pool),
+            kept: MemoryReservation::of(pool),
             head: 0,
             is_busy: false,
             is_ended: false,
@@ -67,7 +67,7 @@ impl Ring {
         self.head
     }
 
-    /// Drops all frames. Every later read returns [`Reading::Behind`].
+    /// Drops all frames. Every later read returns [`ReadResult::Behind`].
     pub fn end(&mut self) {
         self.clear();
         self.is_ended = true;
@@ -78,7 +78,7 @@ impl Ring {
     }
 
     /// Advances the head without frames and clears the buffer. Does nothing unless `head` is newer.
-    pub fn reach(&mut self, head: u64) {
+    pub fn advance_head(&mut self, head: u64) {
         if head > self.head {
             self.clear();
             self.head = head;
@@ -91,7 +91,7 @@ impl Ring {
         let Some(before) = first_seq.checked_sub(1) else {
             return;
         };
-        self.reach(before);
+        self.advance_head(before);
         self.is_busy = true;
         let known = usize::try_from(self.head - before).unwrap_or(usize::MAX);
         for frame in frames.into_iter().skip(known) {
@@ -100,7 +100,7 @@ impl Ring {
             self.head += 1;
         }
         while self.frames.len() > RING_MESSAGES_MAX
-            || self.kept.is_too_much(RING_BYTES_MAX, REST_BYTES)
+            || self.kept.must_evict(RING_BYTES_MAX, POOL_FULL_BYTES_MAX)
         {
             match self.frames.pop_front() {
                 Some(frame) => self.kept.remove(frame.len()),
@@ -110,12 +110,12 @@ impl Ring {
     }
 
     /// Appends the frames after `cursor` to `out`, up to `bytes_max`. The first frame may exceed the limit.
-    pub fn read(&self, cursor: u64, bytes_max: usize, out: &mut Vec<Bytes>) -> Reading {
+    pub fn read(&self, cursor: u64, bytes_max: usize, out: &mut Vec<Bytes>) -> ReadResult {
         if self.is_ended {
-            return Reading::Behind;
+            return ReadResult::Behind;
         }
         if cursor >= self.head {
-            return Reading::CaughtUp;
+            return ReadResult::CaughtUp;
         }
         let missing = self.head - cursor;
         let kept = self.frames.len();
@@ -123,7 +123,7 @@ impl Ring {
             .ok()
             .and_then(|missing| kept.checked_sub(missing))
         else {
-            return Reading::Behind;
+            return ReadResult::Behind;
         };
         let mut bytes = 0;
         let mut reached = cursor;
@@ -135,7 +135,7 @@ impl Ring {
             reached += 1;
             out.push(frame.clone());
         }
-        Reading::Advanced(reached)
+        ReadResult::Advanced(reached)
     }
 
     /// Evicts all frames if none were pushed since the last call. Readers then use storage.
@@ -171,7 +171,7 @@ mod tests {
         (from..from + count).map(|seq| frame(seq, 1)).collect()
     }
 
-    fn read(ring: &Ring, cursor: u64) -> (Reading, Vec<u64>) {
+    fn read(ring: &Ring, cursor: u64) -> (ReadResult, Vec<u64>) {
         let mut out = Vec::new();
         let reading = ring.read(cursor, usize::MAX, &mut out);
         (reading, out.iter().map(seq_of).collect())
@@ -180,15 +180,15 @@ mod tests {
     #[test]
     fn a_cursor_gets_what_follows_it() {
         let mut ring = Ring::default();
-        ring.reach(4);
-        assert_eq!(read(&ring, 4), (Reading::CaughtUp, vec![]));
-        assert_eq!(read(&ring, 3), (Reading::Behind, vec![]));
+        ring.advance_head(4);
+        assert_eq!(read(&ring, 4), (ReadResult::CaughtUp, vec![]));
+        assert_eq!(read(&ring, 3), (ReadResult::Behind, vec![]));
         ring.push(5, frames(5, 3));
-        assert_eq!(read(&ring, 4), (Reading::Advanced(7), vec![5, 6, 7]));
-        assert_eq!(read(&ring, 6), (Reading::Advanced(7), vec![7]));
-        assert_eq!(read(&ring, 7), (Reading::CaughtUp, vec![]));
+        assert_eq!(read(&ring, 4), (ReadResult::Advanced(7), vec![5, 6, 7]));
+        assert_eq!(read(&ring, 6), (ReadResult::Advanced(7), vec![7]));
+        assert_eq!(read(&ring, 7), (ReadResult::CaughtUp, vec![]));
         // A cursor from a node that is ahead of this one waits.
-        assert_eq!(read(&ring, 9), (Reading::CaughtUp, vec![]));
+        assert_eq!(read(&ring, 9), (ReadResult::CaughtUp, vec![]));
     }
 
     #[test]
@@ -196,13 +196,16 @@ mod tests {
         let mut ring = Ring::default();
         ring.push(1, frames(1, 3));
         ring.push(2, frames(2, 4));
-        assert_eq!(read(&ring, 0), (Reading::Advanced(5), vec![1, 2, 3, 4, 5]));
+        assert_eq!(
+            read(&ring, 0),
+            (ReadResult::Advanced(5), vec![1, 2, 3, 4, 5])
+        );
         ring.push(1, frames(1, 2));
         assert_eq!(ring.head(), 5);
         ring.push(9, frames(9, 1));
-        assert_eq!(read(&ring, 5), (Reading::Behind, vec![]));
-        assert_eq!(read(&ring, 8), (Reading::Advanced(9), vec![9]));
-        ring.reach(7);
+        assert_eq!(read(&ring, 5), (ReadResult::Behind, vec![]));
+        assert_eq!(read(&ring, 8), (ReadResult::Advanced(9), vec![9]));
+        ring.advance_head(7);
         assert_eq!(ring.head(), 9);
     }
 
@@ -212,13 +215,13 @@ mod tests {
         let many = RING_MESSAGES_MAX as u64 + 10;
         ring.push(1, frames(1, many));
         assert_eq!(ring.frames.len(), RING_MESSAGES_MAX);
-        assert_eq!(read(&ring, 9), (Reading::Behind, vec![]));
+        assert_eq!(read(&ring, 9), (ReadResult::Behind, vec![]));
         assert_eq!(read(&ring, 10).1.len(), RING_MESSAGES_MAX);
         ring.push(many + 1, vec![frame(many + 1, RING_BYTES_MAX)]);
         assert_eq!(ring.frames.len(), 1);
         ring.push(many + 2, vec![frame(many + 2, RING_BYTES_MAX + 1)]);
         assert_eq!((ring.frames.len(), ring.kept.bytes()), (0, 0));
-        assert_eq!(read(&ring, many + 1), (Reading::Behind, vec![]));
+        assert_eq!(read(&ring, many + 1), (ReadResult::Behind, vec![]));
     }
 
     #[test]
@@ -226,13 +229,13 @@ mod tests {
         let mut ring = Ring::default();
         ring.push(1, frames(1, 2));
         ring.release_if_idle();
-        assert_eq!(read(&ring, 0), (Reading::Advanced(2), vec![1, 2]));
+        assert_eq!(read(&ring, 0), (ReadResult::Advanced(2), vec![1, 2]));
         ring.release_if_idle();
         assert_eq!(ring.kept.bytes(), 0);
-        assert_eq!(read(&ring, 2), (Reading::CaughtUp, vec![]));
-        assert_eq!(read(&ring, 1), (Reading::Behind, vec![]));
+        assert_eq!(read(&ring, 2), (ReadResult::CaughtUp, vec![]));
+        assert_eq!(read(&ring, 1), (ReadResult::Behind, vec![]));
         ring.push(3, frames(3, 1));
-        assert_eq!(read(&ring, 2), (Reading::Advanced(3), vec![3]));
+        assert_eq!(read(&ring, 2), (ReadResult::Advanced(3), vec![3]));
     }
 
     #[test]
@@ -240,8 +243,8 @@ mod tests {
         let mut ring = Ring::default();
         ring.push(1, vec![frame(1, 100), frame(2, 100), frame(3, 100)]);
         let mut out = Vec::new();
-        assert_eq!(ring.read(0, 10, &mut out), Reading::Advanced(1));
-        assert_eq!(ring.read(1, 200, &mut out), Reading::Advanced(3));
+        assert_eq!(ring.read(0, 10, &mut out), ReadResult::Advanced(1));
+        assert_eq!(ring.read(1, 200, &mut out), ReadResult::Advanced(3));
         assert_eq!(out.len(), 3);
     }
 
@@ -285,13 +288,13 @@ mod tests {
                 let cursor = sent.last().copied().unwrap_or(0);
                 let mut out = Vec::new();
                 match ring.read(cursor, bytes_max, &mut out) {
-                    Reading::CaughtUp => false,
-                    Reading::Advanced(to) => {
+                    ReadResult::CaughtUp => false,
+                    ReadResult::Advanced(to) => {
                         sent.extend(out.iter().map(seq_of));
                         assert_eq!(sent.last(), Some(&to));
                         true
                     }
-                    Reading::Behind => {
+                    ReadResult::Behind => {
                         sent.extend((cursor + 1..=channel).take(5));
                         true
                     }
@@ -309,7 +312,7 @@ mod tests {
                         let from = channel.saturating_sub(back) + 1;
                         ring.push(from, (from..=channel).map(|s| frame(s, 1)).collect());
                     }
-                    Step::Reach => ring.reach(channel),
+                    Step::Reach => ring.advance_head(channel),
                     Step::Read { who, bytes_max } => {
                         turn(&ring, channel, &mut sent[who], bytes_max);
                     }
@@ -318,7 +321,7 @@ mod tests {
                 prop_assert!(ring.kept.bytes() <= RING_BYTES_MAX);
                 prop_assert!(ring.head() <= channel);
             }
-            ring.reach(channel);
+            ring.advance_head(channel);
             for sent in &mut sent {
                 while turn(&ring, channel, sent, 50_000) {}
                 let expected: Vec<u64> = (1..=channel).collect();

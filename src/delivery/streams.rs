@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::agents::delta::Delta;
 use crate::agents::delta::Ended;
-use crate::agents::partial::units_of;
+use crate::agents::partial::utf16_len;
 
 /// The maximum number of buffered replies. Beyond it, the least recently updated reply is evicted.
 const STREAMS_MAX: usize = 1_024;
@@ -27,7 +27,7 @@ const TEXTS_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of one text, equal to the largest configurable message size.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 /// The idle time after which a text is no longer served, on the assumption that its final delta was lost.
-const SILENT_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of finished jobs to remember.
 const ENDED_MAX: usize = 1_024;
 
@@ -49,7 +49,7 @@ struct Stream {
     units: u64,
     /// Whether the text has a gap or grew too large. It is then unusable until the next attempt.
     is_broken: bool,
-    heard_at: Instant,
+    updated_at: Instant,
 }
 
 impl Streams {
@@ -65,7 +65,7 @@ impl Streams {
         match delta.ended {
             Some(Ended::Done) => self.end(delta.job),
             Some(Ended::Retry | Ended::Stopped) => self.forget(delta.job),
-            None => self.grow(channel, delta, now),
+            None => self.append(channel, delta, now),
         }
         true
     }
@@ -86,7 +86,7 @@ impl Streams {
     pub fn of(&self, channel: GroupId, now: Instant) -> Vec<Delta> {
         let running = self.running.iter();
         let here = running.filter(|(_, stream)| {
-            stream.channel == channel && !stream.is_broken && stream.heard_at + SILENT_MAX > now
+            stream.channel == channel && !stream.is_broken && stream.updated_at + IDLE_TIMEOUT > now
         });
         here.map(|(job, stream)| Delta {
             job: *job,
@@ -99,7 +99,7 @@ impl Streams {
         .collect()
     }
 
-    fn grow(&mut self, channel: GroupId, delta: &Delta, now: Instant) {
+    fn append(&mut self, channel: GroupId, delta: &Delta, now: Instant) {
         let known = self.running.get(&delta.job);
         if known.is_none_or(|stream| stream.attempt < delta.attempt) {
             self.begin(channel, delta, now);
@@ -107,7 +107,7 @@ impl Streams {
         let Some(stream) = self.running.get_mut(&delta.job) else {
             return;
         };
-        stream.heard_at = now;
+        stream.updated_at = now;
         // A duplicate delta.
         if delta.offset < stream.units {
             return;
@@ -122,17 +122,17 @@ impl Streams {
             return;
         }
         stream.text.push_str(&delta.text);
-        stream.units += units_of(&delta.text);
+        stream.units += utf16_len(&delta.text);
         self.bytes += delta.text.len();
         while self.bytes > TEXTS_BYTES_MAX {
-            self.forget_most_silent();
+            self.evict_least_recent();
         }
     }
 
     fn begin(&mut self, channel: GroupId, delta: &Delta, now: Instant) {
         self.forget(delta.job);
         if self.running.len() == STREAMS_MAX {
-            self.forget_most_silent();
+            self.evict_least_recent();
         }
         let stream = Stream {
             channel,
@@ -141,14 +141,14 @@ impl Streams {
             text: String::new(),
             units: 0,
             is_broken: false,
-            heard_at: now,
+            updated_at: now,
         };
         self.running.insert(delta.job, stream);
     }
 
-    fn forget_most_silent(&mut self) {
+    fn evict_least_recent(&mut self) {
         let running = self.running.iter();
-        let most = running.min_by_key(|(job, stream)| (stream.heard_at, **job));
+        let most = running.min_by_key(|(job, stream)| (stream.updated_at, **job));
         if let Some(job) = most.map(|(job, _)| *job) {
             self.forget(job);
         }
@@ -200,7 +200,7 @@ mod tests {
         assert!(streams.take(CHANNEL, &delta(7, 1, 0, "a🦀"), now));
         assert_eq!(texts(&streams, now), [(1, "a🦀b".to_owned())]);
         assert!(streams.of(GroupId(2), now).is_empty());
-        assert_eq!(texts(&streams, now + SILENT_MAX), []);
+        assert_eq!(texts(&streams, now + IDLE_TIMEOUT), []);
     }
 
     #[test]

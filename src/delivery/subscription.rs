@@ -13,7 +13,7 @@ use super::Hub;
 use super::encode::Framing;
 use super::fanout::Seat;
 use super::outlet::Outlet;
-use super::ring::Reading;
+use super::ring::ReadResult;
 use super::tail::EPHEMERAL_EVENTS_MAX;
 use super::tail::Tail;
 use crate::presence::Name;
@@ -121,20 +121,20 @@ impl Subscription {
     }
 
     /// Undoes [`Subscription::delegate`]. Returns true if a partial direct write still needs to be flushed.
-    pub fn take_back(&mut self) -> bool {
+    pub fn undelegate(&mut self) -> bool {
         self.reclaim();
         self.seat
             .as_ref()
-            .is_some_and(|seat| seat.outlet().take_back())
+            .is_some_and(|seat| seat.outlet().undelegate())
     }
 
     /// Returns true if the messages after the cursor must be read from storage.
     pub fn is_behind(&self) -> bool {
-        self.tail.ring().read(self.cursor, 0, &mut Vec::new()) == Reading::Behind
+        self.tail.ring().read(self.cursor, 0, &mut Vec::new()) == ReadResult::Behind
     }
 
     /// Converts bare frames to this connection's framing.
-    pub(super) fn framed(&self, mut frames: Vec<Bytes>) -> Vec<Bytes> {
+    pub(super) fn apply_framing(&self, mut frames: Vec<Bytes>) -> Vec<Bytes> {
         self.tail.frame(self.framing(), &mut frames);
         frames
     }
@@ -151,9 +151,9 @@ impl Subscription {
     }
 
     /// Appends the frames after the cursor to `out` and advances the cursor.
-    pub fn read(&mut self, bytes_max: usize, out: &mut Vec<Bytes>) -> Reading {
+    pub fn read(&mut self, bytes_max: usize, out: &mut Vec<Bytes>) -> ReadResult {
         let reading = self.tail.read(self.cursor, self.framing(), bytes_max, out);
-        if let Reading::Advanced(to) = reading {
+        if let ReadResult::Advanced(to) = reading {
             self.cursor = to;
         }
         reading

@@ -12,8 +12,8 @@ use std::sync::OnceLock;
 use accord_raft::Attachment;
 use accord_raft::Channel;
 use accord_raft::GroupId;
+use accord_raft::MemoryPool;
 use accord_raft::Node;
-use accord_raft::Pool;
 use accord_raft::ReadError;
 use bytes::Bytes;
 use tokio::runtime::Handle;
@@ -26,8 +26,8 @@ use super::encode::Framing;
 use super::encode::named;
 use super::fanout::Fanout;
 use super::lock;
-use super::outlet::News;
-use super::ring::Reading;
+use super::outlet::MessageSource;
+use super::ring::ReadResult;
 use super::ring::Ring;
 use super::websocket;
 use super::websocket::FLUSH_BYTES_MAX;
@@ -59,7 +59,7 @@ impl Tail {
         id: Uuid,
         counters: Arc<Counters>,
         writers: Handle,
-        recent: &Arc<Pool>,
+        recent: &Arc<MemoryPool>,
     ) -> Tail {
         Tail {
             group,
@@ -98,15 +98,15 @@ impl Tail {
             // Sending fails only if there are no receivers left.
             let _ = events.send(event.clone());
         }
-        self.named_event(event);
+        self.multiplexed_event(event);
     }
 
     /// Sends an ephemeral event to multiplexed sockets only.
-    pub fn named_event(&self, event: &Bytes) {
+    pub fn multiplexed_event(&self, event: &Bytes) {
         if let Some(events) = self.events[Framing::Named as usize].get()
             && events.send(named(event, self.id)).is_ok()
         {
-            self.fanout.wake_named(self.id);
+            self.fanout.wake_multiplexed(self.id);
         }
     }
 
@@ -132,7 +132,7 @@ impl Tail {
         framing: Framing,
         bytes_max: usize,
         out: &mut Vec<Bytes>,
-    ) -> Reading {
+    ) -> ReadResult {
         let before = out.len();
         let reading = self.ring().read(cursor, bytes_max, out);
         self.frame(framing, &mut out[before..]);
@@ -161,21 +161,21 @@ impl Tail {
         let attach =
             async || Ok::<_, ReadError>((node.attach(channel).await?, Arc::clone(channel)));
         let (attachment, _) = self.attachment.get_or_try_init(attach).await?;
-        self.reach(attachment.head);
+        self.advance_head(attachment.head);
         Ok(())
     }
 
     /// Advances the head, even if this node did not receive the messages, and notifies subscribers.
-    pub fn reach(self: &Arc<Self>, head: u64) {
+    pub fn advance_head(self: &Arc<Self>, head: u64) {
         let head = {
             let mut ring = self.ring();
-            ring.reach(head);
+            ring.advance_head(head);
             ring.head()
         };
         self.publish(head);
     }
 
-    /// Ends all subscriptions. Each subscriber wakes up, reads `Reading::Behind`, and gets an error for its
+    /// Ends all subscriptions. Each subscriber wakes up, reads `ReadResult::Behind`, and gets an error for its
     /// next page of history.
     pub fn end(self: &Arc<Self>) {
         self.ring().end();
@@ -188,8 +188,8 @@ impl Tail {
     }
 
     /// Returns the message source for one pass over a shard.
-    pub(super) fn news(&self) -> Fresh<'_> {
-        Fresh {
+    pub(super) fn news(&self) -> CachingReader<'_> {
+        CachingReader {
             tail: self,
             last: Default::default(),
         }
@@ -205,14 +205,14 @@ impl Tail {
     }
 
     fn publish(self: &Arc<Self>, head: u64) {
-        let has_news = self.head.send_if_modified(|published| {
+        let needs_wakeup = self.head.send_if_modified(|published| {
             let newer = head > *published;
             if newer {
                 *published = head;
             }
             newer
         });
-        if has_news {
+        if needs_wakeup {
             self.fanout.announce(self);
         }
     }
@@ -224,19 +224,19 @@ impl Tail {
 
 /// Reads a tail and caches the last encoded result, because most sockets of a channel have the same cursor.
 #[derive(Debug)]
-pub(super) struct Fresh<'a> {
+pub(super) struct CachingReader<'a> {
     tail: &'a Tail,
     /// The cached results, indexed by [`Framing`].
-    last: [Found; 2],
+    last: [CachedRead; 2],
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct CachedRead {
     after: Option<u64>,
     bytes: Option<(Bytes, u64)>,
 }
 
-impl News for Fresh<'_> {
+impl MessageSource for CachingReader<'_> {
     fn channel(&self) -> Uuid {
         self.tail.id
     }
@@ -249,9 +249,9 @@ impl News for Fresh<'_> {
                 .tail
                 .read(cursor, framing, FLUSH_BYTES_MAX, &mut frames)
             {
-                Reading::CaughtUp => Some((Bytes::new(), cursor)),
-                Reading::Advanced(upto) => Some((websocket::bytes_of(&frames), upto)),
-                Reading::Behind => None,
+                ReadResult::CaughtUp => Some((Bytes::new(), cursor)),
+                ReadResult::Advanced(upto) => Some((websocket::encode_frames(&frames), upto)),
+                ReadResult::Behind => None,
             };
         }
         last.bytes.clone()

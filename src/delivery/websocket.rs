@@ -11,7 +11,7 @@ pub const FLUSH_BYTES_MAX: usize = 32 << 10;
 const HEADER_BYTES_MAX: usize = 10;
 
 /// Encodes text frames in wire format, for direct writes that bypass the socket's `Wire`.
-pub fn bytes_of(frames: &[Bytes]) -> Bytes {
+pub fn encode_frames(frames: &[Bytes]) -> Bytes {
     let mut out = Vec::with_capacity(
         frames
             .iter()

@@ -24,20 +24,20 @@ use super::tls::Stream;
 #[derive(Debug, Default)]
 pub struct Client {
     /// Whether the client has sent bytes since the last write to it.
-    has_spoken: AtomicBool,
+    has_sent_bytes: AtomicBool,
     /// Whether the client has sent bytes since the last idle check.
     is_active: AtomicBool,
     /// Whether a half-close by the client aborts the response.
-    only_listens: AtomicBool,
+    abort_on_half_close: AtomicBool,
 }
 
 impl Client {
-    pub fn has_spoken(&self) -> bool {
-        self.has_spoken.load(Relaxed)
+    pub fn has_sent_bytes(&self) -> bool {
+        self.has_sent_bytes.load(Relaxed)
     }
 
     /// Returns whether the client has sent nothing since the previous call.
-    pub fn rests(&self) -> bool {
+    pub fn check_idle(&self) -> bool {
         !self.is_active.swap(false, Relaxed)
     }
 
@@ -45,31 +45,31 @@ impl Client {
     ///
     /// A client may normally half-close after its request and still read the response. An endless response
     /// must stop instead, or a closed browser tab would remain a subscriber.
-    pub fn only_listens(self: Arc<Client>) -> Listening {
-        self.only_listens.store(true, Relaxed);
-        Listening(self)
+    pub fn abort_on_half_close(self: Arc<Client>) -> HalfCloseGuard {
+        self.abort_on_half_close.store(true, Relaxed);
+        HalfCloseGuard(self)
     }
 }
 
-/// The guard returned by [`Client::only_listens`].
+/// The guard returned by [`Client::abort_on_half_close`].
 #[derive(Debug)]
-pub struct Listening(Arc<Client>);
+pub struct HalfCloseGuard(Arc<Client>);
 
-impl Drop for Listening {
+impl Drop for HalfCloseGuard {
     fn drop(&mut self) {
-        self.0.only_listens.store(false, Relaxed);
+        self.0.abort_on_half_close.store(false, Relaxed);
     }
 }
 
 /// A stream that can detect, without consuming data, that the remote side has closed.
-pub trait Ending {
+pub trait DetectClose {
     /// Returns whether the remote side has closed. If the socket is not readable, returns false and registers
     /// the waker.
-    fn has_ended(&mut self, context: &mut Context<'_>) -> bool;
+    fn is_remote_closed(&mut self, context: &mut Context<'_>) -> bool;
 }
 
-impl Ending for Stream {
-    fn has_ended(&mut self, context: &mut Context<'_>) -> bool {
+impl DetectClose for Stream {
+    fn is_remote_closed(&mut self, context: &mut Context<'_>) -> bool {
         let mut byte = [0];
         let (tcp, is_encrypted) = match &*self {
             Stream::Plain(tcp) => (tcp, false),
@@ -109,7 +109,7 @@ impl<S> StallGuard<S> {
         self.inner
     }
 
-    fn judge<T>(
+    fn check_stall<T>(
         &mut self,
         context: &mut Context<'_>,
         written: Poll<io::Result<T>>,
@@ -138,22 +138,22 @@ impl<S: AsyncRead + Unpin> AsyncRead for StallGuard<S> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.inner).poll_read(context, buffer);
         if buffer.filled().len() > before {
-            self.client.has_spoken.store(true, Relaxed);
+            self.client.has_sent_bytes.store(true, Relaxed);
             self.client.is_active.store(true, Relaxed);
         }
         read
     }
 }
 
-impl<S: AsyncWrite + Ending + Unpin> AsyncWrite for StallGuard<S> {
+impl<S: AsyncWrite + DetectClose + Unpin> AsyncWrite for StallGuard<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(context, bytes);
-        self.client.has_spoken.store(false, Relaxed);
-        self.judge(context, written)
+        self.client.has_sent_bytes.store(false, Relaxed);
+        self.check_stall(context, written)
     }
 
     fn poll_write_vectored(
@@ -162,8 +162,8 @@ impl<S: AsyncWrite + Ending + Unpin> AsyncWrite for StallGuard<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write_vectored(context, slices);
-        self.client.has_spoken.store(false, Relaxed);
-        self.judge(context, written)
+        self.client.has_sent_bytes.store(false, Relaxed);
+        self.check_stall(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -172,16 +172,16 @@ impl<S: AsyncWrite + Ending + Unpin> AsyncWrite for StallGuard<S> {
 
     /// Also checks for a disconnect, because hyper flushes every time it polls the connection.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.client.only_listens.load(Relaxed) && self.inner.has_ended(context) {
+        if self.client.abort_on_half_close.load(Relaxed) && self.inner.is_remote_closed(context) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let flushed = Pin::new(&mut self.inner).poll_flush(context);
-        self.judge(context, flushed)
+        self.check_stall(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.inner).poll_shutdown(context);
-        self.judge(context, shut)
+        self.check_stall(context, shut)
     }
 }
 
@@ -194,8 +194,8 @@ mod tests {
 
     const STALL_MAX: Duration = Duration::from_secs(30);
 
-    impl Ending for DuplexStream {
-        fn has_ended(&mut self, _: &mut Context<'_>) -> bool {
+    impl DetectClose for DuplexStream {
+        fn is_remote_closed(&mut self, _: &mut Context<'_>) -> bool {
             false
         }
     }

@@ -43,12 +43,12 @@ pub struct App {
     /// The handle to the supervisor process. Present only under `accord dev`.
     pub supervisor: Option<Supervisor>,
     /// The memory budget for responses that clients have not read yet.
-    pub answers: Arc<Budget>,
-    pub sockets: Slots,
+    pub responses: Arc<Budget>,
+    pub sockets: SocketSlots,
     /// Limits the total number of channels that multiplexed sockets have joined.
     pub joins: Arc<Semaphore>,
     pub event_streams: Arc<Semaphore>,
-    pub open: Open,
+    pub open: OpenConnections,
     pub phase: watch::Receiver<Phase>,
 }
 
@@ -78,25 +78,25 @@ pub enum Phase {
 
 /// Counts open WebSockets and enforces their limit.
 #[derive(Debug)]
-pub struct Slots {
-    most: usize,
+pub struct SocketSlots {
+    limit: usize,
     taken: AtomicUsize,
 }
 
-impl Slots {
-    pub fn new(most: usize) -> Slots {
-        Slots {
-            most,
+impl SocketSlots {
+    pub fn new(limit: usize) -> SocketSlots {
+        SocketSlots {
+            limit,
             taken: AtomicUsize::new(0),
         }
     }
 
     /// Reserves a slot, or returns `None` at the limit.
-    pub fn take(app: &Arc<App>) -> Option<Slot> {
+    pub fn take(app: &Arc<App>) -> Option<SocketSlot> {
         let slots = &app.sockets;
-        let more = |taken: usize| (taken < slots.most).then_some(taken + 1);
+        let more = |taken: usize| (taken < slots.limit).then_some(taken + 1);
         slots.taken.fetch_update(Relaxed, Relaxed, more).ok()?;
-        Some(Slot { app: app.clone() })
+        Some(SocketSlot { app: app.clone() })
     }
 
     pub fn taken(&self) -> usize {
@@ -105,11 +105,11 @@ impl Slots {
 }
 
 /// A reservation for one WebSocket, released on drop.
-pub struct Slot {
+pub struct SocketSlot {
     app: Arc<App>,
 }
 
-impl Drop for Slot {
+impl Drop for SocketSlot {
     fn drop(&mut self) {
         self.app.sockets.taken.fetch_sub(1, Relaxed);
     }
@@ -117,11 +117,11 @@ impl Drop for Slot {
 
 /// Counts open connections, so that shutdown can wait for the last one to close.
 #[derive(Clone, Debug)]
-pub struct Open(Arc<watch::Sender<usize>>);
+pub struct OpenConnections(Arc<watch::Sender<usize>>);
 
-impl Open {
-    pub fn new() -> Open {
-        Open(Arc::new(watch::Sender::new(0)))
+impl OpenConnections {
+    pub fn new() -> OpenConnections {
+        OpenConnections(Arc::new(watch::Sender::new(0)))
     }
 
     pub fn enter(&self) -> OpenGuard {
@@ -133,7 +133,7 @@ impl Open {
         *self.0.borrow()
     }
 
-    pub async fn none(&self) {
+    pub async fn wait_until_closed(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
@@ -155,14 +155,14 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_ends_with_the_last_connection() {
-        let open = Open::new();
-        open.none().await;
+        let open = OpenConnections::new();
+        open.wait_until_closed().await;
         let (one, two) = (open.enter(), open.enter());
         assert_eq!(open.count(), 2);
         drop(one);
         let waiting = tokio::spawn({
             let open = open.clone();
-            async move { open.none().await }
+            async move { open.wait_until_closed().await }
         });
         drop(two);
         waiting.await.unwrap();

@@ -11,13 +11,13 @@ use uuid::Uuid;
 use super::app::App;
 use super::post;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
+use crate::protocol::problem::RetryAdvice;
 
 pub async fn server(app: &App, name: &str, key: Option<&str>) -> Result<Server, Problem> {
     let name = ServerName::parse(name)?;
     let key = key.map(IdempotencyKey::parse).transpose()?;
     let created = app.node.create_server(name, key.as_ref()).await;
-    created.map_err(|error| Problem::of_execute(error, Repeat::of_key(key.as_ref())))
+    created.map_err(|error| Problem::of_execute(error, RetryAdvice::of_key(key.as_ref())))
 }
 
 pub async fn channel(
@@ -29,7 +29,7 @@ pub async fn channel(
     let name = ChannelName::parse(name)?;
     let key = key.map(IdempotencyKey::parse).transpose()?;
     let created = app.node.create_channel(server, name, key.as_ref()).await;
-    created.map_err(|error| Problem::of_execute(error, Repeat::of_key(key.as_ref())))
+    created.map_err(|error| Problem::of_execute(error, RetryAdvice::of_key(key.as_ref())))
 }
 
 impl From<CreateRejection> for Problem {

@@ -14,7 +14,7 @@ use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
+use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
 
 const UNKNOWN_JOB: Kind = Kind::new("unknown-job", StatusCode::NOT_FOUND, "No such job");
@@ -28,7 +28,7 @@ pub async fn cancel(
     channel: &Arc<Channel>,
     job: Uuid,
 ) -> Result<(), Problem> {
-    if !caller.acts_for_all(&app.access, scope) {
+    if !caller.can_act_for_others(&app.access, scope) {
         let found = app.node.job(channel, job, Consistency::Linearizable).await;
         let found = found.map_err(|error| Problem::of_read(error, Subject::Channel))?;
         if !caller.is(&found.ok_or_else(unknown)?.username) {
@@ -36,7 +36,7 @@ pub async fn cancel(
         }
     }
     let cancelled = app.node.cancel_job(channel, job).await;
-    cancelled.map_err(|error| Problem::of_execute(error, Repeat::Harmless))
+    cancelled.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))
 }
 
 pub fn unknown() -> Problem {

@@ -16,12 +16,12 @@ use uuid::Uuid;
 use super::app::App;
 use crate::access::Caller;
 use crate::access::Refusal;
-use crate::access::rates::Act;
+use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::delivery::encode::MessageView;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
+use crate::protocol::problem::RetryAdvice;
 
 const HEAD_MISMATCH: Kind = Kind::new(
     "head-mismatch",
@@ -67,7 +67,7 @@ pub async fn author(
 
 /// Counts a message against the caller's rate limit. Call it before validation, so that invalid messages count.
 pub fn charge(app: &App, caller: &Caller) -> Result<(), Refusal> {
-    caller.count(&app.access, Act::Message)
+    caller.count(&app.access, LimitedAction::Message)
 }
 
 /// Validates a message and detects an agent command.
@@ -90,7 +90,7 @@ pub async fn commit(
     mut draft: Draft,
     mut accepts_head: impl FnMut(u64) -> bool,
 ) -> Result<Position, Problem> {
-    let repeat = Repeat::of_key(draft.key.as_ref());
+    let repeat = RetryAdvice::of_key(draft.key.as_ref());
     if draft.expected_head.is_none() {
         let result = app.node.submit(channel, draft).await;
         return result.map_err(|error| Problem::of_execute(error, repeat));

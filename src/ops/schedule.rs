@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use accord_raft::Appointment;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Draft;
 use accord_raft::ReadError;
 use accord_raft::Scheduled;
 use accord_raft::ScheduledCursor;
+use accord_raft::ScheduledReceipt;
 use accord_raft::machine::channel::ScheduleRejection;
 use accord_raft::machine::channel::Unschedule;
 use accord_raft::machine::channel::UnscheduleRejection;
@@ -25,7 +25,7 @@ use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
+use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
 
 /// The maximum lead time. It exceeds a year, so that a yearly message can be scheduled before the previous
@@ -63,10 +63,10 @@ pub struct Schedule<'a> {
 
 impl Schedule<'_> {
     /// Schedules a message for a time in Unix milliseconds. A past time means immediately.
-    pub async fn add(&self, draft: Draft, deliver_at: u64) -> Result<Appointment, Problem> {
+    pub async fn add(&self, draft: Draft, deliver_at: u64) -> Result<ScheduledReceipt, Problem> {
         self.check_quota().await?;
         validate(&draft, deliver_at, now_ms())?;
-        let repeat = Repeat::of_key(draft.key.as_ref());
+        let repeat = RetryAdvice::of_key(draft.key.as_ref());
         let scheduled = self
             .app
             .node
@@ -118,11 +118,11 @@ impl Schedule<'_> {
             id: id.into_bytes(),
         };
         let cancelled = self.app.node.execute(&self.channel, &operation).await;
-        cancelled.map_err(|error| Problem::of_execute(error, Repeat::Harmless))
+        cancelled.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))
     }
 
     fn sees_all(&self) -> bool {
-        self.caller.acts_for_all(&self.app.access, self.scope)
+        self.caller.can_act_for_others(&self.app.access, self.scope)
     }
 
     async fn find(&self, id: Uuid, consistency: Consistency) -> Result<Scheduled, Problem> {

@@ -90,9 +90,9 @@ impl Presence {
         let (Some(peer), Ok(update)) = (peer, serde_json::from_slice(update)) else {
             return false;
         };
-        let is_taken = lock(&self.state).receive(peer, update, self.now());
+        let is_accepted = lock(&self.state).receive(peer, update, self.now());
         self.changed.notify_one();
-        is_taken
+        is_accepted
     }
 
     /// Sends updates to peers and passes notices to `notify`. Runs until the future is dropped.
@@ -127,13 +127,13 @@ impl Presence {
                 continue;
             };
             let body = serde_json::to_vec(&update).expect("strings and numbers always serialize");
-            let is_taken = node.send_presence(*id, body.into()).await;
-            lock(&self.state).answered(peer, is_taken);
-            if !is_taken {
+            let is_accepted = node.send_presence(*id, body.into()).await;
+            lock(&self.state).handle_response(peer, is_accepted);
+            if !is_accepted {
                 tokio::time::sleep_until(node.next_beat()).await;
             } else if update.is_heartbeat() {
                 let _ = timeout_at(node.next_beat(), changed.notified()).await;
-            } else if !update.has_sequel() {
+            } else if !update.has_more() {
                 pause(TICK).await;
             }
         }

@@ -7,13 +7,16 @@ use serde::Serialize;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum Notice {
-    Presence { username: String, event: Movement },
+    Presence {
+        username: String,
+        event: PresenceEvent,
+    },
     Occupancy(Occupancy),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Movement {
+pub enum PresenceEvent {
     Join,
     Leave,
 }
@@ -43,7 +46,7 @@ mod tests {
     fn frames() {
         let join = Notice::Presence {
             username: "ann".to_owned(),
-            event: Movement::Join,
+            event: PresenceEvent::Join,
         };
         assert_eq!(
             join.frame(),

@@ -43,7 +43,7 @@ impl Update {
     }
 
     /// Returns true if more changes are likely to be queued after this update.
-    pub fn has_sequel(&self) -> bool {
+    pub fn has_more(&self) -> bool {
         self.is_first || self.changes.len() == UPDATE_CHANGES_MAX
     }
 }
@@ -103,7 +103,7 @@ impl Replication {
         }
     }
 
-    /// Returns the next update for a peer; report the result with [`Replication::answered`]. Returns `None`
+    /// Returns the next update for a peer; report the result with [`Replication::handle_response`]. Returns `None`
     /// if this node has no users and no queued changes.
     pub fn next_update(&mut self, peer: usize) -> Option<Update> {
         let Peer { stream, sent, .. } = &mut self.peers[peer];
@@ -131,9 +131,9 @@ impl Replication {
         Some(update)
     }
 
-    pub fn answered(&mut self, peer: usize, is_taken: bool) {
+    pub fn handle_response(&mut self, peer: usize, is_accepted: bool) {
         let stream = &mut self.peers[peer].stream;
-        if !is_taken {
+        if !is_accepted {
             *stream = Stream::Closed;
         } else if matches!(stream, Stream::Opening) {
             let here = self
@@ -148,7 +148,7 @@ impl Replication {
     pub fn receive(&mut self, peer: usize, update: Update, now: Tick) -> bool {
         let received = &mut self.peers[peer].received;
         match (*received, update.is_first) {
-            (Some(_), true) => self.roster.forget(peer, now),
+            (Some(_), true) => self.roster.disconnect_peer(peer, now),
             (None, true) => {}
             (Some((last, _)), false) if update.serial == last.wrapping_add(1) => {}
             (_, false) => return false,
@@ -156,8 +156,8 @@ impl Replication {
         *received = Some((update.serial, now));
         for (channel, user, is_there) in update.changes {
             match (Username::parse(user), is_there) {
-                (Ok(user), true) => self.roster.enter_at(peer, GroupId(channel), &user),
-                (Ok(user), false) => self.roster.leave_at(peer, GroupId(channel), &user, now),
+                (Ok(user), true) => self.roster.enter_remote(peer, GroupId(channel), &user),
+                (Ok(user), false) => self.roster.leave_remote(peer, GroupId(channel), &user, now),
                 (Err(_), _) => {}
             }
         }
@@ -171,7 +171,7 @@ impl Replication {
                 .received
                 .take_if(|(_, at)| now.saturating_sub(*at) > LINGER)
             {
-                self.roster.forget(index, at);
+                self.roster.disconnect_peer(index, at);
             }
         }
         self.roster.tick(now)
@@ -203,7 +203,7 @@ mod tests {
 
     fn exchange(from: &mut Replication, to: &mut Replication, now: Tick) {
         if let Some(update) = from.next_update(0) {
-            from.answered(0, to.receive(0, update, now));
+            from.handle_response(0, to.receive(0, update, now));
         }
     }
 
@@ -238,7 +238,7 @@ mod tests {
                     0..=2 => prop_assert!(here.insert(number) && from.enter(CHANNEL, &user(number))),
                     3 => {
                         delayed.extend(from.next_update(0));
-                        from.answered(0, false);
+                        from.handle_response(0, false);
                     }
                     4 => drop(delayed.pop().map(|update| to.receive(0, update, now))),
                     5 => to = node(now),

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use accord_raft::GroupId;
 use accord_raft::names::Username;
 
-use super::notice::Movement;
 use super::notice::Notice;
 use super::notice::Occupancy;
+use super::notice::PresenceEvent;
 
 /// The time since the node started. The type is small because every member stores one.
 pub type Tick = u32;
@@ -38,13 +38,13 @@ pub struct Roster {
     /// The interned names, each with the number of channels that use it.
     names: HashMap<Name, usize>,
     /// The remaining capacity, in members.
-    vacancies: usize,
+    free_capacity: usize,
     /// Channels that may have members in their grace period.
     lingering: HashSet<GroupId>,
     /// Channels with unreported changes, and their pending notices.
     unreported: HashMap<GroupId, VecDeque<Notice>>,
     /// The time of the next sweep, which expires disconnected members and reports the size of changed crowds.
-    next_count: Tick,
+    next_sweep: Tick,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ impl Member {
 impl Roster {
     pub fn new(members_max: usize) -> Roster {
         Roster {
-            vacancies: members_max,
+            free_capacity: members_max,
             ..Roster::default()
         }
     }
@@ -95,20 +95,20 @@ impl Roster {
         })
     }
 
-    pub fn enter_at(&mut self, peer: usize, channel: GroupId, user: &Username) {
+    pub fn enter_remote(&mut self, peer: usize, channel: GroupId, user: &Username) {
         if let Some(member) = self.admit(channel, user) {
             member.peers |= 1 << peer;
         }
     }
 
-    pub fn leave_at(&mut self, peer: usize, channel: GroupId, user: &Username, now: Tick) {
+    pub fn leave_remote(&mut self, peer: usize, channel: GroupId, user: &Username, now: Tick) {
         if let Some(member) = self.release(channel, user, now) {
             member.peers &= !(1 << peer);
         }
     }
 
     /// Treats all sockets on `peer` as closed at `since`.
-    pub fn forget(&mut self, peer: usize, since: Tick) {
+    pub fn disconnect_peer(&mut self, peer: usize, since: Tick) {
         for (channel, members) in &mut self.channels {
             let mut has_lost = false;
             for member in members
@@ -161,9 +161,9 @@ impl Roster {
 
     /// Expires members and returns the notices that are due.
     pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
-        let counts = now > self.next_count;
+        let counts = now > self.next_sweep;
         if counts {
-            self.next_count = now.saturating_add(SECOND);
+            self.next_sweep = now.saturating_add(SECOND);
             for channel in std::mem::take(&mut self.lingering) {
                 self.expire(channel, now);
             }
@@ -192,7 +192,7 @@ impl Roster {
     fn admit(&mut self, channel: GroupId, user: &Username) -> Option<&mut Member> {
         let members = self.channels.get(&channel);
         if !members.is_some_and(|members| members.by_name.contains_key(user)) {
-            self.vacancies = self.vacancies.checked_sub(1)?;
+            self.free_capacity = self.free_capacity.checked_sub(1)?;
             let name = self.name(user);
             *self.names.entry(Arc::clone(&name)).or_default() += 1;
             let members = self.channels.entry(channel).or_default();
@@ -201,7 +201,7 @@ impl Roster {
                 members.become_crowd(std::mem::take(waiting));
             }
             members.by_name.insert(name, Member::default());
-            waiting.extend(members.notice(user, Movement::Join));
+            waiting.extend(members.notice(user, PresenceEvent::Join));
         }
         self.channels.get_mut(&channel)?.by_name.get_mut(user)
     }
@@ -221,8 +221,8 @@ impl Roster {
             .by_name
             .extract_if(|_, it| !it.is_connected() && now > it.lingers_until);
         for (name, _) in gone.collect::<Vec<_>>() {
-            self.vacancies += 1;
-            let notice = members.notice(&name, Movement::Leave);
+            self.free_capacity += 1;
+            let notice = members.notice(&name, PresenceEvent::Leave);
             self.unreported.entry(channel).or_default().extend(notice);
             match self.names.get_mut(&name) {
                 Some(channels) if *channels > 1 => *channels -= 1,
@@ -243,11 +243,11 @@ impl Members {
             match notice {
                 Notice::Presence {
                     username,
-                    event: Movement::Join,
+                    event: PresenceEvent::Join,
                 } => drop(given.remove(&username)),
                 Notice::Presence {
                     username,
-                    event: Movement::Leave,
+                    event: PresenceEvent::Leave,
                 } => drop(given.insert(username)),
                 Notice::Occupancy(_) => {}
             }
@@ -262,8 +262,8 @@ impl Members {
         if let Some(given) = self.crowd.take_if(|_| self.by_name.len() <= NAMES_MAX) {
             let here = self.names();
             for (names, event) in [
-                (&given - &here, Movement::Leave),
-                (&here - &given, Movement::Join),
+                (&given - &here, PresenceEvent::Leave),
+                (&here - &given, PresenceEvent::Join),
             ] {
                 notices.extend(
                     names
@@ -279,7 +279,7 @@ impl Members {
         self.sample().users.into_iter().flatten().collect()
     }
 
-    fn notice(&self, user: &Username, event: Movement) -> Option<Notice> {
+    fn notice(&self, user: &Username, event: PresenceEvent) -> Option<Notice> {
         self.crowd.is_none().then(|| Notice::Presence {
             username: user.as_str().to_owned(),
             event,
@@ -322,7 +322,7 @@ pub(super) mod tests {
             .collect()
     }
 
-    fn moved(number: usize, event: Movement) -> Notice {
+    fn moved(number: usize, event: PresenceEvent) -> Notice {
         Notice::Presence {
             username: format!("u{number}"),
             event,
@@ -333,13 +333,16 @@ pub(super) mod tests {
     fn a_user_joins_with_the_first_socket_and_leaves_a_while_after_the_last() {
         let mut roster = Roster::new(1);
         roster.enter(CHANNEL, &user(1));
-        roster.enter_at(0, CHANNEL, &user(1));
+        roster.enter_remote(0, CHANNEL, &user(1));
         roster.leave(CHANNEL, &user(1), 0);
         assert_eq!(roster.enter(CHANNEL, &user(2)), 0);
-        assert_eq!(during(&mut roster, 0..500), [moved(1, Movement::Join)]);
-        roster.leave_at(0, CHANNEL, &user(1), 500);
+        assert_eq!(during(&mut roster, 0..500), [moved(1, PresenceEvent::Join)]);
+        roster.leave_remote(0, CHANNEL, &user(1), 500);
         assert_eq!(during(&mut roster, 500..601), []);
-        assert_eq!(during(&mut roster, 601..612), [moved(1, Movement::Leave)]);
+        assert_eq!(
+            during(&mut roster, 601..612),
+            [moved(1, PresenceEvent::Leave)]
+        );
         assert!(
             roster.channels.is_empty() && roster.names.is_empty() && roster.lingering.is_empty()
         );
@@ -349,7 +352,7 @@ pub(super) mod tests {
     #[test]
     fn a_hundred_at_once_are_named_a_few_at_a_time() {
         let mut roster = Roster::new(1_000);
-        (0..100).for_each(|number| roster.enter_at(0, CHANNEL, &user(number)));
+        (0..100).for_each(|number| roster.enter_remote(0, CHANNEL, &user(number)));
         assert_eq!(
             [0, 1, 2, 3, 4].map(|now| roster.tick(now).len()),
             [25, 25, 25, 25, 0]
@@ -359,12 +362,13 @@ pub(super) mod tests {
     #[test]
     fn a_crowd_is_counted_once_a_second_and_its_reconnects_are_no_news() {
         let mut roster = Roster::new(10_000);
-        roster.enter_at(0, CHANNEL, &user(9));
-        assert_eq!(during(&mut roster, 0..1), [moved(9, Movement::Join)]);
+        roster.enter_remote(0, CHANNEL, &user(9));
+        assert_eq!(during(&mut roster, 0..1), [moved(9, PresenceEvent::Join)]);
         let mut notices = Vec::new();
         for now in 0..20 {
-            (0..150)
-                .for_each(|number| roster.enter_at(0, CHANNEL, &user(now as usize * 150 + number)));
+            (0..150).for_each(|number| {
+                roster.enter_remote(0, CHANNEL, &user(now as usize * 150 + number))
+            });
             notices.extend(during(&mut roster, now..now + 1));
         }
         notices.extend(during(&mut roster, 20..100));
@@ -378,13 +382,13 @@ pub(super) mod tests {
         );
         assert_eq!(roster.sample(CHANNEL).users.unwrap().len(), NAMES_MAX);
 
-        roster.forget(0, 100);
+        roster.disconnect_peer(0, 100);
         assert_eq!(during(&mut roster, 100..190), []);
-        (0..3_000).for_each(|number| roster.enter_at(1, CHANNEL, &user(number)));
+        (0..3_000).for_each(|number| roster.enter_remote(1, CHANNEL, &user(number)));
         assert_eq!(during(&mut roster, 190..500), []);
 
         roster.enter(CHANNEL, &user(5));
-        roster.forget(1, 500);
+        roster.disconnect_peer(1, 500);
         let rest = Occupancy {
             count: 1,
             users: Some(vec!["u5".to_owned()]),
@@ -393,11 +397,14 @@ pub(super) mod tests {
             during(&mut roster, 500..700),
             [
                 Notice::Occupancy(rest),
-                moved(9, Movement::Leave),
-                moved(5, Movement::Join)
+                moved(9, PresenceEvent::Leave),
+                moved(5, PresenceEvent::Join)
             ]
         );
         roster.enter(CHANNEL, &user(6));
-        assert_eq!(during(&mut roster, 700..701), [moved(6, Movement::Join)]);
+        assert_eq!(
+            during(&mut roster, 700..701),
+            [moved(6, PresenceEvent::Join)]
+        );
     }
 }

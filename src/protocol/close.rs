@@ -35,7 +35,7 @@ impl Close {
         }
     }
 
-    pub fn because(code: u16, reason: Cow<'static, str>) -> Close {
+    pub fn with_reason(code: u16, reason: Cow<'static, str>) -> Close {
         Close { code, reason }
     }
 

@@ -29,8 +29,8 @@ use super::request::FrameError;
 use crate::access::Access;
 use crate::access::Permit;
 use crate::access::Refusal;
-use crate::access::audit::REFUSALS;
-use crate::access::rates::Act;
+use crate::access::audit::REFUSAL_STATUSES;
+use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::access::token::TokenError;
 use crate::delivery::Gap;
@@ -47,8 +47,8 @@ pub struct Problem {
     detail: Cow<'static, str>,
     /// The channel's head, if a condition on it failed.
     head: Option<u64>,
-    /// Whether an unresponsive peer may be the cause. If so, [`Problem::explained`] adds a diagnosis.
-    has_cause: bool,
+    /// Whether an unresponsive peer may be the cause. If so, [`Problem::with_diagnosis`] adds a diagnosis.
+    needs_diagnosis: bool,
     /// The reason why a token was rejected. Only the audit log shows it.
     token_error: Option<TokenError>,
 }
@@ -102,29 +102,29 @@ impl Kind {
 
 /// The retry advice for a write whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub enum RetryAdvice {
     /// The write has an idempotency key. The value is the name of the header or field that carried it.
     Keyed(&'static str),
     /// A retry could apply the write twice.
-    Blind,
+    NotIdempotent,
     /// The write is idempotent.
-    Harmless,
+    Idempotent,
 }
 
-impl Repeat {
+impl RetryAdvice {
     /// Returns the advice for an HTTP request.
-    pub fn of_key(key: Option<&IdempotencyKey>) -> Repeat {
+    pub fn of_key(key: Option<&IdempotencyKey>) -> RetryAdvice {
         match key {
-            Some(_) => Repeat::Keyed("Idempotency-Key"),
-            None => Repeat::Blind,
+            Some(_) => RetryAdvice::Keyed("Idempotency-Key"),
+            None => RetryAdvice::NotIdempotent,
         }
     }
 
     /// Returns the advice for a frame sent on a socket.
-    pub fn of_nonce(nonce: Option<&str>) -> Repeat {
+    pub fn of_nonce(nonce: Option<&str>) -> RetryAdvice {
         match nonce {
-            Some(_) => Repeat::Keyed("nonce"),
-            None => Repeat::Blind,
+            Some(_) => RetryAdvice::Keyed("nonce"),
+            None => RetryAdvice::NotIdempotent,
         }
     }
 }
@@ -142,7 +142,7 @@ impl Problem {
             kind,
             detail: detail.into(),
             head: None,
-            has_cause: false,
+            needs_diagnosis: false,
             token_error: None,
         }
     }
@@ -150,16 +150,16 @@ impl Problem {
     /// Creates a problem that the state of the cluster may explain.
     fn of_cluster(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Problem {
         Problem {
-            has_cause: true,
+            needs_diagnosis: true,
             ..Problem::new(kind, detail)
         }
     }
 
     /// Prefixes the detail with the reason why the cluster or `channel` is unavailable, if this node knows
     /// it.
-    pub fn explained(mut self, node: &Node, channel: Option<Uuid>) -> Problem {
-        if std::mem::take(&mut self.has_cause)
-            && let Some(cause) = node.obstacle(channel)
+    pub fn with_diagnosis(mut self, node: &Node, channel: Option<Uuid>) -> Problem {
+        if std::mem::take(&mut self.needs_diagnosis)
+            && let Some(cause) = node.unavailability_reason(channel)
         {
             self.detail = format!("{}. {}", capitalised(&cause), self.detail).into();
         }
@@ -232,7 +232,7 @@ impl Problem {
     }
 
     /// Converts the error of an operation.
-    pub fn of_execute(error: ExecuteError<impl Into<Problem>>, repeat: Repeat) -> Problem {
+    pub fn of_execute(error: ExecuteError<impl Into<Problem>>, repeat: RetryAdvice) -> Problem {
         match error {
             ExecuteError::Rejected(rejection) => rejection.into(),
             ExecuteError::Write(error) => Problem::of_write(error, repeat),
@@ -240,7 +240,7 @@ impl Problem {
     }
 
     /// Converts the error of a write that has no result.
-    pub fn of_write(error: WriteError, repeat: Repeat) -> Problem {
+    pub fn of_write(error: WriteError, repeat: RetryAdvice) -> Problem {
         match error {
             WriteError::LevelTooLow { needed } => Problem::new(
                 Kind::UPGRADE_UNDER_WAY,
@@ -254,13 +254,13 @@ impl Problem {
             ),
             WriteError::OutcomeUnknown => {
                 let detail = match repeat {
-                    Repeat::Keyed(key) => Cow::from(format!(
+                    RetryAdvice::Keyed(key) => Cow::from(format!(
                         "This may or may not have been written. Try again with the same {key}."
                     )),
-                    Repeat::Blind => "This may or may not have been written. Look for it before you try again: it \
+                    RetryAdvice::NotIdempotent => "This may or may not have been written. Look for it before you try again: it \
                                       would be written again."
                         .into(),
-                    Repeat::Harmless => "This may or may not have been done. Try again.".into(),
+                    RetryAdvice::Idempotent => "This may or may not have been done. Try again.".into(),
                 };
                 Problem::of_cluster(Kind::OUTCOME_UNKNOWN, detail)
             }
@@ -268,7 +268,7 @@ impl Problem {
                 Kind::OVERLOADED,
                 "Too many writes are waiting; nothing was written. Try again a little later.",
             ),
-            WriteError::NoRoom(nodes) => Problem::new(
+            WriteError::NoDiskSpace(nodes) => Problem::new(
                 Kind::DISK_FULL,
                 format!(
                     "{} nearly full, so that no majority of the replicas has room; nothing was written.",
@@ -295,9 +295,9 @@ impl Problem {
         let kind = self.type_uri();
         crate::delivery::encode::write_json(
             &mut out,
-            &Shown {
+            &ProblemFields {
                 kind,
-                ..self.shown()
+                ..self.fields()
             },
         );
         out
@@ -308,7 +308,7 @@ impl Problem {
     pub fn frame_fields(&self) -> FrameFields<'_> {
         FrameFields {
             problem: self.type_uri(),
-            shown: self.shown(),
+            fields: self.fields(),
         }
     }
 
@@ -318,7 +318,7 @@ impl Problem {
 
     /// Whether authentication, authorization or a limit rejected the request.
     pub fn is_refusal(&self) -> bool {
-        REFUSALS.contains(&self.status().as_u16())
+        REFUSAL_STATUSES.contains(&self.status().as_u16())
     }
 
     /// Returns the reason for the audit log, which can be more specific than the detail that the client sees.
@@ -333,16 +333,16 @@ impl Problem {
             true => 4_000 + self.status().as_u16(),
             false => Close::TRY_AGAIN.code,
         };
-        Close::because(code, self.detail.clone())
+        Close::with_reason(code, self.detail.clone())
     }
 
     fn type_uri(&self) -> Option<String> {
         Some(format!("/problems/{}", self.kind.name))
     }
 
-    fn shown(&self) -> Shown<'_> {
+    fn fields(&self) -> ProblemFields<'_> {
         let Kind { status, title, .. } = self.kind;
-        Shown {
+        ProblemFields {
             kind: None,
             title,
             status: status.as_u16(),
@@ -354,7 +354,7 @@ impl Problem {
     }
 
     /// Whether the problem is transient, so that a retry may succeed.
-    pub fn passes(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self.status(),
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
@@ -364,7 +364,7 @@ impl Problem {
 
 /// The JSON fields of a problem, in wire order. `message` repeats `detail`, because front ends display it.
 #[derive(Debug, Serialize)]
-struct Shown<'a> {
+struct ProblemFields<'a> {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     kind: Option<String>,
     title: &'static str,
@@ -382,7 +382,7 @@ struct Shown<'a> {
 pub struct FrameFields<'a> {
     problem: Option<String>,
     #[serde(flatten)]
-    shown: Shown<'a>,
+    fields: ProblemFields<'a>,
 }
 
 /// Capitalises the first letter, to turn an error fragment into a sentence.
@@ -403,10 +403,10 @@ impl IntoResponse for Problem {
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/problem+json"),
         );
-        if self.passes() {
+        if self.is_transient() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S));
         }
-        let facts: &[(HeaderName, &str)] = match self.kind {
+        let extra_headers: &[(HeaderName, &str)] = match self.kind {
             Kind::UPGRADE_REQUIRED => &[
                 (header::UPGRADE, "websocket"),
                 (header::CONNECTION, "upgrade"),
@@ -420,7 +420,7 @@ impl IntoResponse for Problem {
             Kind::UNSUPPORTED_ENCODING => &[(header::ACCEPT_ENCODING, "identity")],
             _ => &[],
         };
-        for (name, value) in facts {
+        for (name, value) in extra_headers {
             headers.insert(name, HeaderValue::from_static(value));
         }
         if self.is_refusal() || self.status().is_server_error() {
@@ -453,7 +453,7 @@ impl From<Refusal> for Problem {
                 )
             },
             Refusal::UnknownKey => Problem::new(Kind::INVALID_TOKEN, "The API key is not known."),
-            Refusal::Lacks(right, scope) => {
+            Refusal::MissingRight(right, scope) => {
                 let place = match scope {
                     Scope::All => "the whole cluster",
                     Scope::Server(_) => "this server",
@@ -469,12 +469,12 @@ impl From<Refusal> for Problem {
                 Kind::FORBIDDEN,
                 "The page's origin is not among allowed_origins.",
             ),
-            Refusal::TooFast(party, act, rate) => {
+            Refusal::RateLimited(party, act, rate) => {
                 let acts = match act {
-                    Act::Message | Act::Typing => "messages",
-                    Act::Request => "requests",
-                    Act::Join => "joins",
-                    Act::Connection | Act::Handshake => "new connections",
+                    LimitedAction::Message | LimitedAction::Typing => "messages",
+                    LimitedAction::Request => "requests",
+                    LimitedAction::Join => "joins",
+                    LimitedAction::Connection | LimitedAction::Handshake => "new connections",
                 };
                 Problem::new(
                     Kind::TOO_FAST,
@@ -483,11 +483,11 @@ impl From<Refusal> for Problem {
                     ),
                 )
             }
-            Refusal::TooMany(party, most) => Problem::new(
+            Refusal::ConnectionLimit(party, limit) => Problem::new(
                 Kind::TOO_MANY_CONNECTIONS,
-                format!("One {party} may have {most} connections open on a node."),
+                format!("One {party} may have {limit} connections open on a node."),
             ),
-            Refusal::Undecided(error) => Problem::of_read(error, Subject::Server),
+            Refusal::DirectoryUnavailable(error) => Problem::of_read(error, Subject::Server),
         }
     }
 }
@@ -501,7 +501,9 @@ impl From<NoRejection> for Problem {
 impl From<accord_raft::UpgradeError> for Problem {
     fn from(error: accord_raft::UpgradeError) -> Problem {
         match error {
-            accord_raft::UpgradeError::Write(error) => Problem::of_write(error, Repeat::Harmless),
+            accord_raft::UpgradeError::Write(error) => {
+                Problem::of_write(error, RetryAdvice::Idempotent)
+            }
             accord_raft::UpgradeError::Behind(_) => {
                 Problem::new(Kind::UPGRADE_UNDER_WAY, error.to_string())
             }
@@ -595,7 +597,7 @@ mod tests {
     }
 
     fn write(error: WriteError) -> Problem {
-        Problem::of_write(error, Repeat::Blind)
+        Problem::of_write(error, RetryAdvice::NotIdempotent)
     }
 
     #[test]
@@ -612,9 +614,9 @@ mod tests {
     #[test]
     fn an_unknown_outcome_says_how_to_repeat() {
         let detail = |repeat| Problem::of_write(WriteError::OutcomeUnknown, repeat).detail;
-        assert!(detail(Repeat::Keyed("nonce")).ends_with("Try again with the same nonce."));
-        assert!(detail(Repeat::Blind).contains("Look for it before you try again"));
-        assert!(detail(Repeat::Harmless).ends_with("done. Try again."));
+        assert!(detail(RetryAdvice::Keyed("nonce")).ends_with("Try again with the same nonce."));
+        assert!(detail(RetryAdvice::NotIdempotent).contains("Look for it before you try again"));
+        assert!(detail(RetryAdvice::Idempotent).ends_with("done. Try again."));
     }
 
     #[test]
@@ -622,7 +624,7 @@ mod tests {
         let asks = |problem: Problem| {
             let response = problem.into_response();
             let kept = response.extensions().get::<Problem>();
-            kept.is_some_and(|problem| problem.has_cause)
+            kept.is_some_and(|problem| problem.needs_diagnosis)
         };
         for error in [
             WriteError::NoLeader,
@@ -634,7 +636,7 @@ mod tests {
         for error in [ReadError::NoLeader, ReadError::Busy] {
             assert!(asks(Problem::of_read(error, Subject::Channel)));
         }
-        assert!(!asks(write(WriteError::NoRoom(vec![1]))));
+        assert!(!asks(write(WriteError::NoDiskSpace(vec![1]))));
         assert!(!asks(Problem::stopping()));
         assert_eq!(capitalised("node 2 is down"), "Node 2 is down");
         assert_eq!(capitalised("1 of 3"), "1 of 3");
@@ -648,7 +650,7 @@ mod tests {
             (vec![2, 3], "The disks of nodes 2 and 3 are nearly full"),
             (vec![], "The disks of other nodes are nearly full"),
         ] {
-            let refusal = write(WriteError::NoRoom(nodes));
+            let refusal = write(WriteError::NoDiskSpace(nodes));
             assert!(refusal.detail.starts_with(named), "{}", refusal.detail);
         }
     }
@@ -671,7 +673,7 @@ mod tests {
         check(write(WriteError::NoLeader), 503, true);
         check(write(WriteError::OutcomeUnknown), 503, true);
         check(write(WriteError::Busy), 503, true);
-        check(write(WriteError::NoRoom(vec![1])), 507, false);
+        check(write(WriteError::NoDiskSpace(vec![1])), 507, false);
         check(write(WriteError::Stopping), 503, true);
         let read = |error| Problem::of_read(error, Subject::Channel);
         check(read(ReadError::NotFound), 404, false);

@@ -97,7 +97,7 @@ pub fn parse(text: &str) -> Parsed {
 /// an invalid frame can still name its channel.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Address {
+struct MultiplexFields {
     r#type: Value,
     server: Value,
     channel: Value,
@@ -108,7 +108,7 @@ struct Address {
 /// Parses a frame on a multiplexed socket.
 pub fn parse_multiplexed(text: &str) -> Parsed {
     let parsed = parse(text);
-    let address = object::<Address>(text.as_bytes()).unwrap_or_default();
+    let address = object::<MultiplexFields>(text.as_bytes()).unwrap_or_default();
     let request = parsed
         .request
         .or_else(|error| match (error, address.r#type.as_str()) {
@@ -124,7 +124,7 @@ pub fn parse_multiplexed(text: &str) -> Parsed {
     }
 }
 
-fn join(address: &Address) -> Result<Request, FrameError> {
+fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
     let (server, after) = (
         address.server.as_str().and_then(parse_id),
         address.after.as_u64(),

@@ -21,7 +21,11 @@ use crate::protocol::problem::Problem;
 
 const EXPOSED: &str = "Accord-Era, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
 
-pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+pub async fn add_browser_headers(
+    State(app): State<Arc<App>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let origin = origin(&app, request.headers());
     let page = request.headers().get(header::ORIGIN).cloned();
     let is_preflight = request.method() == Method::OPTIONS
@@ -34,26 +38,26 @@ pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> 
         (false, _) | (_, Origin::Absent) => next.run(request).await,
     };
     let headers = response.headers_mut();
-    fill(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-    fill(
+    set_default_header(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+    set_default_header(
         headers,
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; frame-ancestors 'none'",
     );
-    fill(headers, header::REFERRER_POLICY, "no-referrer");
+    set_default_header(headers, header::REFERRER_POLICY, "no-referrer");
     if app.access.config.has_credentials() {
         // Shared caches do not treat a cookie as a credential, and could serve the response to another user.
-        fill(headers, header::CACHE_CONTROL, "no-store");
+        set_default_header(headers, header::CACHE_CONTROL, "no-store");
     }
     if app.access.config.origins.is_some() || page.is_some() {
-        fill(headers, header::VARY, "Origin");
+        set_default_header(headers, header::VARY, "Origin");
     }
     if let (Some(page), Origin::Trusted | Origin::Any) = (page, origin) {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, page);
-        fill(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+        set_default_header(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
     }
     if origin == Origin::Trusted {
-        fill(headers, header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
+        set_default_header(headers, header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true");
     }
     response
 }
@@ -63,10 +67,10 @@ pub async fn mind(State(app): State<Arc<App>>, request: Request, next: Next) -> 
 pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
     let origins = app.access.config.origins.as_ref();
     let listed = origins.map_or(Origin::Absent, |origins| {
-        origins.judge(headers, app.tls.clients.is_some())
+        origins.classify(headers, app.tls.clients.is_some())
     });
     match listed {
-        Origin::Absent | Origin::Foreign if app.siblings.served_page_of(headers) => Origin::Any,
+        Origin::Absent | Origin::Foreign if app.siblings.is_sibling_page(headers) => Origin::Any,
         listed => listed,
     }
 }
@@ -74,12 +78,12 @@ pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
 fn preflight(asked: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
-    fill(
+    set_default_header(
         headers,
         header::ACCESS_CONTROL_ALLOW_METHODS,
         "GET, POST, PUT, DELETE",
     );
-    fill(headers, header::ACCESS_CONTROL_MAX_AGE, "7200");
+    set_default_header(headers, header::ACCESS_CONTROL_MAX_AGE, "7200");
     if let Some(names) = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
     }
@@ -87,7 +91,7 @@ fn preflight(asked: &HeaderMap) -> Response {
 }
 
 /// Sets a header unless the response already has it.
-fn fill(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
+fn set_default_header(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
     headers
         .entry(name)
         .or_insert(HeaderValue::from_static(value));

@@ -24,7 +24,7 @@ use crate::access::credential;
 use crate::access::origin::Origin;
 use crate::access::rights::Scope;
 use crate::api::extract;
-use crate::api::paging::Listed;
+use crate::api::paging::VisibleIds;
 use crate::config::rights::Right;
 use crate::net::Remote;
 use crate::ops::app::App;
@@ -44,7 +44,7 @@ pub enum Need {
     Nothing,
     /// Open if metrics are public. Otherwise requires any API key or `manage`.
     Monitor,
-    /// Requires `read` on at least part of the scope. The handler receives the visible ids as [`Listed`].
+    /// Requires `read` on at least part of the scope. The handler receives the visible ids as [`VisibleIds`].
     List,
     Read,
     Write,
@@ -173,14 +173,16 @@ async fn admit(
                     asked.unwrap_or(accord_raft::Consistency::Stale),
                 )
                 .await?;
-            head.extensions.insert(Listed(listed.map(Arc::new)));
+            head.extensions.insert(VisibleIds(listed.map(Arc::new)));
             return Ok(());
         }
         Need::Read | Need::Stream => Right::Read,
         Need::Socket if scope == Scope::All => {
-            return Ok(caller.require_entry(&app.access).await?);
+            return Ok(caller.require_connect(&app.access).await?);
         }
-        Need::Socket => socket::needs(Query::parse(head.uri.query())?.flag("receive", true)?),
+        Need::Socket => {
+            socket::required_right(Query::parse(head.uri.query())?.flag("receive", true)?)
+        }
         Need::Write => Right::Write,
         Need::Operate if caller.is_open => Right::Write,
         Need::Monitor | Need::Operate | Need::Manage => Right::Manage,

@@ -36,12 +36,12 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const SMALL_BYTES: usize = 4 << 10;
 
 /// Reserves memory for a request and its response, or rejects the request.
-pub async fn bound(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     // Exempt WebSocket upgrades, because sockets have their own memory limits.
     let is_read = *request.method() == Method::GET && !request.headers().contains_key(UPGRADE);
     let memory = match request.body().is_end_stream() {
         // The response size is not known yet, so only wait until the budget is not exhausted.
-        true if is_read => hold(&app.answers, 0).await,
+        true if is_read => hold(&app.responses, 0).await,
         true => return next.run(request).await,
         false => hold(app.node.commands(), body_bytes(&app, &request)).await,
     };
@@ -53,7 +53,7 @@ pub async fn bound(State(app): State<Arc<App>>, request: Request, next: Next) ->
     // Never reject the response to a write. The write has already happened, and its response is about as
     // small as its request.
     match is_read {
-        true => counted(&app.answers, response).unwrap_or_else(refusal),
+        true => attach_reservation(&app.responses, response).unwrap_or_else(refusal),
         false => response,
     }
 }
@@ -84,16 +84,16 @@ fn refusal() -> Response {
 
 /// Attaches a memory reservation to the response until the client has read it. Returns `None` if the budget
 /// is exhausted.
-fn counted(answers: &Arc<Budget>, response: Response) -> Option<Response> {
+fn attach_reservation(responses: &Arc<Budget>, response: Response) -> Option<Response> {
     let bytes = response.body().size_hint().exact();
     // A body without a known length is streamed, and is not counted.
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
     match bytes.filter(|bytes| *bytes > SMALL_BYTES) {
         None => Some(response),
         Some(bytes) => {
-            let memory = answers.try_hold(bytes)?;
+            let memory = responses.try_hold(bytes)?;
             Some(response.map(|body| {
-                Body::new(Counted {
+                Body::new(ReservedBody {
                     body,
                     _memory: memory,
                 })
@@ -103,12 +103,12 @@ fn counted(answers: &Arc<Budget>, response: Response) -> Option<Response> {
 }
 
 /// A response body with its memory reservation.
-struct Counted {
+struct ReservedBody {
     body: Body,
     _memory: Hold,
 }
 
-impl HttpBody for Counted {
+impl HttpBody for ReservedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

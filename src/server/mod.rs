@@ -1,6 +1,6 @@
 //! Startup, readiness and shutdown of a node.
 //!
-//! Shutdown takes at most [`STOP_MAX`] and has these steps:
+//! Shutdown takes at most [`SHUTDOWN_TIMEOUT`] and has these steps:
 //! 1. Stop accepting connections, and report not ready.
 //! 2. Transfer leadership to other nodes.
 //! 3. Respond to the frames already received, and close the sockets with code 1001.
@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use accord_os::process;
 use accord_raft::Budget;
+use accord_raft::MemoryPool;
 use accord_raft::Node;
-use accord_raft::Pool;
 use accord_raft::vital;
 use rustix::process::DumpableBehavior;
 use rustix::process::set_dumpable_behavior;
@@ -46,7 +46,7 @@ use crate::api;
 use crate::config::Config;
 use crate::config::Limits;
 use crate::config::error::ConfigError;
-use crate::config::memory::Shares;
+use crate::config::memory::MemoryLimits;
 use crate::config::node::NodeConfig;
 use crate::config::supervisor::Supervisor;
 use crate::delivery::History;
@@ -56,9 +56,9 @@ use crate::net::tls::Port;
 use crate::net::tls::Tls;
 use crate::net::tls::TlsError;
 use crate::ops::app::App;
-use crate::ops::app::Open;
+use crate::ops::app::OpenConnections;
 use crate::ops::app::Phase;
-use crate::ops::app::Slots;
+use crate::ops::app::SocketSlots;
 use crate::presence::Presence;
 use crate::server::listen::address;
 use crate::server::listen::address::ListenError;
@@ -69,17 +69,17 @@ use crate::telemetry::logging;
 /// would be unreliable, because another program may be listening on it.
 pub const READY: &str = "ready";
 /// The deadline for the whole shutdown, measured from the signal.
-const STOP_MAX: Duration = Duration::from_millis(4_500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// The timeout for transferring leadership.
 const DRAIN_MAX: Duration = Duration::from_millis(2_000);
 /// The part of the shutdown time that is reserved for closing the store.
 const STORE_CLOSE_MIN: Duration = Duration::from_millis(1_000);
 /// The minimum interval between log lines about why the node is still not ready.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The readiness polling interval while the node is not ready. A ready node checks on every beat.
-const READY_CHECK_FIRST: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// File descriptors reserved for the store, peer links and plain HTTP connections.
-const FILES_BESIDES_SOCKETS: u64 = 5_000;
+const RESERVED_FILES: u64 = 5_000;
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -144,12 +144,14 @@ pub async fn serve(
     let is_exposed = listeners
         .iter()
         .any(|listener| !listener.local_addr().is_ok_and(|at| at.ip().is_loopback()));
-    if let Some(exposure) = config
+    if let Some(exposure_warning) = config
         .access
-        .exposure(tls.clients.is_some())
+        .exposure_warning(tls.clients.is_some())
         .filter(|_| is_exposed)
     {
-        tracing::warn!("this node listens beyond loopback, and {exposure} (docs/security.md)");
+        tracing::warn!(
+            "this node listens beyond loopback, and {exposure_warning} (docs/security.md)"
+        );
     }
     if config.access.has_credentials()
         && config.tls.peer.is_none()
@@ -169,19 +171,19 @@ pub async fn serve(
     let hub = Hub::new(
         Arc::clone(&counters),
         writers,
-        Pool::new(memory.tails),
+        MemoryPool::new(memory.tails),
         presence,
     );
-    let options = config.node_options(&own, peer_listen, &memory, tls.between_nodes());
+    let options = config.node_options(&own, peer_listen, &memory, tls.peer_encryption());
     let executor = Executor::new(agents.clone(), own.id, config.limits.message_bytes_max);
     let (phase, phase_seen) = watch::channel(Phase::Running);
     let node = tokio::select! {
         node = Node::start(options, hub.clone(), Arc::new(executor.clone())) => node?,
         // Nothing needs a graceful shutdown yet.
-        () = told_to_stop(&mut signals, exit_with_parent) => return Ok(()),
+        () = wait_for_shutdown(&mut signals, exit_with_parent) => return Ok(()),
     };
     executor.started(node.clone());
-    let answers = Budget::new(memory.answers);
+    let responses = Budget::new(memory.responses);
     let with_page = config.nodes.iter().filter(|_| config.web.page);
     let siblings = Siblings::new(
         config.tls.scheme(),
@@ -194,7 +196,7 @@ pub async fn serve(
         hub,
         history: History {
             node: node.clone(),
-            memory: Arc::clone(&answers),
+            memory: Arc::clone(&responses),
             counters: Arc::clone(&counters),
             message_bytes_max: config.limits.message_bytes_max,
         },
@@ -208,11 +210,11 @@ pub async fn serve(
         web: config.web,
         siblings,
         supervisor: Supervisor::of_this_process().filter(|_| exit_with_parent),
-        answers,
-        sockets: Slots::new(sockets_max),
+        responses,
+        sockets: SocketSlots::new(sockets_max),
         joins: Arc::new(Semaphore::new(memory.joins)),
         event_streams: Arc::new(Semaphore::new(api::EVENT_STREAMS_MAX)),
-        open: Open::new(),
+        open: OpenConnections::new(),
         phase: phase_seen,
     });
     let router = router::router(app.clone());
@@ -225,10 +227,10 @@ pub async fn serve(
     let url = format!("{}://{}", config.tls.scheme(), own.api);
     let readiness = report_readiness(app.clone(), url, exit_with_parent);
     let readiness = tokio::spawn(vital::task("readiness", readiness));
-    let tidying = tokio::spawn(vital::task("tidy-tails", tidy_tails(app.clone())));
+    let tidying = tokio::spawn(vital::task("tidy-tails", evict_idle_tails(app.clone())));
     let guarding = tokio::spawn(vital::task("credentials", refresh_credentials(app.clone())));
     let presence = tokio::spawn(vital::task("presence", share_presence(app.clone())));
-    told_to_stop(&mut signals, exit_with_parent).await;
+    wait_for_shutdown(&mut signals, exit_with_parent).await;
     tokio::spawn(async move {
         signals.next().await;
         tracing::warn!("received a second signal, exiting immediately");
@@ -245,7 +247,7 @@ pub async fn serve(
 
 async fn stop(app: &App, phase: &watch::Sender<Phase>) {
     let began = Instant::now();
-    let end = began + STOP_MAX;
+    let end = began + SHUTDOWN_TIMEOUT;
     tracing::info!(connections = app.open.count(), "stopping");
     phase.send_replace(Phase::Draining);
     if tokio::time::timeout(DRAIN_MAX, app.node.drain())
@@ -256,7 +258,7 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
     }
     phase.send_replace(Phase::Closing);
     let connections_end = end - STORE_CLOSE_MIN;
-    if tokio::time::timeout_at(connections_end, app.open.none())
+    if tokio::time::timeout_at(connections_end, app.open.wait_until_closed())
         .await
         .is_err()
     {
@@ -297,11 +299,11 @@ async fn share_presence(app: Arc<App>) {
 }
 
 /// Periodically evicts the tails of idle channels while the tail memory is over its limit.
-async fn tidy_tails(app: Arc<App>) {
+async fn evict_idle_tails(app: Arc<App>) {
     loop {
         // Poll, because no event signals that a channel has become idle.
         tokio::time::sleep_until(app.node.next_beat()).await;
-        app.hub.tidy();
+        app.hub.evict_idle();
     }
 }
 
@@ -313,7 +315,7 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
         let is = app.ready();
         // The reason may include a progress count that changes on every poll, so rate-limit those lines.
         let is_transition = is.is_ok() || was.as_ref().is_none_or(Result::is_ok);
-        if was.as_ref() != Some(&is) && (is_transition || logged_at.elapsed() >= SAY_AGAIN) {
+        if was.as_ref() != Some(&is) && (is_transition || logged_at.elapsed() >= LOG_INTERVAL) {
             logged_at = Instant::now();
             match &is {
                 Ok(()) => tracing::info!(%url, "ready"),
@@ -327,7 +329,7 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
         }
         let next = match &is {
             Ok(()) => app.node.next_beat(),
-            Err(_) => Instant::now() + READY_CHECK_FIRST,
+            Err(_) => Instant::now() + READY_POLL_INTERVAL,
         };
         was = Some(is);
         // Poll, because there is no notification for readiness.
@@ -337,7 +339,7 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
 
 /// Lowers the default socket limit if that many idle sockets would not fit in memory. A non-default limit is
 /// returned unchanged.
-fn sockets_within_memory(sockets_max: usize, memory: &Shares) -> usize {
+fn sockets_within_memory(sockets_max: usize, memory: &MemoryLimits) -> usize {
     if sockets_max != Limits::default().sockets_max || sockets_max <= memory.sockets {
         return sockets_max;
     }
@@ -355,7 +357,7 @@ fn sockets_within_open_files(sockets_max: usize) -> usize {
         return sockets_max;
     };
     let rest = open_files
-        .saturating_sub(FILES_BESIDES_SOCKETS)
+        .saturating_sub(RESERVED_FILES)
         .max(open_files / 2);
     let within = usize::try_from(rest).unwrap_or(usize::MAX).min(sockets_max);
     if within < sockets_max {
@@ -390,7 +392,7 @@ impl Signals {
     }
 }
 
-async fn told_to_stop(signals: &mut Signals, exit_with_parent: bool) {
+async fn wait_for_shutdown(signals: &mut Signals, exit_with_parent: bool) {
     let parent_gone = async {
         match exit_with_parent {
             true => parent_gone().await,

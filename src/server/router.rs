@@ -24,7 +24,10 @@ pub fn router(app: Arc<App>) -> Router {
         .fallback(unknown_path)
         .method_not_allowed_fallback(method_not_allowed)
         .layer(middleware::from_fn_with_state(app.clone(), finish))
-        .layer(middleware::from_fn_with_state(app.clone(), browsers::mind))
+        .layer(middleware::from_fn_with_state(
+            app.clone(),
+            browsers::add_browser_headers,
+        ))
         .with_state(app)
 }
 
@@ -45,14 +48,14 @@ async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Re
     let uri = request.uri().clone();
     let mut response = next.run(request).await;
     if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-        let problem = problem.explained(&app.node, path::channel_in(uri.path()));
-        app.counters.http_answered(problem.status().as_u16());
-        let is_final = problem.is_refusal() && !problem.passes();
+        let problem = problem.with_diagnosis(&app.node, path::channel_in(uri.path()));
+        app.counters.count_http_response(problem.status().as_u16());
+        let is_final = problem.is_refusal() && !problem.is_transient();
         return match events::is_stream(uri.path()) && !is_final {
-            true => events::later(&problem),
+            true => events::retry_stream(&problem),
             false => problem.into_response(),
         };
     }
-    app.counters.http_answered(response.status().as_u16());
+    app.counters.count_http_response(response.status().as_u16());
     response
 }

@@ -46,7 +46,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/metrics", Need::Monitor, metrics::show)
         .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview)
         .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
-        .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::end_upgrade)
+        .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::finalize_upgrade)
         .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
         .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
         .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)
@@ -102,7 +102,7 @@ impl Routes<'_> {
         // Exempt `/api/cluster` and the paths outside the API, because operators need them on a node that is
         // out of memory.
         if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
-            route = route.route_layer(from_fn_with_state(app.clone(), memory::bound));
+            route = route.route_layer(from_fn_with_state(app.clone(), memory::reserve_memory));
         }
         let guard = from_fn_with_state((app.clone(), need), guard::guard);
         Routes(app, router.route(path, route.route_layer(guard)))

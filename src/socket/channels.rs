@@ -33,10 +33,10 @@ pub trait Channels: Send + 'static {
     fn flushed(&mut self, out: &mut Out);
 
     /// Whether every send has received its response.
-    fn is_answered(&self) -> bool;
+    fn has_no_pending_sends(&self) -> bool;
 
     /// Whether the session may read the client's next frame.
-    fn may_send(&self, app: &App) -> bool;
+    fn can_read_frame(&self, app: &App) -> bool;
 
     /// Lets fan-out tasks write messages while the session sleeps. Does nothing if a response is pending, so
     /// that the response and the messages share one write.
@@ -46,7 +46,7 @@ pub trait Channels: Send + 'static {
     fn changed(&mut self, out: &mut Out) -> impl Future<Output = Self::Change> + Send;
 
     /// Ends the delegation. Returns true if a partial direct write still needs to be flushed.
-    fn take_back(&mut self) -> bool;
+    fn undelegate(&mut self) -> bool;
 
     fn apply(
         &mut self,

@@ -4,8 +4,8 @@
 //! browser cannot read the status of a failed upgrade. An open socket lasts until the client leaves, the node
 //! stops, or an error closes it with a specific code.
 
+mod budgeted_stream;
 mod channels;
-mod intake;
 mod liveness;
 mod multiplex;
 #[cfg(feature = "planted-bugs")]
@@ -43,8 +43,8 @@ use crate::net::tls::Stream;
 use crate::ops;
 use crate::ops::app::App;
 use crate::ops::app::Phase;
-use crate::ops::app::Slot;
-use crate::ops::app::Slots;
+use crate::ops::app::SocketSlot;
+use crate::ops::app::SocketSlots;
 use crate::ops::subscribe::subscribe;
 use crate::parse::query::Query;
 use crate::protocol::close::Close;
@@ -63,11 +63,11 @@ use upgrade::UpgradeError;
 use wire::Wire;
 
 /// The timeout for writing the 101 response.
-const UPGRADE_MAX: Duration = Duration::from_secs(10);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits the rejected sockets that wait, up to a second each, for their client to read the close code.
 /// Further rejections use HTTP.
-static REFUSING: Semaphore = Semaphore::const_new(512);
+static CLOSING_REJECTED: Semaphore = Semaphore::const_new(512);
 
 /// Handles `GET …/connect?username=&after=&era=&receive=`.
 pub async fn connect(
@@ -77,7 +77,7 @@ pub async fn connect(
     ids: ChannelIds,
     request: Request,
 ) -> Result<Response, Problem> {
-    let asked = Asked::parse(request.uri().query(), caller.name())?;
+    let asked = ConnectQuery::parse(request.uri().query(), caller.name())?;
     if app.phase() != Phase::Running {
         return Err(Problem::stopping());
     }
@@ -89,7 +89,7 @@ pub async fn connect(
         caller,
         Some(asked.username.clone()),
         scope,
-        Some(needs(asked.receive)),
+        Some(required_right(asked.receive)),
     )
     .await?;
     let slot = slot(&app)?;
@@ -159,8 +159,8 @@ pub async fn connect_many(
     ))
 }
 
-fn slot(app: &Arc<App>) -> Result<Slot, UpgradeError> {
-    Slots::take(app).ok_or_else(|| {
+fn slot(app: &Arc<App>) -> Result<SocketSlot, UpgradeError> {
+    SocketSlots::take(app).ok_or_else(|| {
         app.counters.sockets_refused.one();
         UpgradeError::TooManySockets
     })
@@ -191,14 +191,14 @@ fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
 }
 
 /// Returns the right that a socket needs to stay open.
-pub fn needs(receives: bool) -> Right {
+pub fn required_right(receives: bool) -> Right {
     if receives { Right::Read } else { Right::Write }
 }
 
 /// Accepts the upgrade and immediately closes the socket with `close`. Returns `None` if too many such
 /// sockets are open.
 pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
-    let place = REFUSING.try_acquire().ok()?;
+    let place = CLOSING_REJECTED.try_acquire().ok()?;
     let (frame_bytes_max, budget) = (
         app.limits.request_bytes_max,
         Arc::clone(app.node.commands()),
@@ -218,17 +218,17 @@ pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
 
 /// The query parameters of a connect request.
 #[derive(Debug)]
-struct Asked {
+struct ConnectQuery {
     username: Username,
     after: Option<u64>,
     era: Option<String>,
     receive: bool,
 }
 
-impl Asked {
-    fn parse(raw: Option<&str>, own: Option<&Username>) -> Result<Asked, Problem> {
+impl ConnectQuery {
+    fn parse(raw: Option<&str>, own: Option<&Username>) -> Result<ConnectQuery, Problem> {
         let query = Query::parse(raw)?;
-        Ok(Asked {
+        Ok(ConnectQuery {
             username: username(&query, own)?,
             after: query.seq("after")?,
             era: query.text("era")?.map(str::to_owned),
@@ -251,7 +251,7 @@ fn username(query: &Query, own: Option<&Username>) -> Result<Username, Problem> 
 /// This is a separate future so that no HTTP state lives as long as the socket. Hyper's upgraded connection
 /// would keep its 8 KiB read buffer even when that buffer is empty.
 async fn upgraded(on_upgrade: OnUpgrade) -> Option<(Stream, Vec<u8>)> {
-    let upgraded = tokio::time::timeout(UPGRADE_MAX, on_upgrade).await;
+    let upgraded = tokio::time::timeout(UPGRADE_TIMEOUT, on_upgrade).await;
     let Ok(parts) = upgraded.ok()?.ok()?.downcast::<TokioIo<Accepted>>() else {
         tracing::error!("an upgraded connection has an unexpected stream type");
         return None;
@@ -266,7 +266,8 @@ mod tests {
 
     #[test]
     fn queries() {
-        let asked = Asked::parse(Some("username=100%%20me&after=7&receive=false"), None).unwrap();
+        let asked =
+            ConnectQuery::parse(Some("username=100%%20me&after=7&receive=false"), None).unwrap();
         assert_eq!(asked.username.as_str(), "100% me");
         assert_eq!((asked.after, asked.receive), (Some(7), false));
         let long = format!("username={}", "x".repeat(65));
@@ -277,7 +278,7 @@ mod tests {
             "username=a&receive=no",
             &long,
         ] {
-            assert!(Asked::parse(Some(bad), None).is_err(), "{bad}");
+            assert!(ConnectQuery::parse(Some(bad), None).is_err(), "{bad}");
         }
     }
 }

@@ -14,8 +14,8 @@ use super::unacked::Receipt;
 use super::unacked::Sent;
 use crate::access::Permit;
 use crate::access::Refusal;
-use crate::access::rates::Act;
 use crate::access::rates::Bucket;
+use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::Subscription;
@@ -39,7 +39,7 @@ pub struct Sender {
     pub username: Username,
     pub permit: Permit,
     /// Whether the client has exceeded the limit on frames that post no message.
-    pub is_too_fast: bool,
+    pub is_rate_limited: bool,
     typing: Bucket,
     idle_frames: Bucket,
 }
@@ -63,7 +63,7 @@ impl Sender {
             app,
             username,
             permit,
-            is_too_fast: false,
+            is_rate_limited: false,
             typing: Bucket::new(TYPING_PER_SECOND_MAX, TYPING_PER_SECOND_MAX, now),
             idle_frames: Bucket::new(IDLE_FRAMES_PER_SECOND, IDLE_FRAMES_BURST, now),
         }
@@ -80,7 +80,7 @@ impl Sender {
         self.app.counters.messages_in.one();
         let scope = scope_of(target.channel);
         let allowed = self
-            .check_writing(target)
+            .check_write_access(target)
             .and_then(|()| post::charge(&self.app, self.permit.caller()));
         allowed.map_err(|refusal| self.refuse("send", scope, refusal))?;
         let message = NewMessage {
@@ -100,8 +100,8 @@ impl Sender {
         (sent, self.app.node.submit(channel, draft))
     }
 
-    /// Encodes the `ack` or `error` frame for a send. `takes_hints` is true only for rich sockets.
-    pub fn answer(&self, channel: Uuid, receipt: Receipt, takes_hints: bool) -> Bytes {
+    /// Encodes the `ack` or `error` frame for a send. `accepts_hints` is true only for rich sockets.
+    pub fn respond(&self, channel: Uuid, receipt: Receipt, accepts_hints: bool) -> Bytes {
         let nonce = receipt.nonce.as_deref();
         let (position, sent) = match receipt.outcome {
             Ok(committed) => committed,
@@ -114,7 +114,7 @@ impl Sender {
             sent.message.as_str(),
             sent.reply_to,
         );
-        let hint = takes_hints
+        let hint = accepts_hints
             .then(|| self.app.agents.hint(view.message))
             .flatten();
         frames::ack(nonce, &view, hint.as_deref())
@@ -122,14 +122,14 @@ impl Sender {
 
     pub fn error(&self, channel: Option<Uuid>, nonce: Option<&str>, problem: Problem) -> Bytes {
         self.app.counters.errors.one();
-        frames::error(nonce, &problem.explained(&self.app.node, channel))
+        frames::error(nonce, &problem.with_diagnosis(&self.app.node, channel))
     }
 
     pub fn typing(&mut self, target: Target<'_>) -> Result<(), Problem> {
-        let allowed = self.check_writing(target);
+        let allowed = self.check_write_access(target);
         allowed.map_err(|refusal| self.refuse("typing", scope_of(target.channel), refusal))?;
         self.count_idle_frame();
-        if self.typing.allows(Instant::now()) && self.count(Act::Typing).is_ok() {
+        if self.typing.try_acquire(Instant::now()) && self.count(LimitedAction::Typing).is_ok() {
             self.app
                 .node
                 .broadcast(target.channel, frames::typing(self.username.as_str()));
@@ -147,15 +147,15 @@ impl Sender {
     }
 
     pub fn count_idle_frame(&mut self) {
-        self.is_too_fast |=
-            self.app.access.config.rates.is_some() && !self.idle_frames.allows(Instant::now());
+        self.is_rate_limited |=
+            self.app.access.config.rates.is_some() && !self.idle_frames.try_acquire(Instant::now());
     }
 
     pub fn refuse(&self, what: &str, scope: Scope, refusal: Refusal) -> Problem {
         Problem::from(refusal).audited(&self.app.access, &self.permit, what, scope)
     }
 
-    fn check_writing(&self, target: Target<'_>) -> Result<(), Refusal> {
+    fn check_write_access(&self, target: Target<'_>) -> Result<(), Refusal> {
         match target.may_write {
             true => Ok(()),
             false => {
@@ -166,7 +166,7 @@ impl Sender {
         }
     }
 
-    fn count(&self, act: Act) -> Result<(), Refusal> {
+    fn count(&self, act: LimitedAction) -> Result<(), Refusal> {
         self.permit.caller().count(&self.app.access, act)
     }
 }

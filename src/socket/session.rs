@@ -37,16 +37,16 @@ use crate::delivery::encode::Framing;
 use crate::delivery::websocket::FLUSH_BYTES_MAX;
 use crate::ops::app::OpenGuard;
 use crate::ops::app::Phase;
-use crate::ops::app::Slot;
+use crate::ops::app::SocketSlot;
 use crate::protocol::close::Close;
 use crate::protocol::frames;
 use crate::protocol::request::FrameError;
 use crate::protocol::request::Request;
 
 /// The timeout for one flush. It tolerates clients that read about one kilobyte per second.
-const FLUSH_MAX: Duration = Duration::from_secs(30);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum time that a closing socket waits for the responses to its pending sends.
-const FINISH_MAX: Duration = Duration::from_millis(1_000);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The state of one socket's task.
 pub struct Session<C> {
@@ -61,7 +61,7 @@ pub struct Session<C> {
     /// A pending close and its deadline. The session stops reading, and closes when all sends have their
     /// responses or the deadline passes.
     finish: Option<Box<(Close, Instant)>>,
-    _slot: Slot,
+    _slot: SocketSlot,
     _open: OpenGuard,
 }
 
@@ -84,7 +84,7 @@ impl From<Fault> for End {
 /// An event that wakes the loop.
 enum Event<Change> {
     Stopping,
-    Late,
+    DrainTimeout,
     Review,
     Channels(Change),
     Incoming(Result<Incoming, Fault>),
@@ -93,7 +93,7 @@ enum Event<Change> {
 
 impl<C: Channels> Session<C> {
     /// Creates a session that sends `out` first when it runs.
-    pub fn new(sender: Sender, channels: C, out: Out, slot: Slot) -> Session<C> {
+    pub fn new(sender: Sender, channels: C, out: Out, slot: SocketSlot) -> Session<C> {
         Session {
             out,
             must_flush: false,
@@ -146,7 +146,7 @@ impl<C: Channels> Session<C> {
             let more = self.channels.gather(&self.sender.app, &mut self.out);
             self.write(wire).await?;
             if let Some((close, by)) = self.finish.as_deref()
-                && (self.channels.is_answered() || Instant::now() >= *by)
+                && (self.channels.has_no_pending_sends() || Instant::now() >= *by)
             {
                 return Err(End::Close(close.clone()));
             }
@@ -168,7 +168,7 @@ impl<C: Channels> Session<C> {
                     tokio::select! {
                         biased;
                         () = &mut stopping, if self.finish.is_none() => Event::Stopping,
-                        () = late => Event::Late,
+                        () = late => Event::DrainTimeout,
                         () = self.sender.permit.due() => Event::Review,
                         change = changed => Event::Channels(change),
                         incoming = wire.recv(), if reading => Event::Incoming(incoming),
@@ -182,7 +182,7 @@ impl<C: Channels> Session<C> {
                 }
             };
             // End the delegation, because handling the event may need to write and block.
-            self.must_flush |= self.channels.take_back();
+            self.must_flush |= self.channels.undelegate();
             match event {
                 Some(Event::Stopping) => self.finish(Close::GOING_AWAY),
                 Some(Event::Review) => self.review()?,
@@ -190,7 +190,7 @@ impl<C: Channels> Session<C> {
                     let applied = self.channels.apply(&mut self.sender, change, &mut self.out);
                     applied.map_err(End::Close)?;
                 }
-                Some(Event::Late) | None => {}
+                Some(Event::DrainTimeout) | None => {}
                 Some(Event::Incoming(incoming)) => self.take(wire, incoming?).await?,
                 Some(Event::Timer) => {
                     self.check(wire).await?;
@@ -205,7 +205,7 @@ impl<C: Channels> Session<C> {
                 }
             }
             self.channels.drain(&mut self.sender, &mut self.out);
-            if self.sender.is_too_fast {
+            if self.sender.is_rate_limited {
                 self.finish(Close::TOO_FAST);
             }
         }
@@ -213,7 +213,7 @@ impl<C: Channels> Session<C> {
 
     fn finish(&mut self, close: Close) {
         self.finish
-            .get_or_insert(Box::new((close, Instant::now() + FINISH_MAX)));
+            .get_or_insert(Box::new((close, Instant::now() + DRAIN_TIMEOUT)));
     }
 
     /// Rechecks the permit. A socket that has lost access closes immediately, so that it receives no more
@@ -256,8 +256,8 @@ impl<C: Channels> Session<C> {
 
     fn is_reading(&self) -> bool {
         self.finish.is_none()
-            && !self.sender.is_too_fast
-            && self.channels.may_send(&self.sender.app)
+            && !self.sender.is_rate_limited
+            && self.channels.can_read_frame(&self.sender.app)
     }
 
     async fn write<S>(&mut self, wire: &mut Wire<S>) -> Result<(), End>
@@ -283,11 +283,11 @@ impl<C: Channels> Session<C> {
                     // Charge the blocked output to the memory budget. If the budget is exhausted, close the
                     // slow reader.
                     let bytes = self.out[from..to].iter().map(Bytes::len).sum();
-                    match self.sender.app.answers.try_hold(bytes) {
+                    match self.sender.app.responses.try_hold(bytes) {
                         Some(_memory) => {
                             // Box the future to keep it out of the loop's state, which every idle socket
                             // stores.
-                            let flushed = tokio::time::timeout(FLUSH_MAX, flushed);
+                            let flushed = tokio::time::timeout(FLUSH_TIMEOUT, flushed);
                             Box::pin(flushed).await.ok()
                         }
                         None => None,
@@ -314,10 +314,10 @@ impl<C: Channels> Session<C> {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.liveness.heard(Instant::now());
+        self.liveness.record_activity(Instant::now());
         match incoming {
             Incoming::Text(text) => {
-                if let Some(renewal) = self.take_text(text.as_str()) {
+                if let Some(renewal) = self.handle_text(text.as_str()) {
                     renewal.await;
                 }
                 Ok(())
@@ -328,7 +328,7 @@ impl<C: Channels> Session<C> {
                 self.write(wire).await?;
                 Err(End::Close(Close::BINARY))
             }
-            Incoming::Sign => {
+            Incoming::PingOrPong => {
                 // The pong is already buffered. Flush it before reading on, so that a client cannot pile up
                 // pongs by not reading.
                 self.must_flush = true;
@@ -341,7 +341,7 @@ impl<C: Channels> Session<C> {
 
     /// Handles a text frame. Only token renewal is asynchronous; its future is boxed to keep it out of the
     /// loop's state, which every idle socket stores.
-    fn take_text(&mut self, text: &str) -> Option<BoxFuture<'_, ()>> {
+    fn handle_text(&mut self, text: &str) -> Option<BoxFuture<'_, ()>> {
         let (frame, before) = (self.channels.parse(text), self.out.len());
         match frame.request {
             Ok(Request::Auth { token }) => {
@@ -364,12 +364,12 @@ impl<C: Channels> Session<C> {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         match self.liveness.check(Instant::now()) {
-            Check::Fine => Ok(()),
+            Check::Alive => Ok(()),
             Check::Ping => {
                 self.must_flush = true;
                 Ok(wire.ping().await?)
             }
-            Check::Silent => {
+            Check::TimedOut => {
                 self.sender.app.counters.silent_sockets.one();
                 Err(End::Close(Close::SILENT))
             }

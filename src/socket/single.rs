@@ -23,10 +23,10 @@ use super::unacked::Receipt;
 use super::unacked::Unacked;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
-use crate::delivery::Reading;
+use crate::delivery::ReadResult;
 use crate::delivery::Subscription;
+use crate::delivery::consume_page;
 use crate::delivery::encode::Framing;
-use crate::delivery::follow;
 use crate::delivery::websocket::FLUSH_BYTES_MAX;
 use crate::ops::app::App;
 use crate::protocol::close::Close;
@@ -48,9 +48,9 @@ pub struct Single {
 }
 
 pub enum Change {
-    Answer(Receipt),
+    SendResult(Receipt),
     Page(Result<Vec<Message>, ReadError>),
-    News,
+    Wakeup,
 }
 
 impl Single {
@@ -64,8 +64,8 @@ impl Single {
         }
     }
 
-    fn answer(&self, sender: &Sender, receipt: Receipt, out: &mut Out) {
-        out.push(sender.answer(Uuid::from_bytes(self.channel.id), receipt, self.is_rich));
+    fn respond(&self, sender: &Sender, receipt: Receipt, out: &mut Out) {
+        out.push(sender.respond(Uuid::from_bytes(self.channel.id), receipt, self.is_rich));
     }
 }
 
@@ -92,11 +92,12 @@ impl Channels for Single {
         let frames = out.len() - before;
         app.counters.messages_out.add(frames as u64);
         match reading {
-            Reading::CaughtUp => false,
-            Reading::Advanced(to) => to < subscription.head(),
-            Reading::Behind => {
+            ReadResult::CaughtUp => false,
+            ReadResult::Advanced(to) => to < subscription.head(),
+            ReadResult::Behind => {
                 let cursor = subscription.cursor();
-                self.catch_up.ask(&app.history, &self.channel, cursor);
+                self.catch_up
+                    .request_page(&app.history, &self.channel, cursor);
                 false
             }
         }
@@ -107,14 +108,15 @@ impl Channels for Single {
         self.catch_up.taken();
     }
 
-    fn is_answered(&self) -> bool {
+    fn has_no_pending_sends(&self) -> bool {
         self.unacked.is_empty()
     }
 
     /// Allows only one send at a time while memory is low, so that every client makes progress.
-    fn may_send(&self, app: &App) -> bool {
+    fn can_read_frame(&self, app: &App) -> bool {
         let unacked = self.unacked.len();
-        unacked == 0 || unacked < app.limits.socket_unacked_max && !app.node.commands().is_tight()
+        unacked == 0
+            || unacked < app.limits.socket_unacked_max && !app.node.commands().is_nearly_full()
     }
 
     fn delegate(&self) {
@@ -138,30 +140,30 @@ impl Channels for Single {
         });
         tokio::select! {
             biased;
-            receipt = self.unacked.next() => Change::Answer(receipt),
+            receipt = self.unacked.next() => Change::SendResult(receipt),
             page = self.catch_up.page() => Change::Page(page),
-            () = news => Change::News,
+            () = news => Change::Wakeup,
         }
     }
 
-    fn take_back(&mut self) -> bool {
+    fn undelegate(&mut self) -> bool {
         self.subscription
             .as_mut()
-            .is_some_and(Subscription::take_back)
+            .is_some_and(Subscription::undelegate)
     }
 
     fn apply(&mut self, sender: &mut Sender, change: Change, out: &mut Out) -> Result<(), Close> {
         match (change, &mut self.subscription) {
-            (Change::Answer(receipt), _) => self.answer(sender, receipt, out),
+            (Change::SendResult(receipt), _) => self.respond(sender, receipt, out),
             (Change::Page(page), Some(subscription)) => {
                 let frames =
-                    follow(subscription, &page?).map_err(|gap| Problem::from(gap).close())?;
+                    consume_page(subscription, &page?).map_err(|gap| Problem::from(gap).close())?;
                 sender.app.counters.messages_out.add(frames.len() as u64);
                 #[cfg(feature = "planted-bugs")]
                 let frames = crate::socket::planted::shifted(frames);
                 out.extend(frames);
             }
-            (Change::Page(_), None) | (Change::News, _) => {}
+            (Change::Page(_), None) | (Change::Wakeup, _) => {}
         }
         Ok(())
     }
@@ -230,7 +232,7 @@ impl Channels for Single {
 
     fn drain(&mut self, sender: &mut Sender, out: &mut Out) {
         while let Some(receipt) = self.unacked.try_next() {
-            self.answer(sender, receipt, out);
+            self.respond(sender, receipt, out);
         }
     }
 }

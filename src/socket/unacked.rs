@@ -17,18 +17,18 @@ use accord_raft::names::MessageBody;
 use uuid::Uuid;
 
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Repeat;
+use crate::protocol::problem::RetryAdvice;
 
 /// A queue of unacknowledged sends. `P` is the future for a post's result.
 #[derive(Debug)]
 pub struct Unacked<P> {
-    sends: VecDeque<Unanswered<P>>,
+    sends: VecDeque<PendingSend<P>>,
     /// The total size of the pending message bodies.
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Unanswered<P> {
+struct PendingSend<P> {
     nonce: Option<String>,
     state: Progress<P>,
 }
@@ -78,14 +78,14 @@ where
 
     pub fn waiting(&mut self, nonce: Option<String>, sent: Sent, pending: P) {
         self.bytes += sent.message.as_str().len();
-        self.sends.push_back(Unanswered {
+        self.sends.push_back(PendingSend {
             nonce,
             state: Progress::Waiting { sent, pending },
         });
     }
 
     pub fn refused(&mut self, nonce: Option<String>, problem: Problem) {
-        self.sends.push_back(Unanswered {
+        self.sends.push_back(PendingSend {
             nonce,
             state: Progress::Refused(problem),
         });
@@ -116,7 +116,7 @@ where
                 Poll::Pending => return Poll::Pending,
             },
         };
-        let Some(Unanswered { nonce, state }) = self.sends.pop_front() else {
+        let Some(PendingSend { nonce, state }) = self.sends.pop_front() else {
             return Poll::Pending;
         };
         if let Progress::Waiting { sent, .. } = &state {
@@ -130,7 +130,7 @@ where
                 let error = error.unwrap_or(WriteError::OutcomeUnknown.into());
                 Err(Problem::of_execute(
                     error,
-                    Repeat::of_nonce(nonce.as_deref()),
+                    RetryAdvice::of_nonce(nonce.as_deref()),
                 ))
             }
         };
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(answer.nonce.as_deref(), Some("n"));
         assert_eq!(answer.outcome, Err(Problem::bad_request("No.")));
         let answer = unacked.try_next().unwrap();
-        let problem = Problem::of_write(WriteError::NoLeader, Repeat::Blind);
+        let problem = Problem::of_write(WriteError::NoLeader, RetryAdvice::NotIdempotent);
         assert_eq!(answer.outcome, Err(problem));
         assert!(unacked.is_empty() && unacked.try_next().is_none());
     }

@@ -25,7 +25,7 @@ const KEY_BYTES: usize = 24;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeError {
     #[error("This path takes WebSockets only: send an upgrade request.")]
-    NotAsked,
+    NotAnUpgrade,
     #[error("Only version 13 of the WebSocket protocol is supported.")]
     Version,
     #[error("The WebSocket handshake is invalid: {0}.")]
@@ -46,10 +46,10 @@ impl Upgrade {
     pub fn of(request: &Request) -> Result<Upgrade, UpgradeError> {
         let asked = request.method() == Method::GET
             && request.version() == Version::HTTP_11
-            && lists(request.headers(), &header::CONNECTION, "upgrade")
-            && lists(request.headers(), &header::UPGRADE, "websocket");
+            && header_contains(request.headers(), &header::CONNECTION, "upgrade")
+            && header_contains(request.headers(), &header::UPGRADE, "websocket");
         if !asked {
-            return Err(UpgradeError::NotAsked);
+            return Err(UpgradeError::NotAnUpgrade);
         }
         let headers = request.headers();
         let version = headers.get(header::SEC_WEBSOCKET_VERSION);
@@ -64,7 +64,7 @@ impl Upgrade {
         };
         let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()))
             .expect("base64 is visible ASCII");
-        let rich = lists(headers, &header::SEC_WEBSOCKET_PROTOCOL, RICH);
+        let rich = header_contains(headers, &header::SEC_WEBSOCKET_PROTOCOL, RICH);
         // Clone the upgrade, because the route guard also keeps one in case the handler rejects the request.
         // Only one of the two is ever accepted.
         let mut copy = Request::new(());
@@ -95,7 +95,7 @@ impl Upgrade {
 }
 
 /// Whether a comma-separated header contains `word`, ignoring case.
-fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
+fn header_contains(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     let values = headers.get_all(name).iter();
     values
         .filter_map(|value| value.to_str().ok())
@@ -107,7 +107,7 @@ impl From<UpgradeError> for Problem {
     fn from(error: UpgradeError) -> Problem {
         let detail = error.to_string();
         match error {
-            UpgradeError::NotAsked | UpgradeError::Version => {
+            UpgradeError::NotAnUpgrade | UpgradeError::Version => {
                 Problem::new(Kind::UPGRADE_REQUIRED, detail)
             }
             UpgradeError::Malformed(_) => Problem::bad_request(detail),
@@ -160,18 +160,18 @@ mod tests {
                 request.headers_mut().remove(name);
             })
         };
-        assert_eq!(without(header::UPGRADE), Err(UpgradeError::NotAsked));
-        assert_eq!(without(header::CONNECTION), Err(UpgradeError::NotAsked));
+        assert_eq!(without(header::UPGRADE), Err(UpgradeError::NotAnUpgrade));
+        assert_eq!(without(header::CONNECTION), Err(UpgradeError::NotAnUpgrade));
         assert!(without(header::SEC_WEBSOCKET_KEY).is_err());
         let unversioned = without(header::SEC_WEBSOCKET_VERSION);
         assert_eq!(unversioned, Err(UpgradeError::Version));
         let old = request(|request| *request.version_mut() = Version::HTTP_10);
-        assert_eq!(old, Err(UpgradeError::NotAsked));
+        assert_eq!(old, Err(UpgradeError::NotAnUpgrade));
     }
 
     #[test]
     fn statuses() {
-        assert_eq!(Problem::from(UpgradeError::NotAsked).status(), 426);
+        assert_eq!(Problem::from(UpgradeError::NotAnUpgrade).status(), 426);
         assert_eq!(Problem::from(UpgradeError::TooManySockets).status(), 503);
     }
 }

@@ -31,9 +31,9 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::protocol::frame::Utf8Bytes;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use super::intake::Intake;
+use super::budgeted_stream::BudgetedStream;
 use crate::delivery::websocket::FLUSH_BYTES_MAX;
-use crate::delivery::websocket::bytes_of;
+use crate::delivery::websocket::encode_frames;
 use crate::delivery::websocket::text;
 use crate::protocol::close::Close;
 
@@ -42,7 +42,7 @@ const READ_BUFFER_BYTES: u16 = 2 << 10;
 /// The size of the write buffer. It exceeds a session's batch of frames, so each batch takes one write.
 const WRITE_BUFFER_BYTES: usize = 2 * FLUSH_BYTES_MAX;
 /// The timeout for the closing handshake.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size of the read buffer while closing.
 const CLOSE_BUFFER_BYTES: usize = 4 << 10;
 /// The maximum amount of input to discard while closing.
@@ -51,9 +51,9 @@ const CLOSE_DISCARD_BYTES_MAX: usize = 4 << 20;
 /// A server-side WebSocket.
 #[derive(Debug)]
 pub struct Wire<S> {
-    stream: WebSocketStream<Intake<S>>,
+    stream: WebSocketStream<BudgetedStream<S>>,
     /// Whether a frame was partly written. No other frame may follow it.
-    is_torn: bool,
+    has_partial_frame: bool,
 }
 
 /// A frame received from the client.
@@ -62,7 +62,7 @@ pub enum Incoming {
     Text(Text),
     Binary,
     /// A pong, or a ping whose pong is already queued.
-    Sign,
+    PingOrPong,
     Closed,
 }
 
@@ -96,22 +96,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
             .write_buffer_size(WRITE_BUFFER_BYTES)
             .max_frame_size(Some(frame_bytes_max))
             .max_message_size(Some(frame_bytes_max));
-        let io = Intake::new(io, budget, READ_BUFFER_BYTES, frame_bytes_max);
+        let io = BudgetedStream::new(io, budget, READ_BUFFER_BYTES, frame_bytes_max);
         let stream = WebSocketStream::from_partially_read(io, read, Role::Server, Some(config));
         Wire {
             stream: stream.await,
-            is_torn: false,
+            has_partial_frame: false,
         }
     }
 
     /// Receives the next frame. This method is cancel safe.
     pub async fn recv(&mut self) -> Result<Incoming, Fault> {
         let next = self.stream.next().await;
-        self.stream.get_mut().framed();
+        self.stream.get_mut().finish_frame();
         match next {
             Some(Ok(Message::Text(text))) => Ok(Incoming::Text(Text(text))),
             Some(Ok(Message::Binary(_))) => Ok(Incoming::Binary),
-            Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => Ok(Incoming::Sign),
+            Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {
+                Ok(Incoming::PingOrPong)
+            }
             Some(Ok(Message::Close(_))) | None => Ok(Incoming::Closed),
             Some(Err(error)) => Err(fault(error)),
         }
@@ -134,12 +136,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// flush of a multiplexed socket is much larger than later ones.
     pub async fn send_all_unbuffered(&mut self, frames: &[Bytes]) -> Result<(), Fault> {
         self.stream.flush().await.map_err(fault)?;
-        self.is_torn = true;
+        self.has_partial_frame = true;
         let io = self.stream.get_mut().connection();
-        io.write_all(&bytes_of(frames))
+        io.write_all(&encode_frames(frames))
             .await
             .map_err(|_| Fault::Gone)?;
-        self.is_torn = false;
+        self.has_partial_frame = false;
         io.flush().await.map_err(|_| Fault::Gone)
     }
 
@@ -150,25 +152,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
 
     /// Completes a closing handshake that the client started. Nothing can be sent afterwards.
     pub async fn closed(&mut self) {
-        let goodbye = async {
+        let close_handshake = async {
             let _ = self.stream.flush().await;
             // For TLS, this also sends `close_notify`.
             self.stream.get_mut().connection().shutdown().await
         };
         // Ignore errors, because the connection is closing anyway.
-        let _ = tokio::time::timeout(CLOSE_MAX, goodbye).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_handshake).await;
     }
 
     /// Sends a close frame and waits briefly for the client to disconnect. Nothing can be sent afterwards.
     pub async fn close(&mut self, close: &Close) {
-        if self.is_torn {
+        if self.has_partial_frame {
             return;
         }
         let frame = CloseFrame {
             code: CloseCode::from(close.code),
             reason: Utf8Bytes::from(close.reason()),
         };
-        let goodbye = async {
+        let close_handshake = async {
             self.stream.send(Message::Close(Some(frame))).await.ok()?;
             let io = self.stream.get_mut().connection();
             // The half-close signals to the client that it has received all data.
@@ -185,7 +187,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
             Some(())
         };
         // Ignore errors, because the connection is closing anyway.
-        let _ = tokio::time::timeout(CLOSE_MAX, goodbye).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_handshake).await;
     }
 
     async fn feed(&mut self, message: Message) -> Result<(), Fault> {
@@ -264,7 +266,7 @@ mod tests {
         let lengths = [0, 125, 126, 65_535, 65_536];
         let frames = lengths.map(|length| Bytes::from("x".repeat(length)));
         let (mut server, mut client) = pair().await;
-        let bytes = bytes_of(&frames);
+        let bytes = encode_frames(&frames);
         let writing = tokio::spawn(async move {
             server.stream.get_mut().write_all(&bytes).await.unwrap();
             server

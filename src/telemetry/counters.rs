@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 #[derive(Debug, Default)]
 pub struct Counters {
     /// HTTP responses by status class, 1xx to 5xx.
-    pub http_answers: [Counter; 5],
+    pub http_responses: [Counter; 5],
     /// Connections closed because of a malformed HTTP request.
     pub http_rejected_malformed: Counter,
     /// Connections closed because the request head timed out.
@@ -60,8 +60,8 @@ impl Counter {
 }
 
 impl Counters {
-    pub fn http_answered(&self, status: u16) {
+    pub fn count_http_response(&self, status: u16) {
         let class = usize::from(status / 100).clamp(1, 5) - 1;
-        self.http_answers[class].one();
+        self.http_responses[class].one();
     }
 }

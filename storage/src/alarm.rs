@@ -17,7 +17,7 @@ struct Inner {
     on_fatal: Arc<dyn Fn(&str) + Send + Sync>,
     /// False while the store is opening. Corruption found then is returned as an error that names the file.
     open: AtomicBool,
-    sounded: AtomicBool,
+    raised: AtomicBool,
 }
 
 impl Alarm {
@@ -25,7 +25,7 @@ impl Alarm {
         let inner = Inner {
             on_fatal,
             open: AtomicBool::new(false),
-            sounded: AtomicBool::new(false),
+            raised: AtomicBool::new(false),
         };
         Self {
             inner: Arc::new(inner),
@@ -33,13 +33,13 @@ impl Alarm {
     }
 
     /// Makes read errors and corruption fatal from now on.
-    pub fn store_is_open(&self) {
+    pub fn arm(&self) {
         self.inner.open.store(true, Ordering::Relaxed);
     }
 
     /// Calls the `on_fatal` handler, unless it was already called.
-    pub fn sound(&self, reason: &str) {
-        if !self.inner.sounded.swap(true, Ordering::SeqCst) {
+    pub fn raise(&self, reason: &str) {
+        if !self.inner.raised.swap(true, Ordering::SeqCst) {
             (self.inner.on_fatal)(reason);
         }
     }
@@ -49,7 +49,7 @@ impl Alarm {
         let unreadable = matches!(error, Error::Read(_) | Error::Corrupt { .. });
         if unreadable && self.inner.open.load(Ordering::Relaxed) {
             tracing::error!(%error, "stored data is damaged");
-            self.sound(&format!(
+            self.raise(&format!(
                 "stored data is damaged, so this node must not serve: {error}. Run `accord rejoin` \
                  for it and start it again"
             ));

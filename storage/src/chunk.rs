@@ -5,7 +5,7 @@
 //! one `Begin`, the log entries by index, the state rows by key, the index rows by key, and one `End` with
 //! the counts.
 //!
-//! On the receiver, [`Progress`] validates this order and rejects an invalid chunk before any of it is
+//! On the receiver, [`ChunkValidator`] validates this order and rejects an invalid chunk before any of it is
 //! stored.
 
 use bytes::Bytes;
@@ -116,7 +116,7 @@ pub fn parse(chunk: &[u8]) -> Result<(u32, Vec<Item<'_>>), String> {
 
 /// Returns a copy of `bytes` with a valid version and checksum, so that fuzzing reaches the item decoder.
 #[cfg(any(test, feature = "fuzzing"))]
-pub fn sealed(bytes: &[u8]) -> Vec<u8> {
+pub fn with_valid_header(bytes: &[u8]) -> Vec<u8> {
     let mut chunk = bytes.to_vec();
     if chunk.len() >= HEADER_BYTES {
         chunk[0] = VERSION;
@@ -136,9 +136,9 @@ fn checksum(chunk: &[u8]) -> u32 {
 
 /// Validates the order and completeness of incoming chunks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Progress {
+pub struct ChunkValidator {
     next_sequence: u32,
-    begun: Option<Begun>,
+    begun: Option<SnapshotRange>,
     counts: Counts,
     last_state: Option<Vec<u8>>,
     last_index: Option<Vec<u8>>,
@@ -147,13 +147,13 @@ pub struct Progress {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Begun {
+pub struct SnapshotRange {
     pub applied: LogId,
     pub first: u64,
     pub index_after: Option<Vec<u8>>,
 }
 
-impl Begun {
+impl SnapshotRange {
     /// Describes the data that the complete snapshot stages under `generation`.
     pub fn staged(&self, generation: u32) -> Staged {
         Staged {
@@ -165,7 +165,7 @@ impl Begun {
     }
 }
 
-impl Progress {
+impl ChunkValidator {
     /// Validates the next chunk and returns its items. An error may leave `self` partly updated, so call this
     /// on a clone and discard the clone on failure.
     pub fn accept<'a>(&mut self, chunk: &'a [u8]) -> Result<Vec<Item<'a>>, String> {
@@ -178,29 +178,29 @@ impl Progress {
         }
         self.next_sequence = sequence.checked_add(1).ok_or("too many chunks")?;
         for item in &items {
-            self.follow(item)?;
+            self.validate_item(item)?;
         }
         Ok(items)
     }
 
-    pub fn begun(&self) -> Option<&Begun> {
+    pub fn begun(&self) -> Option<&SnapshotRange> {
         self.begun.as_ref()
     }
 
     /// Returns the range that the snapshot covers, or an error if `End` has not arrived.
-    pub fn complete(&self) -> Result<&Begun, String> {
+    pub fn complete(&self) -> Result<&SnapshotRange, String> {
         self.begun
             .as_ref()
             .filter(|_| self.ended)
             .ok_or_else(|| "the end marker is missing".into())
     }
 
-    fn follow(&mut self, item: &Item<'_>) -> Result<(), String> {
+    fn validate_item(&mut self, item: &Item<'_>) -> Result<(), String> {
         if self.ended {
             return Err("an item follows the end marker".into());
         }
         match (item, &self.begun) {
-            (Item::Begin(begin), None) => self.begun = Some(begin_of(begin)?),
+            (Item::Begin(begin), None) => self.begun = Some(validate_begin(begin)?),
             (Item::Begin(_), Some(_)) => return Err("duplicate begin marker".into()),
             (_, None) => return Err("the begin marker is missing".into()),
             (Item::Entry { index, record }, Some(begun)) => {
@@ -216,7 +216,7 @@ impl Progress {
                 self.counts.entries += 1;
             }
             (Item::State { key, .. }, Some(_)) => {
-                ascend(&mut self.last_state, key)?;
+                check_ascending(&mut self.last_state, key)?;
                 self.counts.state += 1;
             }
             (Item::Index { key, .. }, Some(begun)) => {
@@ -227,7 +227,7 @@ impl Progress {
                 {
                     return Err("an index row is outside the declared range".into());
                 }
-                ascend(&mut self.last_index, key)?;
+                check_ascending(&mut self.last_index, key)?;
                 self.counts.index += 1;
             }
             (Item::End(counts), Some(begun)) => {
@@ -245,7 +245,7 @@ impl Progress {
     }
 }
 
-fn begin_of(begin: &Begin<'_>) -> Result<Begun, String> {
+fn validate_begin(begin: &Begin<'_>) -> Result<SnapshotRange, String> {
     let (term, index) = begin.applied;
     let next = index
         .checked_add(1)
@@ -259,14 +259,14 @@ fn begin_of(begin: &Begin<'_>) -> Result<Begun, String> {
     {
         return Err("the lower bound of the index rows is too long".into());
     }
-    Ok(Begun {
+    Ok(SnapshotRange {
         applied: LogId { term, index },
         first: begin.first,
         index_after: begin.index_after.map(<[u8]>::to_vec),
     })
 }
 
-fn ascend(last: &mut Option<Vec<u8>>, key: &[u8]) -> Result<(), String> {
+fn check_ascending(last: &mut Option<Vec<u8>>, key: &[u8]) -> Result<(), String> {
     if key.len() > KEY_BYTES_MAX {
         return Err("a key is too long".into());
     }
@@ -372,7 +372,7 @@ mod tests {
                 ],
             ),
         ];
-        let mut progress = Progress::default();
+        let mut progress = ChunkValidator::default();
         for chunk in &chunks {
             assert!(progress.complete().is_err());
             progress.accept(chunk).expect("it is in order");
@@ -440,10 +440,14 @@ mod tests {
             ),
         ];
         for (what, items) in cases {
-            let refused = Progress::default().accept(&chunk(0, items)).is_err();
+            let refused = ChunkValidator::default().accept(&chunk(0, items)).is_err();
             assert!(refused, "{what}");
         }
-        assert!(Progress::default().accept(&chunk(1, &[BEGIN])).is_err());
+        assert!(
+            ChunkValidator::default()
+                .accept(&chunk(1, &[BEGIN]))
+                .is_err()
+        );
     }
 
     #[test]
@@ -493,7 +497,7 @@ mod tests {
             bytes.extend_from_slice(&body);
             let sum = checksum(&bytes).to_le_bytes();
             bytes[5..9].copy_from_slice(&sum);
-            let _ = Progress::default().accept(&bytes);
+            let _ = ChunkValidator::default().accept(&bytes);
         }
     }
 }

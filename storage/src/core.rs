@@ -11,12 +11,12 @@ use crate::alarm::Alarm;
 use crate::edge::Lock;
 use crate::engine::Engine;
 use crate::mark::Mark;
-use crate::pool::Pool;
+use crate::pool::MemoryPool;
 use crate::queue::Queue;
 use crate::registry::Registry;
-use crate::space::{Latest, Stop};
+use crate::space::{ShutdownSignal, SpaceLevel};
 use crate::stats::Counters;
-use crate::watchdog::Work;
+use crate::watchdog::WriterActivity;
 use crate::writer;
 
 /// The components of an open store. Field order matters: fields are dropped in order, and the directory lock
@@ -30,13 +30,13 @@ pub struct Core {
     pub queue: Arc<Queue>,
     pub counters: Counters,
     pub groups: Registry,
-    pub space: Latest,
+    pub space: SpaceLevel,
     /// The memory budget for the caches of recent entries, shared by all groups.
-    pub recent: Arc<Pool>,
-    pub stop: Stop,
+    pub recent: Arc<MemoryPool>,
+    pub stop: ShutdownSignal,
     pub alarm: Alarm,
     /// The writer's current operation, which the watchdog monitors.
-    pub work: Work,
+    pub work: WriterActivity,
     /// Fault injection: makes writes fail while set.
     #[cfg(test)]
     pub fault: AtomicBool,
@@ -51,9 +51,9 @@ impl Core {
         tracing::error!(reason, "the store has failed");
         // Raise the alarm before any caller receives an error. If the alarm exits the process, no client is
         // told that a write failed when its outcome is in fact unknown.
-        self.alarm.sound(&reason);
+        self.alarm.raise(&reason);
         let (ops, _) = self.queue.fail(reason);
-        writer::refuse(self, ops);
+        writer::fail_ops(self, ops);
     }
 
     #[cfg(test)]

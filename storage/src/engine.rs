@@ -1,6 +1,6 @@
 //! The RocksDB wrapper: three column families, write batches and reads, with the journal as write-ahead log.
 //!
-//! No other code calls RocksDB, except for the compaction filter in [`sorting`](crate::sorting). RocksDB's
+//! No other code calls RocksDB, except for the compaction filter in [`compaction`](crate::compaction). RocksDB's
 //! own write-ahead log is disabled. RocksDB flushes all column families atomically, and the row
 //! [`keys::JOURNAL`] holds the sequence number of the last journal record that the SST files include. Opening
 //! the database replays later records from the [`journal`](crate::journal). Every block read verifies its
@@ -16,12 +16,12 @@ use rocksdb::{
 };
 
 use crate::alarm::Alarm;
+use crate::compaction::CompactionThrottle;
 use crate::error::{Error, OpenError};
-use crate::journal::{Found, Journal};
+use crate::journal::{Journal, RecoveredJournal};
 use crate::keys;
 use crate::options::Options;
 use crate::records;
-use crate::sorting::Sorting;
 use crate::store::JOURNAL;
 
 pub use crate::step::{Family, Step};
@@ -31,16 +31,16 @@ const OPEN_FILES_MAX: i32 = 512;
 /// Limits on RocksDB's info log, large enough to diagnose the last few starts.
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 const INFO_LOG_FILES_MAX: usize = 4;
-const LOG_BUFFER_BYTES: usize = 32 << 20;
+const LOG_MEMTABLE_BYTES: usize = 32 << 20;
 /// Staggers the log memtable size by node id, across this many distinct sizes. Replicas write the same data,
 /// so with equal sizes they would all compact at the same time and no majority would be fast.
-const LOG_BUFFER_STEPS: u64 = 5;
-const LOG_BUFFER_STEP_BYTES: usize = 3 << 20;
-const ROWS_BUFFER_BYTES: usize = 16 << 20;
+const LOG_MEMTABLE_STEPS: u64 = 5;
+const LOG_MEMTABLE_STEP_BYTES: usize = 3 << 20;
+const ROWS_MEMTABLE_BYTES: usize = 16 << 20;
 /// The memtable size of the default column family. Every batch writes a row to it, and one full memtable
 /// flushes all column families, so it must not be the first to fill up.
-const FACTS_BUFFER_BYTES: usize = 8 << 20;
-const BUFFERS_PER_FAMILY_MAX: i32 = 3;
+const FACTS_MEMTABLE_BYTES: usize = 8 << 20;
+const MEMTABLES_PER_FAMILY_MAX: i32 = 3;
 const BACKGROUND_JOBS_MAX: i32 = 2;
 /// The interval, in bytes, at which RocksDB starts writeback of an SST file that it is writing. A journal
 /// fsync waits for writeback in progress, so small increments are better than one burst at the end.
@@ -48,20 +48,20 @@ const BYTES_PER_SYNC: u64 = 128 << 10;
 /// The rate limit for writing SST files, shared by flushes and compactions. Flushes have priority. An
 /// unthrottled flush saturates the CPU and the disk, and delays a concurrent fsync by about 100 ms. The limit
 /// is several times the write rate of a busy node.
-const TABLE_BYTES_PER_SECOND: i64 = 128 << 20;
+const SST_BYTES_PER_SECOND: i64 = 128 << 20;
 /// The refill period of the rate limiter.
-const PACE_MICROS: i64 = 2_000;
+const RATE_LIMIT_REFILL_MICROS: i64 = 2_000;
 /// The rate limiter serves compactions before flushes in one of this many refills.
-const PACE_FAIRNESS: i32 = 10;
+const RATE_LIMIT_FAIRNESS: i32 = 10;
 /// The number of level-0 files in a column family at which RocksDB slows writes down. It is low enough that
 /// the count never reaches the limit at which writes stop.
-const UNSORTED_TABLES_SLOW: i32 = 48;
-const UNSORTED_TABLES_MAX: i32 = 256;
+const LEVEL0_SLOWDOWN_FILES: i32 = 48;
+const LEVEL0_STOP_FILES: i32 = 256;
 /// The target size of the base level. Level-0 files span the keys of all busy groups, so every level-0
 /// compaction rewrites the whole base level. Deeper compactions rewrite only overlapping files, and the files
 /// of a single busy group never overlap. With RocksDB's default of 256 MB, the whole history of one busy
 /// channel was rewritten every six seconds once other channels were active too.
-const FIRST_LEVEL_BYTES: u64 = 32 << 20;
+const BASE_LEVEL_BYTES: u64 = 32 << 20;
 /// The target size of an SST file in the base level. It grows by the factor below with each deeper level, but
 /// trivially moved files keep their size. A level needs several files, or each file would again span all busy
 /// groups.
@@ -104,11 +104,11 @@ pub struct Engine {
     db: DB,
     journal: Journal,
     journal_bytes_max: u64,
-    sorting: Sorting,
+    compaction: CompactionThrottle,
     /// The journal sequence number that the most recently requested flush will cover.
     flushing_to: AtomicU64,
     /// The journal file that held the last record at startup, or the database directory if there was none.
-    opened_at: PathBuf,
+    last_segment_path: PathBuf,
     /// Whether any journal records were replayed at startup.
     has_replayed: bool,
     alarm: Alarm,
@@ -121,78 +121,78 @@ impl Engine {
     /// Returns [`OpenError::Damaged`] if the database or the journal is corrupt.
     pub fn open(dir: &Path, options: &Options, alarm: &Alarm) -> Result<Self, OpenError> {
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
-        let sorting = Sorting::default();
+        let compaction = CompactionThrottle::default();
         let family = |name, buffer_bytes, by_group| {
-            let options = family_options(&cache, &sorting, buffer_bytes, by_group);
+            let options = family_options(&cache, &compaction, buffer_bytes, by_group);
             ColumnFamilyDescriptor::new(name, options)
         };
         let families = [
             family(
                 rocksdb::DEFAULT_COLUMN_FAMILY_NAME,
-                FACTS_BUFFER_BYTES,
+                FACTS_MEMTABLE_BYTES,
                 false,
             ),
-            family(LOG, log_buffer_bytes(options.node), true),
-            family(ROWS, ROWS_BUFFER_BYTES, true),
+            family(LOG, log_memtable_bytes(options.node), true),
+            family(ROWS, ROWS_MEMTABLE_BYTES, true),
         ];
         let db = DB::open_cf_descriptors(&database_options(options), dir, families)
-            .map_err(|error| explain(dir, error.into_string()))?;
-        let failed = |detail: String| explain(dir, detail);
+            .map_err(|error| classify_open_error(dir, error.into_string()))?;
+        let failed = |detail: String| classify_open_error(dir, detail);
         let persisted = persisted(&db).map_err(failed)?;
         let logs = dir.with_file_name(JOURNAL);
         let io = |source| OpenError::Io {
             path: logs.clone(),
             source,
         };
-        let found = Found::look(&logs, persisted)?;
-        let write = |payload: &[u8]| write_to_memory(&db, Batch::from_data(payload));
+        let found = RecoveredJournal::scan(&logs, persisted)?;
+        let write = |payload: &[u8]| write_to_memtables(&db, Batch::from_data(payload));
         let has_replayed = found.replay(persisted, write).map_err(failed)?;
         let journal = Journal::begin(&logs, &found, options.wal_bytes_max).map_err(io)?;
         Ok(Self {
             db,
             journal,
             journal_bytes_max: options.wal_bytes_max,
-            sorting,
+            compaction,
             flushing_to: AtomicU64::new(0),
             has_replayed,
-            opened_at: found.newest().unwrap_or_else(|| dir.to_path_buf()),
+            last_segment_path: found.newest().unwrap_or_else(|| dir.to_path_buf()),
             alarm: alarm.clone(),
         })
     }
 
     /// Returns the journal file that held the last record at startup, for error messages.
-    pub fn opened_at(&self) -> &Path {
-        &self.opened_at
+    pub fn last_segment_path(&self) -> &Path {
+        &self.last_segment_path
     }
 
     /// Flushes the replayed records, so that the next start need not replay them, and enables write
     /// slowdowns. Call this only after verifying that no acknowledged write is missing.
-    pub fn settle(&self) -> Result<(), String> {
+    pub fn finish_recovery(&self) -> Result<(), String> {
         if self.has_replayed {
             self.flush(true)?;
         }
         // Lower the slowdown trigger only now. Otherwise the flush above could wait for compactions.
-        let slow = UNSORTED_TABLES_SLOW.to_string();
+        let slow = LEVEL0_SLOWDOWN_FILES.to_string();
         for family in FAMILIES {
             let slowed = [("level0_slowdown_writes_trigger", slow.as_str())];
             let set = self.db.set_options_cf(self.family(family), &slowed);
             set.map_err(rocksdb::Error::into_string)?;
         }
-        self.tidy()
+        self.run_maintenance()
     }
 
     /// Runs periodic maintenance: reports the compaction backlog, writes out buffered journal records,
     /// recycles obsolete journal segments, and starts a flush if the journal is too large.
-    pub fn tidy(&self) -> Result<(), String> {
-        self.sorting.note_waiting(self.unsorted_tables());
-        self.journal.write_rest().map_err(of_journal)?;
-        if !self.journal.has_full_files() {
+    pub fn run_maintenance(&self) -> Result<(), String> {
+        self.compaction.set_level0_files(self.level0_files());
+        self.journal.write_idle_buffer().map_err(journal_error)?;
+        if !self.journal.has_sealed_segments() {
             return Ok(());
         }
         let persisted = persisted(&self.db)?;
-        self.journal.release(persisted).map_err(of_journal)?;
+        self.journal.recycle(persisted).map_err(journal_error)?;
         let is_flushing = persisted < self.flushing_to.load(Ordering::Relaxed);
-        if self.journal.full_bytes() > self.journal_bytes_max && !is_flushing {
+        if self.journal.sealed_bytes() > self.journal_bytes_max && !is_flushing {
             self.flush(false)?;
         }
         Ok(())
@@ -329,10 +329,10 @@ impl Engine {
                 keys::JOURNAL,
                 number.to_be_bytes(),
             );
-            self.journal.append(batch.data()).map_err(of_journal)?;
+            self.journal.append(batch.data()).map_err(journal_error)?;
         }
         if sync {
-            self.journal.sync().map_err(of_journal)?;
+            self.journal.sync().map_err(journal_error)?;
         }
         Ok(())
     }
@@ -345,7 +345,7 @@ impl Engine {
     pub fn publish(&self, batch: Batch) -> Result<(), String> {
         match batch.is_empty() {
             true => Ok(()),
-            false => write_to_memory(&self.db, batch),
+            false => write_to_memtables(&self.db, batch),
         }
     }
 
@@ -367,31 +367,31 @@ impl Engine {
 
     /// Returns the number of failed flushes and compactions since the database was opened.
     pub fn background_errors(&self) -> u64 {
-        self.figure(Family::Facts, rocksdb::properties::BACKGROUND_ERRORS)
+        self.int_property(Family::Facts, rocksdb::properties::BACKGROUND_ERRORS)
     }
 
     /// Returns the highest number of level-0 files in any column family.
-    fn unsorted_tables(&self) -> u64 {
+    fn level0_files(&self) -> u64 {
         let name = rocksdb::properties::num_files_at_level(0);
-        let of = |family| self.figure(family, &name);
+        let of = |family| self.int_property(family, &name);
         FAMILIES.into_iter().map(of).max().unwrap_or_default()
     }
 
     /// Returns the memory usage of the block cache, which all column families share.
     pub fn cache_bytes(&self) -> u64 {
-        self.figure(Family::Facts, rocksdb::properties::BLOCK_CACHE_USAGE)
+        self.int_property(Family::Facts, rocksdb::properties::BLOCK_CACHE_USAGE)
     }
 
     /// Returns the memory usage of all memtables, including flushed ones that readers still pin.
     pub fn memtable_bytes(&self) -> u64 {
-        let of = |family| self.figure(family, rocksdb::properties::SIZE_ALL_MEM_TABLES);
+        let of = |family| self.int_property(family, rocksdb::properties::SIZE_ALL_MEM_TABLES);
         FAMILIES.into_iter().map(of).sum()
     }
 
     /// Returns an integer property of RocksDB, or 0 if it is unavailable.
-    fn figure(&self, family: Family, name: &rocksdb::properties::PropName) -> u64 {
-        let figure = self.db.property_int_value_cf(self.family(family), name);
-        figure.ok().flatten().unwrap_or(0)
+    fn int_property(&self, family: Family, name: &rocksdb::properties::PropName) -> u64 {
+        let int_property = self.db.property_int_value_cf(self.family(family), name);
+        int_property.ok().flatten().unwrap_or(0)
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
@@ -406,7 +406,7 @@ impl Engine {
     }
 }
 
-fn of_journal(error: std::io::Error) -> String {
+fn journal_error(error: std::io::Error) -> String {
     format!("the journal: {error}")
 }
 
@@ -423,7 +423,7 @@ fn persisted(db: &DB) -> Result<u64, String> {
     }
 }
 
-fn write_to_memory(db: &DB, batch: Batch) -> Result<(), String> {
+fn write_to_memtables(db: &DB, batch: Batch) -> Result<(), String> {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     db.write_opt(batch, &options)
@@ -485,7 +485,11 @@ fn database_options(options: &Options) -> rocksdb::Options {
     database.set_max_background_jobs(BACKGROUND_JOBS_MAX);
     database.set_bytes_per_sync(BYTES_PER_SYNC);
     database.set_writable_file_max_buffer_size(BYTES_PER_SYNC);
-    database.set_ratelimiter(TABLE_BYTES_PER_SECOND, PACE_MICROS, PACE_FAIRNESS);
+    database.set_ratelimiter(
+        SST_BYTES_PER_SECOND,
+        RATE_LIMIT_REFILL_MICROS,
+        RATE_LIMIT_FAIRNESS,
+    );
     database.set_avoid_unnecessary_blocking_io(true);
     database.set_log_level(LogLevel::Info);
     database.set_max_log_file_size(INFO_LOG_BYTES_MAX);
@@ -497,14 +501,14 @@ fn database_options(options: &Options) -> rocksdb::Options {
     database
 }
 
-fn log_buffer_bytes(node: u64) -> usize {
-    let step = usize::try_from(node % LOG_BUFFER_STEPS).expect("the remainder fits in a usize");
-    LOG_BUFFER_BYTES - step * LOG_BUFFER_STEP_BYTES
+fn log_memtable_bytes(node: u64) -> usize {
+    let step = usize::try_from(node % LOG_MEMTABLE_STEPS).expect("the remainder fits in a usize");
+    LOG_MEMTABLE_BYTES - step * LOG_MEMTABLE_STEP_BYTES
 }
 
 fn family_options(
     cache: &Cache,
-    sorting: &Sorting,
+    compaction: &CompactionThrottle,
     buffer_bytes: usize,
     by_group: bool,
 ) -> rocksdb::Options {
@@ -526,17 +530,17 @@ fn family_options(
     };
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(buffer_bytes);
-    options.set_max_write_buffer_number(BUFFERS_PER_FAMILY_MAX);
+    options.set_max_write_buffer_number(MEMTABLES_PER_FAMILY_MAX);
     // Compress level 0 too. This reduces disk writes, and the files of a single busy channel do not overlap,
     // so compaction can move them down without rewriting them.
     options.set_compression_type(DBCompressionType::Lz4);
-    options.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
+    options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
     options.set_target_file_size_base(FILE_BYTES);
     options.set_target_file_size_multiplier(FILE_BYTES_FACTOR);
-    sorting.pace(&mut options);
-    // `Engine::settle` lowers this trigger after recovery.
-    options.set_level_zero_slowdown_writes_trigger(UNSORTED_TABLES_MAX);
-    options.set_level_zero_stop_writes_trigger(UNSORTED_TABLES_MAX);
+    compaction.install(&mut options);
+    // `Engine::finish_recovery` lowers this trigger after recovery.
+    options.set_level_zero_slowdown_writes_trigger(LEVEL0_STOP_FILES);
+    options.set_level_zero_stop_writes_trigger(LEVEL0_STOP_FILES);
     options
 }
 
@@ -578,7 +582,7 @@ impl Alarm {
 }
 
 /// Classifies an error from opening RocksDB. For corruption, identifies the damaged file.
-fn explain(dir: &Path, detail: String) -> OpenError {
+fn classify_open_error(dir: &Path, detail: String) -> OpenError {
     let is_damage = detail.starts_with("Corruption")
         || detail.contains("No such file")
         || detail.contains("does not exist");

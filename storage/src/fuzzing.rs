@@ -4,30 +4,30 @@
 
 use bytes::Bytes;
 
-use crate::chunk::{self, Builder, Item, Progress};
+use crate::chunk::{self, Builder, ChunkValidator, Item};
 use crate::journal::record::{self, Record};
 use crate::types::GroupId;
 use crate::{keys, mark, records};
 
 /// Fuzzes the snapshot chunk parser, with the raw input and with its checksum corrected.
 pub fn snapshot_chunk(bytes: &[u8]) {
-    let _ = Progress::default().accept(bytes);
-    let sealed = chunk::sealed(bytes);
-    let Ok((_, items)) = chunk::parse(&sealed) else {
+    let _ = ChunkValidator::default().accept(bytes);
+    let with_valid_header = chunk::with_valid_header(bytes);
+    let Ok((_, items)) = chunk::parse(&with_valid_header) else {
         return;
     };
     assert!(items.len() <= bytes.len(), "more items than input bytes");
-    let canonical = built(&items);
+    let canonical = build_chunk(&items);
     let (_, again) = chunk::parse(&canonical).expect("re-encoded items can be parsed");
     assert_eq!(again, items);
-    let mut progress = Progress::default();
+    let mut progress = ChunkValidator::default();
     if progress.accept(&canonical).is_ok() && progress.complete().is_ok() {
-        let more = Progress::clone(&progress).accept(&canonical);
+        let more = ChunkValidator::clone(&progress).accept(&canonical);
         assert!(more.is_err(), "a chunk was accepted after the end marker");
     }
 }
 
-fn built(items: &[Item<'_>]) -> Bytes {
+fn build_chunk(items: &[Item<'_>]) -> Bytes {
     let mut builder = Builder::new(0, usize::MAX);
     for item in items {
         assert!(builder.add(item), "the chunk has no size limit");
@@ -49,21 +49,21 @@ pub fn stored_record(bytes: &[u8]) {
             records::encode_entry(entry.log_id.term, &entry.payload, &mut canonical);
             assert_eq!(canonical, record);
         }
-        1 => settles(
+        1 => assert_round_trip(
             record,
             records::decode_hard_state,
             records::encode_hard_state,
         ),
         _ => {
             let slot = |bytes: &[u8]| mark::decode(bytes).ok_or(());
-            settles(record, slot, |sequence| mark::encode(*sequence).to_vec());
+            assert_round_trip(record, slot, |sequence| mark::encode(*sequence).to_vec());
         }
     }
 }
 
 /// Asserts that a decoded value survives an encode and decode round trip. Compares values instead of bytes,
 /// because the input may use non-canonical varints.
-fn settles<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
+fn assert_round_trip<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
     encode: impl Fn(&T) -> Vec<u8>,
@@ -103,14 +103,14 @@ pub fn journal_file(bytes: &[u8]) {
     file.extend_from_slice(bytes);
     let mut whole = Vec::new();
     let mut last = 0;
-    for (_, record) in record::walk(KEY, &file) {
+    for (_, record) in record::iter_records(KEY, &file) {
         last += 1;
         assert_eq!(record.number, last);
         record.encode(KEY, &mut whole);
     }
     assert!(last > 0 && file.starts_with(&whole));
-    let claimed = record::claimed(KEY, &file[whole.len()..]);
-    assert!(claimed == 0 || file.len() >= whole.len() + record::HEADER_BYTES);
+    let max_durable = record::max_durable(KEY, &file[whole.len()..]);
+    assert!(max_durable == 0 || file.len() >= whole.len() + record::HEADER_BYTES);
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod corpus;
 mod tests {
     use super::*;
     use crate::chunk::{Begin, Counts};
-    use crate::front::Front;
+    use crate::inline_rows::InlineRows;
     use crate::records::{HardState, Meta};
     use crate::types::{LogId, Table, Vote};
 
@@ -138,7 +138,7 @@ mod tests {
     fn write_seeds() {
         let mut record = Vec::new();
         records::encode_entry(2, b"payload", &mut record);
-        let whole = built(&[
+        let whole = build_chunk(&[
             Item::Begin(Begin {
                 applied: (2, 5),
                 first: 5,
@@ -162,7 +162,7 @@ mod tests {
                 index: 1,
             }),
         ]);
-        let begin = built(&[Item::Begin(Begin {
+        let begin = build_chunk(&[Item::Begin(Begin {
             applied: (1, 9),
             first: 10,
             index_after: None,
@@ -187,7 +187,7 @@ mod tests {
                 staged: Some(2),
                 ..Meta::default()
             },
-            front: Front::new([(vec![1], vec![7])]).unwrap(),
+            inline_rows: InlineRows::new([(vec![1], vec![7])]).unwrap(),
         };
         let of_kind = |kind: u8, record: Vec<u8>| [&[kind][..], &record].concat();
         corpus::keep(

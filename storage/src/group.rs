@@ -1,7 +1,7 @@
 //! The storage of one Raft group: its vote, log and rows.
 //!
 //! A write is first *queued*, and is *written* once the writer thread has inserted it into RocksDB. Reads of
-//! the Raft log and the vote include queued writes: `Mem` is updated and the write is enqueued under the same
+//! the Raft log and the vote include queued writes: `QueuedState` is updated and the write is enqueued under the same
 //! lock, so the in-memory state always matches the write order. Reads of rows see only written data: `layout`
 //! changes only after a snapshot install is durable.
 
@@ -13,21 +13,21 @@ use tokio::sync::oneshot;
 
 use crate::core::Core;
 use crate::engine::{Family, Step};
+use crate::entry_cache::EntryCache;
 use crate::error::Error;
-use crate::front::{self, Front};
+use crate::inline_rows::{self, InlineRows};
 use crate::keys;
 use crate::layout::Layout;
-use crate::queue::{Op, Queue, Then};
+use crate::queue::{Completion, Op, Queue};
 use crate::records::{self, HardState, Meta};
 use crate::registry::Claim;
-use crate::tail::Tail;
 use crate::types::{Done, Entry, GroupId, LogId, LogState, Table, Vote, Write};
 
 /// The maximum length of a row key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of entries that a truncation deletes individually. Longer truncations use a range
 /// deletion, whose tombstone slows down reads until compaction removes it.
-const TRUNCATE_SINGLY_MAX: u64 = 64;
+const POINT_DELETES_MAX: u64 = 64;
 
 /// A handle to one group. The group cannot be opened again while any clone exists. Write methods return
 /// immediately and take effect in call order. Read methods may block on disk I/O.
@@ -50,35 +50,35 @@ enum Never {}
 pub struct Shared {
     pub id: GroupId,
     pub core: Arc<Core>,
-    pub mem: Mutex<Mem>,
+    pub mem: Mutex<QueuedState>,
     /// The layout of the written data. Readers of rows hold the read lock.
     pub layout: RwLock<Layout>,
     /// Updated when a write completes, so that readers never see queued changes.
-    written: Mutex<Written>,
+    written: Mutex<VisibleState>,
     pub claim: Claim,
 }
 
 /// The applied position and inline rows that are visible to reads.
 #[derive(Debug, Clone, Default)]
-pub struct Written {
+pub struct VisibleState {
     pub applied: Option<LogId>,
-    pub front: Front,
+    pub inline_rows: InlineRows,
 }
 
 /// The state of the group including all queued writes.
-pub struct Mem {
+pub struct QueuedState {
     pub hard: HardState,
     /// The last log entry, or the purge mark if no entry follows it.
     pub last: Option<LogId>,
-    pub tail: Tail,
+    pub entry_cache: EntryCache,
     pub installing: bool,
 }
 
-/// One write to a group, prepared while the group's `Mem` is locked.
+/// One write to a group, prepared while the group's `QueuedState` is locked.
 pub struct Change {
     pub steps: Vec<Step>,
     pub sync: bool,
-    pub then: Then,
+    pub then: Completion,
     /// The entries that this write appends to the log.
     pub appended: Vec<Entry>,
 }
@@ -88,7 +88,7 @@ impl Change {
         Self {
             steps,
             sync: false,
-            then: Then::Nothing,
+            then: Completion::Nothing,
             appended: Vec::new(),
         }
     }
@@ -115,7 +115,7 @@ impl fmt::Debug for WriterWakeUp {
 
 impl Drop for WriterWakeUp {
     fn drop(&mut self) {
-        self.0.ring();
+        self.0.wake_writer();
     }
 }
 
@@ -148,7 +148,7 @@ impl Group {
     /// # Errors
     /// Passes [`Error::Misuse`] to `done` if the group is not pristine or a key is longer than
     /// [`KEY_BYTES_MAX`].
-    pub fn found(&self, vote: Vote, entry: Entry, writes: Vec<Write>, done: Done) {
+    pub fn bootstrap(&self, vote: Vote, entry: Entry, writes: Vec<Write>, done: Done) {
         let shared = self.shared();
         shared.change(done, |mem| {
             if !mem.is_pristine() {
@@ -269,7 +269,7 @@ impl Group {
                 return Ok(Change::unsynced(Vec::new()));
             }
             if mem.last.is_none_or(|last| last.index < upto.index) {
-                mem.tail.clear();
+                mem.entry_cache.clear();
                 mem.last = Some(upto);
             }
             mem.hard.meta.purged = Some(upto);
@@ -301,7 +301,7 @@ impl Group {
             let (sender, receiver) = oneshot::channel::<Never>();
             // The queue is FIFO, so this empty write completes after all earlier ones.
             let done: Done = Box::new(move |_| drop(sender));
-            let nothing = |_: &mut Mem| Ok(Change::unsynced(Vec::new()));
+            let nothing = |_: &mut QueuedState| Ok(Change::unsynced(Vec::new()));
             self.shared().change(done, nothing);
             receiver
         });
@@ -334,7 +334,7 @@ impl Shared {
         let id = claim.id();
         let hard = load_hard_state(core, id)?;
         let applied = hard.applied;
-        let last = match claim.was_even() {
+        let last = match claim.was_fully_applied() {
             true => applied.max(hard.meta.purged),
             false => end_of_log(core, id, &hard)?,
         };
@@ -352,22 +352,22 @@ impl Shared {
             id,
             core: core.clone(),
             layout: RwLock::new(hard.meta.layout.clone()),
-            written: Mutex::new(Written {
+            written: Mutex::new(VisibleState {
                 applied,
-                front: hard.front.clone(),
+                inline_rows: hard.inline_rows.clone(),
             }),
-            mem: Mutex::new(Mem {
+            mem: Mutex::new(QueuedState {
                 hard,
                 last,
-                tail: Tail::of(&core.recent),
+                entry_cache: EntryCache::of(&core.recent),
                 installing: false,
             }),
             claim,
         })
     }
 
-    pub fn mem(&self) -> MutexGuard<'_, Mem> {
-        // Poisoning is harmless: a write modifies `Mem` only after its last check.
+    pub fn mem(&self) -> MutexGuard<'_, QueuedState> {
+        // Poisoning is harmless: a write modifies `QueuedState` only after its last check.
         self.mem.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -376,14 +376,14 @@ impl Shared {
     }
 
     /// Returns the applied position and inline rows that are visible to reads.
-    pub fn written(&self) -> MutexGuard<'_, Written> {
+    pub fn written(&self) -> MutexGuard<'_, VisibleState> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes `written` visible to reads, unless it is stale. It can be stale because a snapshot install is
     /// published before the earlier writes of the same batch complete.
-    pub fn set_written(&self, written: &Written) {
-        let index = |written: &Written| written.applied.map(|id| id.index);
+    pub fn set_visible(&self, written: &VisibleState) {
+        let index = |written: &VisibleState| written.applied.map(|id| id.index);
         let mut current = self.written();
         if index(written) > index(&current) {
             current.clone_from(written);
@@ -397,14 +397,14 @@ impl Shared {
     /// Evicts written entries that exceed the limits of the entry cache.
     pub fn trim(&self) {
         let written = self.core.queue.written_ticket();
-        self.mem().tail.trim(written);
+        self.mem().entry_cache.trim(written);
     }
 
     /// Prepares a write with `plan` and enqueues it, both under the group's lock. Passes any error to `done`.
     pub fn change(
         self: &Arc<Self>,
         done: Done,
-        plan: impl FnOnce(&mut Mem) -> Result<Change, Error>,
+        plan: impl FnOnce(&mut QueuedState) -> Result<Change, Error>,
     ) {
         match self.try_change(done, plan) {
             Ok(wake_up) => drop(wake_up),
@@ -416,7 +416,7 @@ impl Shared {
     pub fn try_change(
         self: &Arc<Self>,
         done: Done,
-        plan: impl FnOnce(&mut Mem) -> Result<Change, Error>,
+        plan: impl FnOnce(&mut QueuedState) -> Result<Change, Error>,
     ) -> Result<WriterWakeUp, (Error, Done)> {
         let mut mem = self.mem();
         // Do not modify the in-memory state once the store has failed.
@@ -434,11 +434,11 @@ impl Shared {
             then: change.then,
             done,
         })?;
-        mem.tail.append(change.appended, ticket);
+        mem.entry_cache.append(change.appended, ticket);
         Ok(WriterWakeUp(self.core.queue.clone()))
     }
 
-    fn plan_append(&self, mem: &mut Mem, entries: Vec<Entry>) -> Result<Change, Error> {
+    fn plan_append(&self, mem: &mut QueuedState, entries: Vec<Entry>) -> Result<Change, Error> {
         let Some(first) = entries.first() else {
             return Ok(Change::synced(Vec::new()));
         };
@@ -471,13 +471,13 @@ impl Shared {
         }));
         mem.last = previous;
         Ok(Change {
-            then: Then::Appended,
+            then: Completion::Appended,
             appended: entries,
             ..Change::synced(steps)
         })
     }
 
-    fn plan_truncate(&self, mem: &mut Mem, last: Option<LogId>) -> Result<Change, Error> {
+    fn plan_truncate(&self, mem: &mut QueuedState, last: Option<LogId>) -> Result<Change, Error> {
         let keep = last.max_by_index(mem.hard.meta.purged);
         let Some(end) = mem
             .last
@@ -485,7 +485,8 @@ impl Shared {
         else {
             return Ok(Change::unsynced(Vec::new()));
         };
-        if let (Some(wanted), Some(held)) = (keep, keep.and_then(|keep| mem.tail.get(keep.index)))
+        if let (Some(wanted), Some(held)) =
+            (keep, keep.and_then(|keep| mem.entry_cache.get(keep.index)))
             && held.log_id != wanted
         {
             return Err(Error::Misuse(format!(
@@ -496,7 +497,7 @@ impl Shared {
         let generation = mem.hard.meta.layout.last_segment().generation;
         let first = keep.map_or(mem.hard.meta.layout.first(), |keep| keep.index + 1);
         let key = |index| keys::entry(self.id, generation, index).to_vec();
-        let steps = if end.index - first < TRUNCATE_SINGLY_MAX {
+        let steps = if end.index - first < POINT_DELETES_MAX {
             (first..=end.index)
                 .map(|index| Step::Delete {
                     family: Family::Log,
@@ -511,8 +512,8 @@ impl Shared {
             }]
         };
         match keep {
-            Some(keep) => mem.tail.truncate_after(keep.index),
-            None => mem.tail.clear(),
+            Some(keep) => mem.entry_cache.truncate_after(keep.index),
+            None => mem.entry_cache.clear(),
         }
         mem.last = keep;
         Ok(Change::unsynced(steps))
@@ -520,7 +521,7 @@ impl Shared {
 
     pub fn plan_apply(
         &self,
-        mem: &mut Mem,
+        mem: &mut QueuedState,
         applied: LogId,
         writes: Vec<Write>,
     ) -> Result<Change, Error> {
@@ -540,8 +541,10 @@ impl Shared {
                 "a key of {bytes} bytes is longer than {KEY_BYTES_MAX}"
             )));
         }
-        let is_first = |write: &Write| write.table() == Table::State && front::holds(write.key());
-        let (first, writes): (Vec<Write>, Vec<Write>) = writes.into_iter().partition(is_first);
+        let is_inline_write =
+            |write: &Write| write.table() == Table::State && inline_rows::is_inline(write.key());
+        let (first, writes): (Vec<Write>, Vec<Write>) =
+            writes.into_iter().partition(is_inline_write);
         let layout = &mem.hard.meta.layout;
         let row = |table, key: &[u8]| {
             let generation = match table {
@@ -568,11 +571,11 @@ impl Shared {
             Write::Put { key, value, .. } => (key, Some(value)),
             Write::Delete { key, .. } => (key, None),
         });
-        mem.hard.front = mem.hard.front.with(first);
+        mem.hard.inline_rows = mem.hard.inline_rows.with(first);
         mem.hard.applied = Some(applied);
         steps.push(mem.put_hard_state(self.id));
         Ok(Change {
-            then: Then::Applied(mem.to_be_written()),
+            then: Completion::Applied(mem.next_visible()),
             ..Change::unsynced(steps)
         })
     }
@@ -583,7 +586,8 @@ impl Drop for Shared {
     /// store has failed.
     fn drop(&mut self) {
         let last = self.mem().last;
-        self.claim.leave(last.is_some() && last == self.applied());
+        self.claim
+            .set_fully_applied(last.is_some() && last == self.applied());
     }
 }
 
@@ -601,7 +605,7 @@ pub fn load_hard_state(core: &Core, id: GroupId) -> Result<HardState, Error> {
     Ok(state?.unwrap_or_default())
 }
 
-impl Mem {
+impl QueuedState {
     fn is_pristine(&self) -> bool {
         self.hard.vote.is_none() && self.last.is_none() && self.hard.applied.is_none()
     }
@@ -615,10 +619,10 @@ impl Mem {
     }
 
     /// Returns the state that reads will see once all currently queued writes complete.
-    pub fn to_be_written(&self) -> Written {
-        Written {
+    pub fn next_visible(&self) -> VisibleState {
+        VisibleState {
             applied: self.hard.applied,
-            front: self.hard.front.clone(),
+            inline_rows: self.hard.inline_rows.clone(),
         }
     }
 }

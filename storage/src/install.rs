@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use crate::chunk::{Begun, Item, Progress};
+use crate::chunk::{ChunkValidator, Item, SnapshotRange};
 use crate::due::{DUE_KEY, DueChange};
 use crate::engine::{Family, Step};
 use crate::error::Error;
-use crate::front::{self, Front};
-use crate::group::{Change, Group, Mem, Shared};
+use crate::group::{Change, Group, QueuedState, Shared};
+use crate::inline_rows::{self, InlineRows};
 use crate::keys;
 use crate::layout::Garbage;
-use crate::queue::Then;
+use crate::queue::Completion;
 use crate::read::Row;
 use crate::records;
 use crate::types::{Done, GroupId, LogId, Table};
@@ -23,9 +23,9 @@ use crate::types::{Done, GroupId, LogId, Table};
 pub struct Install {
     shared: Arc<Shared>,
     generation: u32,
-    progress: Progress,
+    progress: ChunkValidator,
     /// The inline rows received so far. They are written by the final switch.
-    front: Vec<Row>,
+    inline_rows: Vec<Row>,
     finished: bool,
 }
 
@@ -62,8 +62,8 @@ impl Group {
         Ok(Install {
             shared: shared.clone(),
             generation,
-            progress: Progress::default(),
-            front: Vec::new(),
+            progress: ChunkValidator::default(),
+            inline_rows: Vec::new(),
             finished: false,
         })
     }
@@ -77,9 +77,9 @@ impl Install {
     /// this replica. A rejected chunk stages nothing, and the install can continue with the correct chunk.
     pub fn chunk(&mut self, chunk: &[u8], done: Done) {
         match self.stage(chunk) {
-            Ok((steps, progress, front)) => {
+            Ok((steps, progress, inline_rows)) => {
                 self.progress = progress;
-                self.front.extend(front);
+                self.inline_rows.extend(inline_rows);
                 self.shared.change(done, |_| Ok(Change::unsynced(steps)));
             }
             Err(detail) => done(Err(detail)),
@@ -105,7 +105,7 @@ impl Install {
     /// not end at `applied`.
     pub fn finish(mut self, applied: LogId, due_before: Option<u64>, done: Done) {
         let shared = self.shared.clone();
-        let front = std::mem::take(&mut self.front);
+        let inline_rows = std::mem::take(&mut self.inline_rows);
         let mut finished = false;
         shared.change(done, |mem| {
             let begun = self.progress.complete().map_err(Error::Chunk)?;
@@ -122,13 +122,13 @@ impl Install {
             {
                 return Ok(Change::unsynced(Vec::new()));
             }
-            let front = Front::new(front).map_err(Error::Chunk)?;
-            let due = front.get(DUE_KEY).map(records::decode_due);
+            let inline_rows = InlineRows::new(inline_rows).map_err(Error::Chunk)?;
+            let due = inline_rows.get(DUE_KEY).map(records::decode_due);
             let due = DueChange {
                 was: due_before,
                 is: due.transpose().map_err(Error::Chunk)?,
             };
-            let mut change = self.plan_switch(mem, begun, front)?;
+            let mut change = self.plan_switch(mem, begun, inline_rows)?;
             change.steps.extend(due.steps(shared.id));
             finished = true;
             Ok(change)
@@ -138,13 +138,13 @@ impl Install {
 
     /// Validates a chunk. Returns the mutations that stage it, the updated validator and the chunk's inline
     /// rows.
-    fn stage(&self, chunk: &[u8]) -> Result<(Vec<Step>, Progress, Vec<Row>), Error> {
+    fn stage(&self, chunk: &[u8]) -> Result<(Vec<Step>, ChunkValidator, Vec<Row>), Error> {
         let mut progress = self.progress.clone();
         let items = progress.accept(chunk).map_err(Error::Chunk)?;
         if self.progress.begun().is_none()
             && let Some(begun) = progress.begun()
         {
-            self.check_fit(begun)?;
+            self.check_contiguous(begun)?;
         }
         let (id, generation) = (self.shared.id, self.generation);
         let row = |table, key: &[u8], value: &[u8]| Step::Put {
@@ -154,7 +154,7 @@ impl Install {
         };
         #[cfg(feature = "planted-bugs")]
         let items = crate::planted::without_forgotten(id, items);
-        let mut front = Vec::new();
+        let mut inline_rows = Vec::new();
         let mut rows = items.iter();
         let due = rows.find_map(|item| match item {
             Item::State { key, value } if *key == DUE_KEY => Some(records::decode_due(value)),
@@ -171,20 +171,20 @@ impl Install {
                     key: keys::entry(id, generation, *index).to_vec(),
                     value: record.to_vec(),
                 }),
-                Item::State { key, value } if front::holds(key) => {
-                    front.push((key.to_vec(), value.to_vec()));
+                Item::State { key, value } if inline_rows::is_inline(key) => {
+                    inline_rows.push((key.to_vec(), value.to_vec()));
                     None
                 }
                 Item::State { key, value } => Some(row(Table::State, key, value)),
                 Item::Index { key, value } => Some(row(Table::Index, key, value)),
             })
             .collect();
-        Ok((steps, progress, front))
+        Ok((steps, progress, inline_rows))
     }
 
     /// Rejects a snapshot that would leave a gap in the log or the index table, such as one built for another
     /// replica.
-    fn check_fit(&self, begun: &Begun) -> Result<(), Error> {
+    fn check_contiguous(&self, begun: &SnapshotRange) -> Result<(), Error> {
         let applied = self.shared.applied();
         let joins = applied.is_none_or(|held| begun.first <= held.index.saturating_add(1));
         if !joins {
@@ -199,7 +199,12 @@ impl Install {
         Ok(())
     }
 
-    fn plan_switch(&self, mem: &mut Mem, begun: &Begun, front: Front) -> Result<Change, Error> {
+    fn plan_switch(
+        &self,
+        mem: &mut QueuedState,
+        begun: &SnapshotRange,
+        inline_rows: InlineRows,
+    ) -> Result<Change, Error> {
         let id = self.shared.id;
         let end = begun.applied;
         if mem
@@ -216,7 +221,7 @@ impl Install {
         let staged = begun.staged(self.generation);
         let (layout, garbage) = mem.hard.meta.layout.install(&staged, keep_tail);
         if !keep_tail {
-            mem.tail.clear();
+            mem.entry_cache.clear();
             mem.last = Some(end);
         }
         mem.hard.meta.layout = layout.clone();
@@ -224,11 +229,11 @@ impl Install {
         mem.hard.meta.staged = None;
         mem.hard.applied = Some(end);
         mem.installing = false;
-        mem.hard.front = front;
+        mem.hard.inline_rows = inline_rows;
         let mut steps = vec![mem.put_hard_state(id)];
         steps.extend(garbage.iter().map(|part| delete(id, part)));
         Ok(Change {
-            then: Then::Switched(layout, mem.to_be_written()),
+            then: Completion::Switched(layout, mem.next_visible()),
             ..Change::synced(steps)
         })
     }
@@ -252,11 +257,11 @@ impl Drop for Install {
 
 impl Shared {
     /// Returns the term of the log entry at `index`, including queued entries.
-    fn term_at(&self, mem: &Mem, index: u64) -> Result<Option<u64>, Error> {
+    fn term_at(&self, mem: &QueuedState, index: u64) -> Result<Option<u64>, Error> {
         if mem.last.is_none_or(|last| last.index < index) {
             return Ok(None);
         }
-        if let Some(entry) = mem.tail.get(index) {
+        if let Some(entry) = mem.entry_cache.get(index) {
             return Ok(Some(entry.log_id.term));
         }
         let Some(generation) = mem.hard.meta.layout.log_generation(index) else {

@@ -11,7 +11,7 @@
 //! | `default` | `fact/` name                                | a fact: metadata set by the node |
 //! | `default` | `journal`                                   | sequence number u64 of the last journal record in the database |
 //! | `log`     | group u64, generation u32, index u64        | a log entry: see [`crate::records`] |
-//! | `rows`    | group u64, 1                                | the hard state, with the inline rows of `Table::State`: see [`crate::front`] |
+//! | `rows`    | group u64, 1                                | the hard state, with the inline rows of `Table::State`: see [`crate::inline_rows`] |
 //! | `rows`    | group u64, 16, state generation u32, bytes  | any other row of `Table::State` |
 //! | `rows`    | group u64, 17, index generation u32, bytes  | a row of `Table::Index`   |
 

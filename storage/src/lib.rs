@@ -15,10 +15,12 @@
 //! Entries and rows are opaque bytes here. No other crate uses RocksDB.
 
 mod alarm;
-mod aside;
 mod chunk;
 mod codec;
+#[cfg(not(feature = "sim"))]
+mod compaction;
 mod core;
+mod data_dir;
 mod due;
 mod edge;
 #[cfg(not(feature = "sim"))]
@@ -26,13 +28,14 @@ mod engine;
 #[cfg(feature = "sim")]
 #[path = "sim/engine.rs"]
 mod engine;
+mod entry_cache;
 mod error;
-mod front;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
 mod group_set;
+mod inline_rows;
 mod install;
 #[cfg(not(feature = "sim"))]
 mod journal;
@@ -55,8 +58,6 @@ mod registry;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;
-#[cfg(not(feature = "sim"))]
-mod sorting;
 #[cfg_attr(
     feature = "sim",
     expect(
@@ -68,7 +69,6 @@ mod space;
 mod stats;
 mod step;
 mod store;
-mod tail;
 mod types;
 #[cfg_attr(
     feature = "sim",
@@ -78,15 +78,15 @@ mod watchdog;
 mod writer;
 
 pub use accord_runtime::EXIT_CODE_FATAL;
-pub use aside::{Aside, check_data_dir, set_aside};
+pub use data_dir::{SetAsideOutcome, check_data_dir, set_aside};
 pub use due::{DUE_KEY, DueChange};
 pub use error::{Error, OpenError};
-pub use front::FRONT_TAG_MAX;
 pub use group::{Group, KEY_BYTES_MAX, WriterWakeUp};
 pub use group_set::GroupSet;
+pub use inline_rows::INLINE_TAG_MAX;
 pub use install::Install;
 pub use options::Options;
-pub use pool::{Kept, Pool};
+pub use pool::{MemoryPool, MemoryReservation};
 pub use read::Row;
 pub use snapshot::{Chunks, Snapshot};
 pub use space::Space;

@@ -46,7 +46,7 @@ pub struct Mark {
 
 /// The result of reading the mark file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
+pub enum MarkState {
     /// The file does not exist.
     Missing,
     /// The file contains no valid slot.
@@ -59,10 +59,10 @@ pub enum Found {
 ///
 /// # Errors
 /// Fails on any I/O error other than a missing file.
-pub fn find(dir: &Path) -> io::Result<Found> {
+pub fn find(dir: &Path) -> io::Result<MarkState> {
     match fs::read(dir.join(NAME)) {
-        Ok(bytes) => Ok(decode(&bytes).map_or(Found::Unreadable, Found::Upto)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Found::Missing),
+        Ok(bytes) => Ok(decode(&bytes).map_or(MarkState::Unreadable, MarkState::Upto)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(MarkState::Missing),
         Err(error) => Err(error),
     }
 }
@@ -182,13 +182,13 @@ mod tests {
     #[test]
     fn the_newest_is_found_again() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(find(dir.path()).unwrap(), Found::Missing);
+        assert_eq!(find(dir.path()).unwrap(), MarkState::Missing);
         create(dir.path()).unwrap();
-        assert_eq!(find(dir.path()).unwrap(), Found::Upto(0));
+        assert_eq!(find(dir.path()).unwrap(), MarkState::Upto(0));
         let mark = Mark::open(dir.path(), 5).unwrap();
         for sequence in [6, 7, 100] {
             mark.write(sequence);
-            assert_eq!(find(dir.path()).unwrap(), Found::Upto(sequence));
+            assert_eq!(find(dir.path()).unwrap(), MarkState::Upto(sequence));
         }
         mark.sync().unwrap();
         assert_eq!(mark.synced.load(Ordering::Relaxed), 5);
@@ -207,15 +207,19 @@ mod tests {
             let mut torn = whole.clone();
             torn[SLOT_SPACING + at] ^= 1;
             fs::write(&path, &torn).unwrap();
-            assert_eq!(find(dir.path()).unwrap(), Found::Upto(6), "byte {at}");
+            assert_eq!(find(dir.path()).unwrap(), MarkState::Upto(6), "byte {at}");
             torn[at] ^= 1;
             fs::write(&path, &torn).unwrap();
-            assert_eq!(find(dir.path()).unwrap(), Found::Unreadable, "byte {at}");
+            assert_eq!(
+                find(dir.path()).unwrap(),
+                MarkState::Unreadable,
+                "byte {at}"
+            );
         }
         fs::write(&path, [0; FILE_BYTES]).unwrap();
-        assert_eq!(find(dir.path()).unwrap(), Found::Unreadable);
+        assert_eq!(find(dir.path()).unwrap(), MarkState::Unreadable);
         fs::write(&path, b"").unwrap();
-        assert_eq!(find(dir.path()).unwrap(), Found::Unreadable);
+        assert_eq!(find(dir.path()).unwrap(), MarkState::Unreadable);
     }
 
     proptest! {

@@ -38,7 +38,7 @@ pub struct Options {
     pub wal_bytes_max: u64,
     /// The free space threshold for [`Store::space`](crate::Store::space).
     pub free_bytes_min: u64,
-    /// The write queue size above which [`Store::pressure`](crate::Store::pressure) returns true.
+    /// The write queue size above which [`Store::should_throttle`](crate::Store::should_throttle) returns true.
     pub queue_bytes_max: usize,
     /// Called at most once, when a write or an fsync fails or stored data is corrupt. The state of the disk
     /// is then unknown, so the default handler exits the process with `EXIT_CODE_FATAL`.
@@ -67,7 +67,7 @@ impl Options {
 
     /// Like [`Options::new`], but for commands that inspect a store: corruption returns an error instead of
     /// exiting the process.
-    pub fn to_look(dir: impl Into<PathBuf>, cluster: impl Into<String>, node: u64) -> Self {
+    pub fn for_inspection(dir: impl Into<PathBuf>, cluster: impl Into<String>, node: u64) -> Self {
         Self {
             on_fatal: Arc::new(|_| ()),
             ..Self::new(dir, cluster, node)

@@ -9,19 +9,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The limit on, and the current total of, the memory used by a set of caches.
 #[derive(Debug)]
-pub struct Pool {
+pub struct MemoryPool {
     bytes_max: usize,
     bytes: AtomicUsize,
 }
 
 /// The memory that one cache has charged to the shared budget. Dropping it releases the charge.
 #[derive(Debug)]
-pub struct Kept {
-    pool: Arc<Pool>,
+pub struct MemoryReservation {
+    pool: Arc<MemoryPool>,
     bytes: usize,
 }
 
-impl Pool {
+impl MemoryPool {
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -43,10 +43,10 @@ impl Pool {
     }
 }
 
-impl Kept {
+impl MemoryReservation {
     /// Creates an empty reservation in `pool`.
     #[must_use]
-    pub fn of(pool: &Arc<Pool>) -> Self {
+    pub fn of(pool: &Arc<MemoryPool>) -> Self {
         Self {
             pool: Arc::clone(pool),
             bytes: 0,
@@ -75,19 +75,19 @@ impl Kept {
     /// Returns whether the cache must evict: it exceeds `bytes_max`, or it exceeds `bytes_min` while the
     /// shared budget is exceeded.
     #[must_use]
-    pub fn is_too_much(&self, bytes_max: usize, bytes_min: usize) -> bool {
+    pub fn must_evict(&self, bytes_max: usize, bytes_min: usize) -> bool {
         self.bytes > bytes_max || self.bytes > bytes_min && self.pool.is_full()
     }
 }
 
 /// Creates a reservation in a private, unlimited budget.
-impl Default for Kept {
+impl Default for MemoryReservation {
     fn default() -> Self {
-        Self::of(&Pool::new(usize::MAX))
+        Self::of(&MemoryPool::new(usize::MAX))
     }
 }
 
-impl Drop for Kept {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
         self.clear();
     }
@@ -99,17 +99,17 @@ mod tests {
 
     #[test]
     fn who_grows_gives_way_once_all_keep_too_much() {
-        let pool = Pool::new(40);
-        let (mut idle, mut busy) = (Kept::of(&pool), Kept::of(&pool));
+        let pool = MemoryPool::new(40);
+        let (mut idle, mut busy) = (MemoryReservation::of(&pool), MemoryReservation::of(&pool));
         idle.add(30);
         busy.add(10);
-        assert!(!busy.is_too_much(20, 5));
-        assert!(busy.is_too_much(9, 5));
+        assert!(!busy.must_evict(20, 5));
+        assert!(busy.must_evict(9, 5));
         busy.add(1);
-        assert!(busy.is_too_much(20, 5));
-        assert!(!busy.is_too_much(20, 11), "it has no more than its minimum");
+        assert!(busy.must_evict(20, 5));
+        assert!(!busy.must_evict(20, 11), "it has no more than its minimum");
         drop(idle);
-        assert!(!busy.is_too_much(20, 5));
+        assert!(!busy.must_evict(20, 5));
         drop(busy);
         assert_eq!(pool.bytes(), 0);
     }

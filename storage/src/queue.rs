@@ -6,7 +6,7 @@
 //! - A failed or closed queue accepts no writes.
 //!
 //! A push never blocks, because the callers are async tasks. Instead, producers bound the queue by throttling
-//! while [`Queue::pressure`] returns true.
+//! while [`Queue::should_throttle`] returns true.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::edge::Arrived;
+use crate::edge::WriterSignal;
 use crate::engine::Step;
 use crate::error::Error;
-use crate::group::{Shared, Written};
+use crate::group::{Shared, VisibleState};
 use crate::layout::Layout;
 use crate::types::Done;
 
@@ -28,7 +28,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// The hard limit on the queue size, as a multiple of the throttling threshold. Remote leaders cannot see
 /// this queue, so their entries are rejected above the limit. The default of 128 MiB fits in a node's memory,
 /// and covers the flow control windows of more leaders than are busy at once.
-const BACK_PRESSURE_TIMES: usize = 4;
+const HARD_LIMIT_FACTOR: usize = 4;
 /// The approximate memory overhead of a write, excluding its mutations.
 const OP_BYTES: usize = 128;
 
@@ -39,23 +39,23 @@ pub struct Op {
     pub steps: Vec<Step>,
     /// Whether the write must be fsynced before `done` is called.
     pub sync: bool,
-    pub then: Then,
+    pub then: Completion,
     pub done: Done,
 }
 
 /// The update to a group's in-memory state after its write completes.
-pub enum Then {
+pub enum Completion {
     Nothing,
     /// Entries were appended and can now be evicted from the entry cache.
     Appended,
     /// Entries were applied, and this state becomes visible to reads.
-    Applied(Written),
+    Applied(VisibleState),
     /// A snapshot was installed, and reads switch to this layout and state.
-    Switched(Layout, Written),
+    Switched(Layout, VisibleState),
 }
 
 /// The dequeued writes that form the writer's next batch, in queue order.
-pub struct Taken {
+pub struct DequeuedBatch {
     pub ops: Vec<Op>,
     bytes: usize,
     last_ticket: u64,
@@ -63,7 +63,7 @@ pub struct Taken {
 
 pub struct Queue {
     waiting: Mutex<Waiting>,
-    arrived: Arrived,
+    arrived: WriterSignal,
     /// The ticket of the last completed write.
     written: AtomicU64,
     length: AtomicUsize,
@@ -85,8 +85,8 @@ struct Waiting {
 impl Waiting {
     /// Dequeues writes until the batch reaches `bytes_max`, ends with a snapshot install, or empties the
     /// queue.
-    fn cut(&mut self, bytes_max: usize) -> Taken {
-        let mut taken = Taken {
+    fn dequeue_batch(&mut self, bytes_max: usize) -> DequeuedBatch {
+        let mut taken = DequeuedBatch {
             ops: Vec::with_capacity(self.ops.len()),
             bytes: 0,
             last_ticket: 0,
@@ -95,7 +95,7 @@ impl Waiting {
             taken.bytes += bytes_of(&op);
             // A snapshot install blocks the group's readers while it is written. End the batch there, so
             // that no large write and no write of the same group follows it.
-            let is_last = matches!(op.then, Then::Switched(..)) || taken.bytes >= bytes_max;
+            let is_last = matches!(op.then, Completion::Switched(..)) || taken.bytes >= bytes_max;
             taken.ops.push(op);
             self.taken += 1;
             if is_last {
@@ -111,7 +111,7 @@ impl Queue {
     pub fn new(bytes_max: usize) -> Self {
         Self {
             waiting: Mutex::default(),
-            arrived: Arrived::new(),
+            arrived: WriterSignal::new(),
             written: AtomicU64::new(0),
             length: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -122,7 +122,7 @@ impl Queue {
     }
 
     /// Enqueues `op` and returns its ticket. If the queue is closed or has failed, returns the error and the
-    /// uncalled `done`. Call [`Queue::ring`] afterwards to wake the writer.
+    /// uncalled `done`. Call [`Queue::wake_writer`] afterwards to wake the writer.
     pub fn push(&self, op: Op) -> Result<u64, (Error, Done)> {
         let mut waiting = self.lock();
         if let Err(error) = self.check() {
@@ -138,7 +138,7 @@ impl Queue {
     }
 
     /// Wakes the writer if it is idle and writes are queued.
-    pub fn ring(&self) {
+    pub fn wake_writer(&self) {
         let mut waiting = self.lock();
         if waiting.asleep && !waiting.ops.is_empty() {
             waiting.asleep = false;
@@ -150,7 +150,7 @@ impl Queue {
     /// Dequeues the next batch, blocking while the queue is empty. Returns `None` once the queue has failed,
     /// or is closed and empty.
     #[cfg(not(feature = "sim"))]
-    pub fn take(&self) -> Option<Taken> {
+    pub fn take(&self) -> Option<DequeuedBatch> {
         let mut waiting = self.lock();
         while waiting.ops.is_empty() {
             if waiting.closing || self.failed.get().is_some() {
@@ -163,18 +163,18 @@ impl Queue {
                 .unwrap_or_else(PoisonError::into_inner);
         }
         waiting.asleep = false;
-        Some(waiting.cut(self.batch_bytes_max()))
+        Some(waiting.dequeue_batch(self.batch_bytes_max()))
     }
 
     /// The async equivalent of `take`, for the simulation, where the writer is a task.
     #[cfg(feature = "sim")]
-    pub async fn next(&self) -> Option<Taken> {
+    pub async fn next(&self) -> Option<DequeuedBatch> {
         loop {
             {
                 let mut waiting = self.lock();
                 if !waiting.ops.is_empty() {
                     waiting.asleep = false;
-                    return Some(waiting.cut(self.batch_bytes_max()));
+                    return Some(waiting.dequeue_batch(self.batch_bytes_max()));
                 }
                 if waiting.closing || self.failed.get().is_some() {
                     return None;
@@ -187,11 +187,11 @@ impl Queue {
 
     /// Marks `taken` as written, and wakes throttled producers if the queue is now within its threshold. Does
     /// not call the `done` callbacks.
-    pub fn written(&self, taken: &Taken) {
+    pub fn written(&self, taken: &DequeuedBatch) {
         self.written.store(taken.last_ticket, Ordering::Release);
         self.length.fetch_sub(taken.ops.len(), Ordering::Relaxed);
         self.bytes.fetch_sub(taken.bytes, Ordering::Relaxed);
-        if !self.pressure() {
+        if !self.should_throttle() {
             self.relieved.notify_waiters();
         }
     }
@@ -237,20 +237,20 @@ impl Queue {
     }
 
     /// Returns whether the queue exceeds the throttling threshold.
-    pub fn pressure(&self) -> bool {
+    pub fn should_throttle(&self) -> bool {
         self.bytes() > self.bytes_max
     }
 
     /// Returns whether the queue exceeds the hard limit, above which callers must reject further writes.
-    pub fn has_back_pressure(&self) -> bool {
-        self.bytes() > self.bytes_max.saturating_mul(BACK_PRESSURE_TIMES)
+    pub fn is_over_hard_limit(&self) -> bool {
+        self.bytes() > self.bytes_max.saturating_mul(HARD_LIMIT_FACTOR)
     }
 
     /// Waits until the queue is within the throttling threshold, is closed, or has failed.
     pub async fn ready(&self) {
         loop {
             let relieved = self.relieved.notified();
-            if !self.pressure() || self.failed.get().is_some() || self.lock().closing {
+            if !self.should_throttle() || self.failed.get().is_some() || self.lock().closing {
                 return;
             }
             relieved.await;
@@ -285,7 +285,7 @@ mod tests {
                 payload: vec![0; payload].into(),
             }],
             sync: true,
-            then: Then::Nothing,
+            then: Completion::Nothing,
             done: Box::new(|_| ()),
         }
     }
@@ -303,11 +303,11 @@ mod tests {
             std::thread::yield_now();
         }
         // The queue is empty, so the writer is not woken.
-        queue.ring();
+        queue.wake_writer();
         assert!(queue.lock().asleep);
         assert_eq!((push(&queue, 1), push(&queue, 1)), (Ok(1), Ok(2)));
         assert!(queue.lock().asleep);
-        queue.ring();
+        queue.wake_writer();
         assert_eq!(writing.join().expect("it takes"), Some(2));
     }
 
@@ -317,13 +317,13 @@ mod tests {
         assert_eq!(push(&queue, 1), Ok(1));
         assert_eq!(push(&queue, BATCH_BYTES_MAX), Ok(2));
         assert_eq!(push(&queue, 1), Ok(3));
-        assert!(queue.pressure() && queue.has_back_pressure());
+        assert!(queue.should_throttle() && queue.is_over_hard_limit());
         let first = queue.take().expect("three wait");
         assert_eq!((first.ops.len(), first.last_ticket), (2, 2));
         assert_eq!(push(&queue, 1), Ok(4));
         queue.written(&first);
         assert_eq!(queue.written_ticket(), 2);
-        assert!(!queue.pressure() && !queue.has_back_pressure());
+        assert!(!queue.should_throttle() && !queue.is_over_hard_limit());
         let second = queue.take().expect("two wait");
         assert_eq!((second.ops.len(), second.last_ticket), (2, 4));
         queue.written(&second);

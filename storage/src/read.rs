@@ -6,13 +6,13 @@ use std::sync::PoisonError;
 use bytes::Bytes;
 
 use crate::engine::{Family, Rows};
+use crate::entry_cache::Budget;
 use crate::error::Error;
-use crate::front;
-use crate::group::{Group, Mem, Shared};
+use crate::group::{Group, QueuedState, Shared};
+use crate::inline_rows;
 use crate::keys;
 use crate::layout::{self, Layout};
 use crate::records;
-use crate::tail::Budget;
 use crate::types::{Entry, Have, Order, Table};
 
 /// A key and its value.
@@ -28,34 +28,34 @@ impl Group {
     pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
-        let (from_disk, from_tail) = {
+        let (from_disk, from_cache) = {
             let mem = shared.mem();
             let Some(held) = mem.held(range) else {
                 return Ok(Vec::new());
             };
-            let tail_first = mem.tail.first().unwrap_or(u64::MAX).max(held.start);
-            let from_tail = mem.tail.range(tail_first..held.end, bytes_max);
-            if tail_first == held.start {
-                return Ok(from_tail);
+            let cache_first = mem.entry_cache.first().unwrap_or(u64::MAX).max(held.start);
+            let from_cache = mem.entry_cache.range(cache_first..held.end, bytes_max);
+            if cache_first == held.start {
+                return Ok(from_cache);
             }
             // Create the iterator under the lock, so that it is consistent with the cache. Every uncached
             // entry is already written, and the iterator cannot see deletions that are queued later.
-            let disk = held.start..held.end.min(tail_first);
-            (shared.log_rows(&mem, disk), from_tail)
+            let disk = held.start..held.end.min(cache_first);
+            (shared.log_rows(&mem, disk), from_cache)
         };
         let (mut rows, disk) = from_disk;
         let mut budget = Budget::new(bytes_max);
         let mut found = Vec::new();
         rows.seek_to_first();
         for index in disk {
-            let entry = shared.entry_under(&rows, index)?;
+            let entry = shared.entry_at_iterator(&rows, index)?;
             if !budget.admits(entry.payload.len()) {
                 return Ok(found);
             }
             found.push(entry);
             rows.step(true);
         }
-        let more = from_tail
+        let more = from_cache
             .into_iter()
             .take_while(|entry| budget.admits(entry.payload.len()));
         found.extend(more);
@@ -72,7 +72,7 @@ impl Group {
 
     /// Reports corruption that the caller detected at log `index`, or outside the log if `index` is 0. Like
     /// any corruption, this is fatal to the process.
-    pub fn damaged(&self, index: u64, detail: impl Into<String>) -> Error {
+    pub fn report_corruption(&self, index: u64, detail: impl Into<String>) -> Error {
         self.shared().corrupt(index, detail.into())
     }
 
@@ -98,7 +98,7 @@ impl Group {
             // creating them.
             let layout = shared.layout.read().unwrap_or_else(PoisonError::into_inner);
             let first = match table {
-                Table::State => shared.first_rows(from, to),
+                Table::State => shared.inline_rows_in(from, to),
                 Table::Index => Vec::new(),
             };
             (first, shared.parts(&layout, table, from, to))
@@ -161,7 +161,7 @@ impl Group {
     }
 }
 
-impl Mem {
+impl QueuedState {
     /// Returns the part of `range` that is in the unpurged log, if any.
     fn held(&self, range: Range<u64>) -> Option<Range<u64>> {
         let first = self
@@ -180,8 +180,8 @@ impl Shared {
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         self.core.queue.check()?;
         let layout = self.layout.read().unwrap_or_else(PoisonError::into_inner);
-        if table == Table::State && front::holds(key) {
-            return Ok(self.written().front.get(key).map(<[u8]>::to_vec));
+        if table == Table::State && inline_rows::is_inline(key) {
+            return Ok(self.written().inline_rows.get(key).map(<[u8]>::to_vec));
         }
         let generation = match table {
             Table::State => layout.state_generation,
@@ -192,14 +192,14 @@ impl Shared {
     }
 
     /// Returns the inline rows between `from` and `to`.
-    fn first_rows(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Vec<Row> {
+    fn inline_rows_in(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Vec<Row> {
         let written = self.written();
-        let rows = written.front.range(from, to).iter();
+        let rows = written.inline_rows.range(from, to).iter();
         rows.map(|row| (**row).clone()).collect()
     }
 
     /// Returns an iterator over unpurged log entries, which are all in the last segment.
-    fn log_rows(&self, mem: &Mem, range: Range<u64>) -> (Rows<'_>, Range<u64>) {
+    fn log_rows(&self, mem: &QueuedState, range: Range<u64>) -> (Rows<'_>, Range<u64>) {
         let generation = mem.hard.meta.layout.last_segment().generation;
         let key = |index| keys::entry(self.id, generation, index).to_vec();
         let rows = self
@@ -210,7 +210,7 @@ impl Shared {
     }
 
     /// Decodes the entry at the iterator's position, and checks that its index is `index`.
-    fn entry_under(&self, rows: &Rows<'_>, index: u64) -> Result<Entry, Error> {
+    fn entry_at_iterator(&self, rows: &Rows<'_>, index: u64) -> Result<Entry, Error> {
         match rows.item()? {
             Some((key, record)) if keys::entry_index(key) == Some(index) => {
                 self.decode_entry(index, Bytes::copy_from_slice(record))
@@ -247,7 +247,7 @@ impl Shared {
         };
         if table == Table::State {
             // Skip the inline rows, which are stored in the hard state.
-            let from = later(from, Bound::Included(front::END));
+            let from = max_lower_bound(from, Bound::Included(inline_rows::END));
             return part(layout.state_generation, from, to)
                 .into_iter()
                 .collect();
@@ -260,7 +260,11 @@ impl Shared {
                 let end = layout
                     .index_end(position)
                     .map_or(Bound::Unbounded, Bound::Included);
-                part(segment.generation, later(from, begin), earlier(to, end))
+                part(
+                    segment.generation,
+                    max_lower_bound(from, begin),
+                    min_upper_bound(to, end),
+                )
             })
             .collect()
     }
@@ -289,7 +293,7 @@ impl Shared {
 }
 
 /// Returns the tighter of two lower bounds.
-fn later<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
+fn max_lower_bound<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other,
         (Bound::Included(x) | Bound::Excluded(x), Bound::Included(y) | Bound::Excluded(y)) => {
@@ -300,7 +304,7 @@ fn later<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
 }
 
 /// Returns the tighter of two upper bounds.
-fn earlier<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
+fn min_upper_bound<'a>(a: Bound<&'a [u8]>, b: Bound<&'a [u8]>) -> Bound<&'a [u8]> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other,
         (Bound::Included(x) | Bound::Excluded(x), Bound::Included(y) | Bound::Excluded(y)) => {
@@ -318,7 +322,7 @@ impl Shared {
             if mem.last.is_none_or(|last| last.index < index) {
                 return Ok(None);
             }
-            if let Some(entry) = mem.tail.get(index) {
+            if let Some(entry) = mem.entry_cache.get(index) {
                 return Ok(Some(entry.clone()));
             }
         }
@@ -411,27 +415,27 @@ mod tests {
     fn the_narrower_bound_wins() {
         let (a, b) = (&b"a"[..], &b"b"[..]);
         assert_eq!(
-            later(Bound::Unbounded, Bound::Excluded(a)),
+            max_lower_bound(Bound::Unbounded, Bound::Excluded(a)),
             Bound::Excluded(a)
         );
         assert_eq!(
-            later(Bound::Included(a), Bound::Excluded(a)),
+            max_lower_bound(Bound::Included(a), Bound::Excluded(a)),
             Bound::Excluded(a)
         );
         assert_eq!(
-            later(Bound::Included(b), Bound::Excluded(a)),
+            max_lower_bound(Bound::Included(b), Bound::Excluded(a)),
             Bound::Included(b)
         );
         assert_eq!(
-            earlier(Bound::Included(b), Bound::Excluded(a)),
+            min_upper_bound(Bound::Included(b), Bound::Excluded(a)),
             Bound::Excluded(a)
         );
         assert_eq!(
-            earlier(Bound::Excluded(a), Bound::Included(a)),
+            min_upper_bound(Bound::Excluded(a), Bound::Included(a)),
             Bound::Excluded(a)
         );
         assert_eq!(
-            earlier(Bound::Included(a), Bound::Unbounded),
+            min_upper_bound(Bound::Included(a), Bound::Unbounded),
             Bound::Included(a)
         );
     }

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::codec::{self, BorrowDecode, Encode};
-use crate::front::Front;
+use crate::inline_rows::InlineRows;
 use crate::layout::{IndexSegment, Layout, Segment};
 use crate::types::{Entry, LogId, Vote};
 
@@ -25,7 +25,7 @@ pub struct HardState {
     /// The last applied log entry.
     pub applied: Option<LogId>,
     pub meta: Meta,
-    pub front: Front,
+    pub inline_rows: InlineRows,
 }
 
 /// The location and extent of a group's stored data.
@@ -49,7 +49,7 @@ struct HardStateV1<'a> {
     next_generation: u32,
     log: Vec<(u64, u32)>,
     index: Vec<(Option<&'a [u8]>, u32)>,
-    front: Vec<(&'a [u8], &'a [u8])>,
+    inline_rows: Vec<(&'a [u8], &'a [u8])>,
 }
 
 /// Encodes a log entry into `out`, replacing its contents: the version, the term as eight little-endian
@@ -83,12 +83,12 @@ pub fn encode_hard_state(state: &HardState) -> Vec<u8> {
         vote,
         applied,
         meta,
-        front,
+        inline_rows,
     } = state;
     let layout = &meta.layout;
     let log_id = |id: LogId| (id.term, id.index);
     let index = layout.index.iter();
-    let rows = front.rows().iter();
+    let rows = inline_rows.rows().iter();
     let record = HardStateV1 {
         vote: vote.map(|vote| (vote.term, vote.node, vote.committed)),
         applied: applied.map(log_id),
@@ -98,7 +98,7 @@ pub fn encode_hard_state(state: &HardState) -> Vec<u8> {
         next_generation: layout.next_generation,
         log: layout.log.iter().map(|s| (s.first, s.generation)).collect(),
         index: index.map(|s| (s.after.as_deref(), s.generation)).collect(),
-        front: rows.map(|row| (&*row.0, &*row.1)).collect(),
+        inline_rows: rows.map(|row| (&*row.0, &*row.1)).collect(),
     };
     let mut bytes = Vec::with_capacity(HARD_STATE_BYTES);
     bytes.push(HARD_STATE_VERSION);
@@ -127,7 +127,7 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, String> {
     if log.is_empty() || !ascending || index.first().is_none_or(|s| s.after.is_some()) {
         return Err("its segments are not in order".into());
     }
-    let rows = record.front.into_iter();
+    let rows = record.inline_rows.into_iter();
     Ok(HardState {
         vote: record.vote.map(|(term, node, committed)| Vote {
             term,
@@ -145,7 +145,7 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, String> {
             purged: record.purged.map(log_id),
             staged: record.staged,
         },
-        front: Front::new(rows.map(|(key, value)| (key.to_vec(), value.to_vec())))?,
+        inline_rows: InlineRows::new(rows.map(|(key, value)| (key.to_vec(), value.to_vec())))?,
     })
 }
 
@@ -217,7 +217,7 @@ mod tests {
             }),
             applied: Some(LogId { term: 5, index: 6 }),
             meta,
-            front: Front::new([(vec![1], vec![7, 8])]).unwrap(),
+            inline_rows: InlineRows::new([(vec![1], vec![7, 8])]).unwrap(),
         }
     }
 
@@ -287,7 +287,7 @@ mod tests {
         #[test]
         fn records_come_back_as_they_went(
             id in log_ids(), node: u64, committed: bool, payload: Vec<u8>, meta in metas(),
-            front in prop::collection::btree_map(
+            inline_rows in prop::collection::btree_map(
                 prop::collection::vec(0..3_u8, 0..4), any::<Vec<u8>>(), 0..5),
         ) {
             let mut record = Vec::new();
@@ -300,15 +300,15 @@ mod tests {
                 vote: Some(Vote { term: id.term, node, committed }),
                 applied: Some(id),
                 meta,
-                front: Front::new(front).unwrap(),
+                inline_rows: InlineRows::new(inline_rows).unwrap(),
             };
             prop_assert_eq!(decode_hard_state(&encode_hard_state(&state)), Ok(state));
         }
 
         #[test]
         fn no_bytes_make_decoding_panic(bytes: Vec<u8>) {
-            for front in [&[][..], &[1]] {
-                let bytes = [front, &bytes].concat();
+            for inline_rows in [&[][..], &[1]] {
+                let bytes = [inline_rows, &bytes].concat();
                 let _ = decode_hard_state(&bytes);
                 let _ = decode_due(&bytes);
                 let _ = decode_entry(0, bytes.into());

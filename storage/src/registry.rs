@@ -25,7 +25,7 @@ struct Slots {
     tokens: u64,
     /// The groups that this process closed with their logs fully applied. Reopening one skips the search for
     /// the end of its log.
-    even: GroupSet,
+    fully_applied: GroupSet,
 }
 
 struct Slot {
@@ -45,8 +45,8 @@ enum SlotState {
 pub struct Claim {
     id: GroupId,
     token: u64,
-    was_even: bool,
-    is_even: AtomicBool,
+    was_fully_applied: bool,
+    is_fully_applied: AtomicBool,
     slots: Arc<Mutex<Slots>>,
 }
 
@@ -73,8 +73,8 @@ impl Registry {
             Claim {
                 id,
                 token,
-                was_even: slots.even.remove(id),
-                is_even: AtomicBool::new(false),
+                was_fully_applied: slots.fully_applied.remove(id),
+                is_fully_applied: AtomicBool::new(false),
                 slots: self.slots.clone(),
             }
         };
@@ -114,13 +114,14 @@ impl Claim {
     }
 
     /// Returns whether the log was fully applied when the group was last closed.
-    pub fn was_even(&self) -> bool {
-        self.was_even
+    pub fn was_fully_applied(&self) -> bool {
+        self.was_fully_applied
     }
 
     /// Records whether the log is fully applied, for the next time the group is opened.
-    pub fn leave(&self, is_even: bool) {
-        self.is_even.store(is_even, Ordering::Relaxed);
+    pub fn set_fully_applied(&self, is_fully_applied: bool) {
+        self.is_fully_applied
+            .store(is_fully_applied, Ordering::Relaxed);
     }
 
     fn set(&self, state: SlotState) {
@@ -139,8 +140,8 @@ impl Drop for Claim {
         let is_ours = |slot: &Slot| slot.token == self.token;
         if slots.by_group.get(&self.id.0).is_some_and(is_ours) {
             slots.by_group.remove(&self.id.0);
-            if self.is_even.load(Ordering::Relaxed) {
-                slots.even.insert(self.id);
+            if self.is_fully_applied.load(Ordering::Relaxed) {
+                slots.fully_applied.insert(self.id);
             }
         }
     }

@@ -9,8 +9,8 @@ use crate::chunk::{Begin, Builder, Counts, Item};
 use crate::core::Core;
 use crate::engine::{Family, View};
 use crate::error::Error;
-use crate::front::{self, Front};
 use crate::group::Group;
+use crate::inline_rows::{self, InlineRows};
 use crate::keys;
 use crate::layout::Layout;
 use crate::records;
@@ -18,7 +18,7 @@ use crate::types::{GroupId, Have, LogId, Table};
 
 self_cell!(
     /// A database snapshot together with the store that it borrows from.
-    struct Held {
+    struct OwnedView {
         owner: Arc<Core>,
         #[covariant]
         dependent: View,
@@ -34,10 +34,10 @@ pub struct Snapshot {
 
 struct Inner {
     id: GroupId,
-    held: Held,
+    held: OwnedView,
     layout: Layout,
     applied: Option<LogId>,
-    front: Front,
+    inline_rows: InlineRows,
 }
 
 impl Group {
@@ -46,7 +46,7 @@ impl Group {
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
-        let held = Held::new(shared.core.clone(), |core| core.engine.view());
+        let held = OwnedView::new(shared.core.clone(), |core| core.engine.view());
         // Read the hard state through the view, so that it is consistent with the rows.
         let read = |key: &[u8]| {
             let core = held.borrow_owner();
@@ -72,7 +72,7 @@ impl Group {
                 id: shared.id,
                 layout: state.meta.layout,
                 applied: state.applied,
-                front: state.front,
+                inline_rows: state.inline_rows,
                 held,
             }),
         })
@@ -95,17 +95,17 @@ impl Snapshot {
             id,
             held,
             layout,
-            front,
+            inline_rows,
             ..
         } = &*self.inner;
-        if let Err(error) = front
+        if let Err(error) = inline_rows
             .rows()
             .iter()
             .try_for_each(|row| visit(&row.0, &row.1))
         {
             return Ok(Err(error));
         }
-        let from = keys::row(*id, Table::State, layout.state_generation, front::END);
+        let from = keys::row(*id, Table::State, layout.state_generation, inline_rows::END);
         let end = keys::rows_end(*id, Table::State, layout.state_generation);
         let core = held.borrow_owner();
         let mut rows = core
@@ -163,7 +163,7 @@ enum Phase {
         next: u64,
     },
     /// The inline rows, starting at position `next`.
-    Front {
+    InlineRows {
         next: usize,
     },
     State {
@@ -224,9 +224,9 @@ impl Chunks {
                 *next += sent;
                 return Ok(!full);
             }
-            Phase::Entries { .. } => self.phase = Phase::Front { next: 0 },
-            Phase::Front { next } => {
-                let rows = self.inner.front.rows();
+            Phase::Entries { .. } => self.phase = Phase::InlineRows { next: 0 },
+            Phase::InlineRows { next } => {
+                let rows = self.inner.inline_rows.rows();
                 if let Some(row) = rows.get(*next) {
                     let (key, value) = (&*row.0, &*row.1);
                     if !chunk.add(&Item::State { key, value }) {
@@ -238,7 +238,7 @@ impl Chunks {
                 }
                 let generation = self.inner.layout.state_generation;
                 self.phase = Phase::State {
-                    from: keys::row(self.inner.id, Table::State, generation, front::END),
+                    from: keys::row(self.inner.id, Table::State, generation, inline_rows::END),
                 };
             }
             Phase::State { from } => {

@@ -57,15 +57,15 @@ impl Space {
 
 /// The free space level at the last check.
 #[derive(Debug)]
-pub struct Latest(AtomicU8);
+pub struct SpaceLevel(AtomicU8);
 
-impl Default for Latest {
+impl Default for SpaceLevel {
     fn default() -> Self {
-        Latest(AtomicU8::new(Space::default() as u8))
+        SpaceLevel(AtomicU8::new(Space::default() as u8))
     }
 }
 
-impl Latest {
+impl SpaceLevel {
     pub fn get(&self) -> Space {
         let found = usize::from(self.0.load(Ordering::Relaxed));
         Space::ALL.get(found).copied().unwrap_or_default()
@@ -78,12 +78,12 @@ impl Latest {
 
 /// A shutdown signal that wakes the maintenance and watchdog threads immediately.
 #[derive(Debug, Default)]
-pub struct Stop {
+pub struct ShutdownSignal {
     stopped: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Stop {
+impl ShutdownSignal {
     pub fn stop(&self) {
         *self.stopped.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.changed.notify_all();
@@ -121,7 +121,7 @@ pub fn run(core: &Core, dir: &Path, free_bytes_min: u64) {
             return;
         }
         // Run this last, because it may block on a flush.
-        if let Err(error) = core.engine.tidy() {
+        if let Err(error) = core.engine.run_maintenance() {
             core.fail(format!("write-ahead log maintenance failed: {error}"));
             return;
         }
@@ -209,7 +209,7 @@ mod tests {
             assert_eq!(Space::of(0, 0, before), Space::Ample);
             assert_eq!(Space::of(u64::MAX, u64::MAX, before), Space::Ample);
             assert_eq!(Space::of(1 << 40, u64::MAX, before), Space::Full);
-            let found = Latest::default();
+            let found = SpaceLevel::default();
             found.set(before);
             assert_eq!(found.get(), before);
         }

@@ -12,20 +12,20 @@ use crate::core::Core;
 use crate::edge::{self, Threads};
 use crate::engine::{Engine, Family, Step};
 use crate::error::{Error, OpenError};
-use crate::front;
 use crate::group::{self, Group};
+use crate::inline_rows;
 use crate::keys;
 use crate::label::Label;
-use crate::mark::{self, Found, Mark};
+use crate::mark::{self, Mark, MarkState};
 use crate::options::Options;
-use crate::pool::Pool;
-use crate::queue::{Op, Queue, Then};
+use crate::pool::MemoryPool;
+use crate::queue::{Completion, Op, Queue};
 use crate::records;
 use crate::registry::Registry;
-use crate::space::{Latest, Space, Stop};
+use crate::space::{ShutdownSignal, Space, SpaceLevel};
 use crate::stats::{Counters, Stats, WriteProgress};
 use crate::types::{GroupId, ReplicaPosition, Table};
-use crate::watchdog::Work;
+use crate::watchdog::WriterActivity;
 
 /// The RocksDB subdirectory of the data directory.
 pub const DATABASE: &str = "db";
@@ -45,7 +45,7 @@ pub struct Store {
 struct Handle {
     core: Arc<Core>,
     identity: [u8; 16],
-    records_found: u64,
+    recovered_sequence: u64,
     threads: Threads,
 }
 
@@ -65,10 +65,12 @@ impl Store {
         let found = mark::find(dir).map_err(io)?;
         let before = engine.sequence();
         let identity = check_or_init_metadata(&engine, found, &options)?;
-        engine.settle().map_err(|detail| OpenError::Engine {
-            dir: dir.clone(),
-            detail,
-        })?;
+        engine
+            .finish_recovery()
+            .map_err(|detail| OpenError::Engine {
+                dir: dir.clone(),
+                detail,
+            })?;
         let label = Label {
             cluster: options.cluster.clone(),
             node: options.node,
@@ -77,7 +79,7 @@ impl Store {
         // Unsynced records that survived a crash were replayed, but the mark covers them only after the next
         // fsync.
         let acknowledged = match found {
-            Found::Upto(acknowledged) if before > 0 => acknowledged,
+            MarkState::Upto(acknowledged) if before > 0 => acknowledged,
             _ => engine.sequence(),
         };
         let mark = Mark::open(dir, acknowledged).map_err(io)?;
@@ -89,11 +91,11 @@ impl Store {
             queue: Arc::new(Queue::new(options.queue_bytes_max)),
             counters: Counters::default(),
             groups: Registry::default(),
-            space: Latest::default(),
-            recent: Pool::new(options.recent_bytes_max),
-            stop: Stop::default(),
+            space: SpaceLevel::default(),
+            recent: MemoryPool::new(options.recent_bytes_max),
+            stop: ShutdownSignal::default(),
             alarm: alarm.clone(),
-            work: Work::default(),
+            work: WriterActivity::default(),
             #[cfg(test)]
             fault: AtomicBool::new(false),
             #[cfg(test)]
@@ -103,10 +105,10 @@ impl Store {
         let handle = Arc::new(Handle {
             core,
             identity,
-            records_found: before,
+            recovered_sequence: before,
             threads,
         });
-        alarm.store_is_open();
+        alarm.arm();
         Ok(Store { handle })
     }
 
@@ -117,14 +119,14 @@ impl Store {
     }
 
     /// Returns the sequence number of the last journal record at startup, or 0 for a new store. It is at
-    /// least as high as any earlier result of [`records_synced`](Self::records_synced), unless the store was
+    /// least as high as any earlier result of [`synced_sequence`](Self::synced_sequence), unless the store was
     /// restored from an older copy.
-    pub fn records_found(&self) -> u64 {
-        self.handle.records_found
+    pub fn recovered_sequence(&self) -> u64 {
+        self.handle.recovered_sequence
     }
 
     /// Returns the sequence number of the last fsynced journal record.
-    pub fn records_synced(&self) -> u64 {
+    pub fn synced_sequence(&self) -> u64 {
         self.core().synced.load(Ordering::Acquire)
     }
 
@@ -155,7 +157,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the store is closed or has failed.
-    pub fn forget_fact(&self, name: &str) -> Result<(), Error> {
+    pub fn delete_fact(&self, name: &str) -> Result<(), Error> {
         self.write_fact(Step::Delete {
             family: Family::Facts,
             key: keys::fact(name),
@@ -168,7 +170,7 @@ impl Store {
             group: None,
             steps: vec![step],
             sync: true,
-            then: Then::Nothing,
+            then: Completion::Nothing,
             // Ignore a send error: it means that the caller has stopped waiting.
             done: Box::new(move |result| drop(sender.send(result))),
         };
@@ -178,7 +180,7 @@ impl Store {
     /// Like [`set_fact`](Self::set_fact), but returns immediately and does not fsync. The fact survives a
     /// process crash once the journal buffer is written out, within two seconds, and a power failure after
     /// the next fsync.
-    pub fn note_fact(&self, name: &str, value: Vec<u8>) {
+    pub fn set_fact_unsynced(&self, name: &str, value: Vec<u8>) {
         let op = Op {
             group: None,
             steps: vec![Step::Put {
@@ -187,13 +189,13 @@ impl Store {
                 value,
             }],
             sync: false,
-            then: Then::Nothing,
+            then: Completion::Nothing,
             // Ignore errors: callers that wait for their writes will see that the store is closed or has
             // failed.
             done: Box::new(drop),
         };
         if self.core().queue.push(op).is_ok() {
-            self.core().queue.ring();
+            self.core().queue.wake_writer();
         }
     }
 
@@ -267,8 +269,8 @@ impl Store {
         }
         let state = group::load_hard_state(core, id);
         let state = state.inspect_err(|error| core.alarm.check(error))?;
-        if front::holds(key) {
-            return Ok(state.front.get(key).map(<[u8]>::to_vec));
+        if inline_rows::is_inline(key) {
+            return Ok(state.inline_rows.get(key).map(<[u8]>::to_vec));
         }
         let generation = state.meta.layout.state_generation;
         let key = keys::row(id, Table::State, generation, key);
@@ -282,24 +284,24 @@ impl Store {
 
     /// Returns whether the write queue exceeds its throttling threshold. If so, producers should wait for
     /// [`ready`](Self::ready).
-    pub fn pressure(&self) -> bool {
-        self.core().queue.pressure()
+    pub fn should_throttle(&self) -> bool {
+        self.core().queue.should_throttle()
     }
 
-    /// Returns whether the write queue exceeds its hard limit, a multiple of the [`pressure`](Self::pressure)
+    /// Returns whether the write queue exceeds its hard limit, a multiple of the [`should_throttle`](Self::should_throttle)
     /// threshold. If so, the caller must reject entries from remote leaders.
-    pub fn has_back_pressure(&self) -> bool {
-        self.core().queue.has_back_pressure()
+    pub fn is_over_hard_limit(&self) -> bool {
+        self.core().queue.is_over_hard_limit()
     }
 
-    /// Waits until [`pressure`](Self::pressure) is false. Also returns if the store is closed or has failed,
+    /// Waits until [`should_throttle`](Self::should_throttle) is false. Also returns if the store is closed or has failed,
     /// in which case the next write returns the error.
     pub async fn ready(&self) {
         self.core().queue.ready().await;
     }
 
     /// Returns the memory budget for the caches of recent entries. Caches in other crates share it.
-    pub fn recent(&self) -> &Arc<Pool> {
+    pub fn recent(&self) -> &Arc<MemoryPool> {
         &self.core().recent
     }
 
@@ -375,7 +377,7 @@ impl Drop for Handle {
 /// identity.
 fn check_or_init_metadata(
     engine: &Engine,
-    found: Found,
+    found: MarkState,
     options: &Options,
 ) -> Result<[u8; 16], OpenError> {
     let dir = &options.dir;
@@ -402,11 +404,11 @@ fn check_or_init_metadata(
         });
     }
     let sequence = engine.sequence();
-    if let Found::Upto(acknowledged) = found
+    if let MarkState::Upto(acknowledged) = found
         && sequence < acknowledged
     {
         return Err(OpenError::Damaged {
-            file: engine.opened_at().to_path_buf(),
+            file: engine.last_segment_path().to_path_buf(),
             detail: format!(
                 "it ends at write {sequence}, but writes up to {acknowledged} were acknowledged: the end \
                  of the write-ahead log or of the database's manifest is missing"
@@ -414,7 +416,7 @@ fn check_or_init_metadata(
         });
     }
     if sequence == 0 {
-        return make_facts(engine, options);
+        return init_metadata(engine, options);
     }
     let fact = |key: &[u8]| {
         let found = fact(key)?;
@@ -423,9 +425,9 @@ fn check_or_init_metadata(
     fact(keys::FORMAT_FACT)?;
     // The mark is created before the first metadata is written, so it must exist.
     let lost = match found {
-        Found::Upto(_) => None,
-        Found::Missing => Some("is missing"),
-        Found::Unreadable => Some("cannot be read"),
+        MarkState::Upto(_) => None,
+        MarkState::Missing => Some("is missing"),
+        MarkState::Unreadable => Some("cannot be read"),
     };
     if let Some(how) = lost {
         return Err(OpenError::Damaged {
@@ -456,7 +458,7 @@ fn check_or_init_metadata(
         .map_err(|_| damaged("its identity has the wrong length"))
 }
 
-fn make_facts(engine: &Engine, options: &Options) -> Result<[u8; 16], OpenError> {
+fn init_metadata(engine: &Engine, options: &Options) -> Result<[u8; 16], OpenError> {
     let failed = |detail: String| OpenError::Engine {
         dir: options.dir.clone(),
         detail,

@@ -18,11 +18,11 @@ pub const TICK: Duration = Duration::from_secs(1);
 pub const TICKS_MAX: u32 = 10;
 /// The timeout for a memtable insert, in ticks: one minute. Under overload the insert waits in a write stall,
 /// which was measured at five seconds (docs/adr/0021). A stall that never ends means that the disk has hung.
-pub const TABLES_TICKS_MAX: u32 = 60;
+pub const WRITE_STALL_TICKS_MAX: u32 = 60;
 
 /// The writer's current blocking operation. Only the writer thread updates it.
 #[derive(Debug, Default)]
-pub struct Work {
+pub struct WriterActivity {
     /// A counter that increases when an operation starts and when it ends, so it is odd while one is in
     /// progress.
     turns: AtomicU64,
@@ -30,9 +30,9 @@ pub struct Work {
     ticks_max: AtomicU32,
 }
 
-impl Work {
+impl WriterActivity {
     /// Runs `step`, which may block on the disk, with a watchdog timeout of `ticks_max`.
-    pub fn watched<T>(&self, ticks_max: u32, step: impl FnOnce() -> T) -> T {
+    pub fn with_timeout<T>(&self, ticks_max: u32, step: impl FnOnce() -> T) -> T {
         self.begin(ticks_max);
         let done = step();
         self.end();
@@ -49,7 +49,7 @@ impl Work {
     }
 
     /// Returns an id for the operation in progress, if any.
-    fn under_way(&self) -> Option<u64> {
+    fn in_progress(&self) -> Option<u64> {
         let turn = self.turns.load(Ordering::Relaxed);
         (!turn.is_multiple_of(2)).then_some(turn)
     }
@@ -57,10 +57,10 @@ impl Work {
 
 /// Monitors the writer until the store is closed or a write times out.
 pub fn run(core: &Core, tick: Duration) {
-    let mut watch = Watch::default();
+    let mut watch = HangTimer::default();
     while !core.stop.wait(tick) {
         let ticks_max = core.work.ticks_max.load(Ordering::Relaxed);
-        if watch.tick(core.work.under_way(), ticks_max) {
+        if watch.tick(core.work.in_progress(), ticks_max) {
             core.fail(format!("a disk write timed out after {ticks_max} seconds"));
             return;
         }
@@ -69,17 +69,17 @@ pub fn run(core: &Core, tick: Duration) {
 
 /// Counts the ticks for which the same operation has been in progress.
 #[derive(Default)]
-struct Watch {
+struct HangTimer {
     batch: Option<u64>,
     ticks: u32,
 }
 
-impl Watch {
+impl HangTimer {
     /// Counts one tick and returns whether the operation has timed out.
-    fn tick(&mut self, under_way: Option<u64>, ticks_max: u32) -> bool {
-        match under_way == self.batch {
+    fn tick(&mut self, in_progress: Option<u64>, ticks_max: u32) -> bool {
+        match in_progress == self.batch {
             true => self.ticks += 1,
-            false => (self.batch, self.ticks) = (under_way, 0),
+            false => (self.batch, self.ticks) = (in_progress, 0),
         }
         self.batch.is_some() && self.ticks >= ticks_max
     }
@@ -99,9 +99,9 @@ mod tests {
 
     #[test]
     fn only_one_and_the_same_batch_hangs() {
-        let work = Work::default();
-        let mut watch = Watch::default();
-        let mut ticks = |count: u32| (0..count).any(|_| watch.tick(work.under_way(), TICKS_MAX));
+        let work = WriterActivity::default();
+        let mut watch = HangTimer::default();
+        let mut ticks = |count: u32| (0..count).any(|_| watch.tick(work.in_progress(), TICKS_MAX));
         assert!(!ticks(10 * TICKS_MAX), "nothing is under way");
         for _ in 0..10 {
             work.begin(TICKS_MAX);
@@ -115,14 +115,14 @@ mod tests {
 
     #[test]
     fn a_write_that_waits_for_tables_has_more_time() {
-        let work = Work::default();
-        let mut watch = Watch::default();
-        work.begin(TABLES_TICKS_MAX);
+        let work = WriterActivity::default();
+        let mut watch = HangTimer::default();
+        work.begin(WRITE_STALL_TICKS_MAX);
         let mut ticks = |count: u32| {
             let ticks_max = work.ticks_max.load(Ordering::Relaxed);
-            (0..count).any(|_| watch.tick(work.under_way(), ticks_max))
+            (0..count).any(|_| watch.tick(work.in_progress(), ticks_max))
         };
-        assert!(!ticks(TABLES_TICKS_MAX));
+        assert!(!ticks(WRITE_STALL_TICKS_MAX));
         assert!(ticks(1), "but not for ever");
     }
 
@@ -157,7 +157,7 @@ mod tests {
         };
         let hang = store.core().hang.lock().unwrap();
         append(0);
-        while store.core().work.under_way().is_none() {
+        while store.core().work.in_progress().is_none() {
             std::thread::yield_now();
         }
         append(1);

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use crate::core::Core;
 use crate::engine::{Batch, Step};
 use crate::error::Error;
-use crate::queue::{Op, Taken, Then};
-use crate::watchdog::{TABLES_TICKS_MAX, TICKS_MAX};
+use crate::queue::{Completion, DequeuedBatch, Op};
+use crate::watchdog::{TICKS_MAX, WRITE_STALL_TICKS_MAX};
 
 /// Runs until the queue is closed and empty, or a write fails.
 #[cfg(not(feature = "sim"))]
@@ -34,7 +34,7 @@ pub fn run(core: &Core) {
 }
 
 /// Writes one batch and calls its callbacks. On error, fails the store and returns false.
-pub fn step(core: &Core, mut taken: Taken, scratch: &mut Vec<u8>) -> bool {
+pub fn step(core: &Core, mut taken: DequeuedBatch, scratch: &mut Vec<u8>) -> bool {
     let written = log(core, &taken, scratch).and_then(|batch| {
         complete_appends(&mut taken.ops);
         publish(core, &taken, batch)
@@ -46,7 +46,7 @@ pub fn step(core: &Core, mut taken: Taken, scratch: &mut Vec<u8>) -> bool {
         }
         Err(reason) => {
             core.fail(format!("a write failed: {reason}"));
-            refuse(core, taken.ops);
+            fail_ops(core, taken.ops);
             false
         }
     }
@@ -55,14 +55,14 @@ pub fn step(core: &Core, mut taken: Taken, scratch: &mut Vec<u8>) -> bool {
 /// Performs the final fsync after the queue is closed and drained.
 pub fn finish(core: &Core) {
     if core.queue.check().is_ok()
-        && let Err(reason) = bring_to_disk(core)
+        && let Err(reason) = sync_all(core)
     {
         core.fail(format!("the last fsync failed: {reason}"));
     }
 }
 
 /// Fsyncs the journal and the acknowledged mark.
-fn bring_to_disk(core: &Core) -> Result<(), String> {
+fn sync_all(core: &Core) -> Result<(), String> {
     core.engine.sync()?;
     acknowledge(core);
     core.mark.sync().map_err(|error| error.to_string())
@@ -76,7 +76,7 @@ fn acknowledge(core: &Core) {
 }
 
 /// Appends `taken` to the journal as one batch, and fsyncs if any of its writes requires it.
-fn log(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Result<Batch, String> {
+fn log(core: &Core, taken: &DequeuedBatch, scratch: &mut Vec<u8>) -> Result<Batch, String> {
     let mut batch = Batch::default();
     let mut entries = 0;
     for step in taken.ops.iter().flat_map(|op| &op.steps) {
@@ -92,12 +92,12 @@ fn log(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Result<Batch, Strin
     let counters = &core.counters;
     let bytes = batch.size_in_bytes() as u64;
     let started = Instant::now();
-    core.work.watched(TICKS_MAX, || {
+    core.work.with_timeout(TICKS_MAX, || {
         core.write_fault()?;
         core.engine.log(&mut batch, sync)
     })?;
     if sync {
-        core.work.watched(TICKS_MAX, || acknowledge(core));
+        core.work.with_timeout(TICKS_MAX, || acknowledge(core));
         counters.record_fsync(started.elapsed());
     }
     counters.batches.fetch_add(1, Ordering::Relaxed);
@@ -110,7 +110,7 @@ fn log(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Result<Batch, Strin
 /// append waits only for the fsync.
 fn complete_appends(ops: &mut [Op]) {
     for op in ops {
-        if matches!(op.then, Then::Appended) {
+        if matches!(op.then, Completion::Appended) {
             let done = std::mem::replace(&mut op.done, Box::new(|_| {}));
             done(Ok(()));
         }
@@ -118,33 +118,35 @@ fn complete_appends(ops: &mut [Op]) {
 }
 
 /// Inserts a journaled batch into the memtables, which makes it visible to reads.
-fn publish(core: &Core, taken: &Taken, batch: Batch) -> Result<(), String> {
+fn publish(core: &Core, taken: &DequeuedBatch, batch: Batch) -> Result<(), String> {
     // During a snapshot install, readers must see either the old rows with the old layout or the new rows
     // with the new layout. Hold the layout lock across the insert.
     let switch = taken.ops.last().and_then(|op| match (&op.group, &op.then) {
-        (Some(group), Then::Switched(layout, rows)) => {
-            let current = core.work.watched(TICKS_MAX, || group.layout_for_switch());
+        (Some(group), Completion::Switched(layout, rows)) => {
+            let current = core
+                .work
+                .with_timeout(TICKS_MAX, || group.layout_for_switch());
             Some((group, current, layout, rows))
         }
         _ => None,
     });
     core.work
-        .watched(TABLES_TICKS_MAX, || core.engine.publish(batch))?;
+        .with_timeout(WRITE_STALL_TICKS_MAX, || core.engine.publish(batch))?;
     if let Some((group, mut current, next, rows)) = switch {
         *current = next.clone();
-        group.set_written(rows);
+        group.set_visible(rows);
     }
     Ok(())
 }
 
-fn complete(core: &Core, taken: Taken) {
+fn complete(core: &Core, taken: DequeuedBatch) {
     core.queue.written(&taken);
     for op in taken.ops {
         if let Some(group) = &op.group {
             match &op.then {
-                Then::Nothing | Then::Switched(..) => {}
-                Then::Appended => group.trim(),
-                Then::Applied(rows) => group.set_written(rows),
+                Completion::Nothing | Completion::Switched(..) => {}
+                Completion::Appended => group.trim(),
+                Completion::Applied(rows) => group.set_visible(rows),
             }
         }
         (op.done)(Ok(()));
@@ -152,7 +154,7 @@ fn complete(core: &Core, taken: Taken) {
 }
 
 /// Fails writes that will never be written.
-pub fn refuse(core: &Core, ops: Vec<Op>) {
+pub fn fail_ops(core: &Core, ops: Vec<Op>) {
     let error = core.queue.check().err().unwrap_or(Error::Closed);
     for op in ops {
         (op.done)(Err(error.clone()));

@@ -50,7 +50,7 @@ pub struct Entry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     /// Mutable rows. A snapshot replaces all of them. The store keeps rows whose first key byte is at
-    /// most `accord_storage::FRONT_TAG_MAX` in one record that it rewrites with every change of the
+    /// most `accord_storage::INLINE_TAG_MAX` in one record that it rewrites with every change of the
     /// group, so those rows should be few and small.
     State,
     /// Immutable rows that index committed history. They are appended in key order and are equal on all

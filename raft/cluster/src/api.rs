@@ -149,7 +149,7 @@ pub struct Draft {
     pub expected_head: Option<u64>,
     pub reply_to: Option<Uuid>,
     /// The job to create, if the message is an agent command.
-    pub call: Option<Call>,
+    pub call: Option<AgentCall>,
 }
 
 /// The final position of a message in its channel.
@@ -216,7 +216,7 @@ pub enum WriteError {
     Busy,
     /// Not written: too many replicas have nearly full disks to form a majority. Lists those nodes, if known.
     #[error("the disks of too many replicas are nearly full, on nodes {0:?}; nothing was written")]
-    NoRoom(Vec<NodeId>),
+    NoDiskSpace(Vec<NodeId>),
     /// Not written: this node is shutting down.
     #[error("this node is stopping; nothing was written")]
     Stopping,

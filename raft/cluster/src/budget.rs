@@ -34,7 +34,7 @@ pub struct Budget {
     taken: AtomicUsize,
     /// The number of waiters. While it is zero, a release takes no lock.
     waiting: AtomicUsize,
-    relieved: Notify,
+    released: Notify,
 }
 
 /// A reservation from a budget, released on drop.
@@ -51,7 +51,7 @@ impl Budget {
             bytes_max,
             taken: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
-            relieved: Notify::new(),
+            released: Notify::new(),
         })
     }
 
@@ -71,7 +71,7 @@ impl Budget {
     /// The last quarter is kept for clients with no request in flight. The other clients may all be waiting
     /// for one stalled channel, and each resumes when it receives its response.
     #[must_use]
-    pub fn is_tight(&self) -> bool {
+    pub fn is_nearly_full(&self) -> bool {
         self.taken() >= self.bytes_max / 4 * 3
     }
 
@@ -91,15 +91,15 @@ impl Budget {
         }
         let _waiting = Waiting::begin(&self);
         loop {
-            let mut relieved = std::pin::pin!(self.relieved.notified());
+            let mut released = std::pin::pin!(self.released.notified());
             // Register before checking again, so that any later release wakes this task.
-            relieved.as_mut().enable();
+            released.as_mut().enable();
             if let Some(hold) = self.try_hold(bytes) {
                 // One release may have freed enough for several waiters.
-                self.let_in();
+                self.wake_next_waiter();
                 return hold;
             }
-            relieved.await;
+            released.await;
         }
     }
 
@@ -115,24 +115,24 @@ impl Budget {
         self.taken.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn give_back(&self, bytes: usize) {
+    pub(crate) fn release_bytes(&self, bytes: usize) {
         self.taken.fetch_sub(bytes, Ordering::SeqCst);
-        self.let_in();
+        self.wake_next_waiter();
     }
 
     /// Wakes the next waiter if the budget allows.
-    fn let_in(&self) {
+    fn wake_next_waiter(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0
             && self.taken.load(Ordering::SeqCst) < self.bytes_max
         {
-            self.relieved.notify_one();
+            self.released.notify_one();
         }
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.budget.give_back(self.bytes);
+        self.budget.release_bytes(self.bytes);
     }
 }
 
@@ -162,14 +162,14 @@ mod tests {
     fn the_last_one_may_exceed_it_and_nobody_after_that() {
         let budget = Budget::new(100);
         let small = budget.try_hold(99).unwrap();
-        assert!(budget.is_tight());
+        assert!(budget.is_nearly_full());
         let large = budget.try_hold(1_000).unwrap();
         assert!(budget.try_hold(0).is_none());
         drop(small);
         assert!(budget.try_hold(0).is_none());
         drop(large);
         assert_eq!(budget.taken(), 0);
-        assert!(!budget.is_tight() && budget.try_hold(1_000).is_some());
+        assert!(!budget.is_nearly_full() && budget.try_hold(1_000).is_some());
     }
 
     #[test]

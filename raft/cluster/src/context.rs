@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::api::Delivery;
 use crate::api::NodeOptions;
 use crate::clocks::Clocks;
-use crate::disk_space::known::KnownSpace;
+use crate::disk_space::known::SpaceReports;
 use crate::leadership::half_linked::HalfLinked;
 use crate::vitals::board::Board;
 
@@ -29,7 +29,7 @@ pub(crate) struct Context {
     pub(crate) store: Store,
     pub(crate) delivery: Arc<dyn Delivery>,
     pub(crate) clocks: Arc<Clocks>,
-    pub(crate) known_space: KnownSpace,
+    pub(crate) known_space: SpaceReports,
     pub(crate) half_linked: HalfLinked,
     pub(crate) vitals: Board,
     pub(crate) stopping: watch::Sender<bool>,
@@ -51,14 +51,14 @@ impl Context {
             options,
             store,
             delivery,
-            known_space: KnownSpace::default(),
+            known_space: SpaceReports::default(),
             half_linked: HalfLinked::default(),
             vitals: Board::default(),
             stopping: watch::Sender::new(false),
             draining: watch::Sender::new(false),
             transport: OnceLock::new(),
             started: Instant::now(),
-            beat: Beat::of_runtime().unwrap_or_else(|| Beat::new(Instant::now())),
+            beat: Beat::process_wide().unwrap_or_else(|| Beat::new(Instant::now())),
         })
     }
 
@@ -109,15 +109,15 @@ impl Context {
 
     /// Whether a node is reachable and not recovering. A node that is recovering from the loss of its disk
     /// counts as down for all channels, and catches up by itself.
-    pub(crate) fn is_whole(&self, node: NodeId) -> bool {
-        node == self.node() || self.peer(node).is_some_and(|peer| peer.is_whole())
+    pub(crate) fn is_available(&self, node: NodeId) -> bool {
+        node == self.node() || self.peer(node).is_some_and(|peer| peer.is_available())
     }
 
     /// Whether a node is reachable and able to replicate the group.
     pub(crate) fn takes_part(&self, group: GroupId, node: NodeId) -> bool {
         match group == DIRECTORY {
             true => self.is_up(node),
-            false => self.is_whole(node),
+            false => self.is_available(node),
         }
     }
 

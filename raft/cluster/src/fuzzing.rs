@@ -16,7 +16,7 @@ use accord_machine::Response;
 use accord_machine::Text;
 use accord_machine::encode_part;
 use accord_machine::testing::Replicas;
-use accord_transport::fuzzing::settles;
+use accord_transport::fuzzing::assert_round_trip;
 
 use crate::agenda;
 use crate::api::*;
@@ -24,9 +24,9 @@ use crate::feed::wire::FeedRequest;
 use crate::group::submit::Submitted;
 use crate::hibernation;
 use crate::messages::ReadRequest;
-use crate::messages::decode_answer;
-use crate::messages::encode_answer;
-use crate::status::StatusAnswer;
+use crate::messages::decode_response;
+use crate::messages::encode_response;
+use crate::status::StatusResponse;
 use crate::vitals::report::Report;
 
 /// The number of times that a batch is applied. The second round exercises deduplication.
@@ -54,7 +54,7 @@ pub fn machine_batch(bytes: &[u8]) {
     for _ in 0..ROUNDS {
         let applied = replicas.apply(&payload);
         // A payload that is not a batch gets one response: `Malformed`.
-        assert_eq!(applied.outcomes.len(), slots.unwrap_or(1));
+        assert_eq!(applied.responses.len(), slots.unwrap_or(1));
         replicas.join();
     }
     replicas.catch_up();
@@ -85,32 +85,32 @@ pub fn peer_body(bytes: &[u8]) {
         return;
     };
     match kind % 32 {
-        9 => settles(
+        9 => assert_round_trip(
             body,
             |bytes| Submitted::decode(bytes).ok_or(()),
             |answer| answer.encode(),
         ),
-        10 => settles(body, ReadRequest::decode, |request| request.encode()),
-        11 => settles(body, FeedRequest::decode, |request| request.encode()),
-        12 => settles(
+        10 => assert_round_trip(body, ReadRequest::decode, |request| request.encode()),
+        11 => assert_round_trip(body, FeedRequest::decode, |request| request.encode()),
+        12 => assert_round_trip(
             body,
-            |bytes| Ok::<_, ()>(decode_answer(bytes)),
-            encode_answer,
+            |bytes| Ok::<_, ()>(decode_response(bytes)),
+            encode_response,
         ),
-        13 => settles(body, StatusAnswer::decode, |answer| answer.encode()),
+        13 => assert_round_trip(body, StatusResponse::decode, |answer| answer.encode()),
         18 => hibernation::fuzzing::idle(body),
         19 => hibernation::fuzzing::caught_up(body),
         20 => hibernation::fuzzing::groups(body),
         21 => hibernation::fuzzing::positions(body),
-        22 => settles(body, agenda::wire::Request::decode, |request| {
+        22 => assert_round_trip(body, agenda::wire::Request::decode, |request| {
             request.encode()
         }),
-        23 => settles(
+        23 => assert_round_trip(
             body,
-            |bytes| Ok::<_, ()>(agenda::wire::decode_answer(bytes)),
-            agenda::wire::encode_answer,
+            |bytes| Ok::<_, ()>(agenda::wire::decode_response(bytes)),
+            agenda::wire::encode_response,
         ),
-        30 => settles(body, Report::decode, |report| report.encode()),
+        30 => assert_round_trip(body, Report::decode, |report| report.encode()),
         _ => {}
     }
 }
@@ -209,7 +209,7 @@ mod tests {
             (
                 9,
                 "submitted",
-                Submitted::Outcomes(responses.to_vec()).encode(),
+                Submitted::Responses(responses.to_vec()).encode(),
             ),
             (
                 10,
@@ -234,7 +234,7 @@ mod tests {
             (
                 12,
                 "messages",
-                encode_answer(Ok(Messages {
+                encode_response(Ok(Messages {
                     messages: vec![message],
                     head: 7,
                 })),
@@ -242,7 +242,7 @@ mod tests {
             (
                 13,
                 "status",
-                StatusAnswer::new(&GroupStatus::default(), 7, true).encode(),
+                StatusResponse::new(&GroupStatus::default(), 7, true).encode(),
             ),
             (18, "idle", idle),
             (19, "levels", caught_up),
@@ -254,14 +254,14 @@ mod tests {
                 agenda::wire::Request::new(
                     group,
                     Consistency::Stale,
-                    agenda::wire::What::Job { id: [7; 16] },
+                    agenda::wire::AgendaQuery::Job { id: [7; 16] },
                 )
                 .encode(),
             ),
             (
                 23,
                 "no_agenda",
-                agenda::wire::encode_answer(Err(ReadError::NoLeader)),
+                agenda::wire::encode_response(Err(ReadError::NoLeader)),
             ),
         ];
         for (kind, label, body) in bodies {

@@ -110,8 +110,10 @@ fn batch(group: &storage::Group, first_seq: u64, row: &IndexRow) -> Result<Commi
     let index = row.log_index;
     let Some(entry) = entry else {
         // An index row is written only for an applied entry, and neither is ever deleted.
-        return Err(storage_error(group.damaged(index, "the entry is missing")));
+        return Err(storage_error(
+            group.report_corruption(index, "the entry is missing"),
+        ));
     };
     let committed = channel::committed(first_seq, row, &entry.payload);
-    committed.map_err(|error| storage_error(group.damaged(index, error.to_string())))
+    committed.map_err(|error| storage_error(group.report_corruption(index, error.to_string())))
 }

@@ -14,21 +14,21 @@ use crate::api::Range;
 use crate::api::ReadError;
 
 /// The decoding limit for a response: one page of messages, plus a generous allowance for names.
-const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 
-/// A request to read messages. The response is a [`ReadAnswer`].
+/// A request to read messages. The response is a [`ReadResponse`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ReadRequest {
     pub(crate) group: u64,
     linearizable: bool,
-    stretch: Stretch,
+    range_kind: RangeKind,
     seq: u64,
     limit: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-enum Stretch {
+enum RangeKind {
     Latest,
     Before,
     After,
@@ -38,15 +38,15 @@ enum Stretch {
 
 impl ReadRequest {
     pub(crate) fn messages(group: u64, range: Range, consistency: Consistency) -> Self {
-        let (stretch, seq, limit) = match range {
-            Range::Latest { limit } => (Stretch::Latest, 0, limit),
-            Range::Before { seq, limit } => (Stretch::Before, seq, limit),
-            Range::After { seq, limit } => (Stretch::After, seq, limit),
+        let (range_kind, seq, limit) = match range {
+            Range::Latest { limit } => (RangeKind::Latest, 0, limit),
+            Range::Before { seq, limit } => (RangeKind::Before, seq, limit),
+            Range::After { seq, limit } => (RangeKind::After, seq, limit),
         };
         ReadRequest {
             group,
             linearizable: consistency == Consistency::Linearizable,
-            stretch,
+            range_kind,
             seq,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         }
@@ -56,7 +56,7 @@ impl ReadRequest {
         ReadRequest {
             group,
             linearizable: consistency == Consistency::Linearizable,
-            stretch: Stretch::Head,
+            range_kind: RangeKind::Head,
             seq: 0,
             limit: 0,
         }
@@ -73,17 +73,17 @@ impl ReadRequest {
     /// Returns the requested range, or `None` if only the head is requested.
     pub(crate) fn range(&self) -> Option<Range> {
         let limit = self.limit as usize;
-        match self.stretch {
-            Stretch::Latest => Some(Range::Latest { limit }),
-            Stretch::Before => Some(Range::Before {
+        match self.range_kind {
+            RangeKind::Latest => Some(Range::Latest { limit }),
+            RangeKind::Before => Some(Range::Before {
                 seq: self.seq,
                 limit,
             }),
-            Stretch::After => Some(Range::After {
+            RangeKind::After => Some(Range::After {
                 seq: self.seq,
                 limit,
             }),
-            Stretch::Head => None,
+            RangeKind::Head => None,
         }
     }
 
@@ -97,7 +97,7 @@ impl ReadRequest {
 }
 
 #[derive(Encode, Decode)]
-enum ReadAnswer {
+enum ReadResponse {
     Messages {
         head: u64,
         messages: Vec<WireMessage>,
@@ -152,26 +152,26 @@ impl From<WireError> for ReadError {
     }
 }
 
-pub(crate) fn encode_answer(result: Result<Messages, ReadError>) -> Bytes {
+pub(crate) fn encode_response(result: Result<Messages, ReadError>) -> Bytes {
     let answer = match result {
-        Ok(found) => ReadAnswer::Messages {
+        Ok(found) => ReadResponse::Messages {
             head: found.head,
             messages: found.messages.iter().map(wire_message).collect(),
         },
-        Err(error) => ReadAnswer::Error(error.into()),
+        Err(error) => ReadResponse::Error(error.into()),
     };
     codec::encode(&answer).into()
 }
 
 /// # Errors
 /// The error that the peer returned, or `NoLeader` if the response is malformed.
-pub(crate) fn decode_answer(body: &[u8]) -> Result<Messages, ReadError> {
-    match codec::decode::<ReadAnswer, ANSWER_BYTES_MAX>(body) {
-        Ok(ReadAnswer::Messages { head, messages }) => Ok(Messages {
+pub(crate) fn decode_response(body: &[u8]) -> Result<Messages, ReadError> {
+    match codec::decode::<ReadResponse, RESPONSE_BYTES_MAX>(body) {
+        Ok(ReadResponse::Messages { head, messages }) => Ok(Messages {
             head,
             messages: messages.into_iter().map(message).collect(),
         }),
-        Ok(ReadAnswer::Error(error)) => Err(error.into()),
+        Ok(ReadResponse::Error(error)) => Err(error.into()),
         Err(Malformed { .. }) => Err(ReadError::NoLeader),
     }
 }
@@ -228,10 +228,10 @@ mod tests {
                 agent: Some("ask".into()),
             })],
         };
-        let back = decode_answer(&encode_answer(Ok(found.clone()))).unwrap();
+        let back = decode_response(&encode_response(Ok(found.clone()))).unwrap();
         assert_eq!((back.head, back.messages), (found.head, found.messages));
         assert_eq!(
-            decode_answer(&encode_answer(Err(ReadError::Busy))).unwrap_err(),
+            decode_response(&encode_response(Err(ReadError::Busy))).unwrap_err(),
             ReadError::Busy
         );
     }
@@ -240,7 +240,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = ReadRequest::decode(&bytes);
-            let _ = decode_answer(&bytes);
+            let _ = decode_response(&bytes);
         }
     }
 }

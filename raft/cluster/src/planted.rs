@@ -24,7 +24,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn plant(name: &str) -> bool {
     match name {
         DEDUP_FORGOTTEN_ON_SNAPSHOT => storage::planted::forget_when_installing(|group, key| {
-            group != DIRECTORY && channel::is_remembered_key(key)
+            group != DIRECTORY && channel::is_idempotency_row(key)
         }),
         LEASE_READ => LEASE_READS.store(true, Ordering::SeqCst),
         other => return accord_runtime::planted::plant(other) || storage::planted::plant(other),

@@ -13,7 +13,7 @@ pub use accord_consensus::sim::restore_leaders;
 pub use accord_runtime::shaped::carried;
 pub use accord_runtime::shaped::set_bandwidth;
 pub use accord_runtime::sim::EPOCH_MS;
-pub use accord_runtime::sim::runs_here;
+pub use accord_runtime::sim::register_node;
 pub use accord_runtime::sim::set_clock;
 pub use accord_runtime::sim::set_stutter;
 pub use accord_runtime::sim::take_reports;

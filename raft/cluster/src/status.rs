@@ -8,11 +8,11 @@ use bytes::Bytes;
 
 use crate::api::GroupStatus;
 
-const ANSWER_BYTES_MAX: usize = 1_024;
+const RESPONSE_BYTES_MAX: usize = 1_024;
 
 /// The status of a group on the responding node.
 #[derive(Encode, Decode)]
-pub(crate) struct StatusAnswer {
+pub(crate) struct StatusResponse {
     leader: Option<u64>,
     term: u64,
     applied: u64,
@@ -23,9 +23,9 @@ pub(crate) struct StatusAnswer {
     pub(crate) is_candidate: bool,
 }
 
-impl StatusAnswer {
+impl StatusResponse {
     pub(crate) fn new(status: &GroupStatus, head: u64, is_candidate: bool) -> Self {
-        StatusAnswer {
+        StatusResponse {
             leader: status.leader,
             term: status.term,
             applied: status.applied,
@@ -51,6 +51,6 @@ impl StatusAnswer {
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
-        codec::decode::<_, ANSWER_BYTES_MAX>(body)
+        codec::decode::<_, RESPONSE_BYTES_MAX>(body)
     }
 }

@@ -11,10 +11,10 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 
+use accord_machine::AgendaSummary;
 use accord_machine::Committed;
 use accord_machine::Kind;
 use accord_machine::Machine;
-use accord_machine::Outlook;
 use accord_machine::Overlay;
 use accord_machine::View;
 use accord_machine::directory;
@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 
 use crate::payload::is_batch;
-use crate::proposal::Outcomes;
 use crate::proposal::Respond;
+use crate::proposal::Responses;
 use crate::rows::GroupRows;
 use crate::store::completion;
 use crate::write_trace;
@@ -50,7 +50,7 @@ pub struct Published {
     progress: watch::Sender<Progress>,
     /// Entries below this index have been handed to [`Commits`]; their rows follow.
     computed_next: AtomicU64,
-    outlook: Mutex<Outlook>,
+    agenda_summary: Mutex<AgendaSummary>,
 }
 
 impl Published {
@@ -68,12 +68,12 @@ impl Published {
     }
 
     /// What the group has yet to do, by rows that can be read.
-    pub fn outlook(&self) -> Outlook {
-        *lock(&self.outlook)
+    pub fn agenda_summary(&self) -> AgendaSummary {
+        *lock(&self.agenda_summary)
     }
 
-    fn set_outlook(&self, outlook: Outlook) {
-        *lock(&self.outlook) = outlook;
+    fn set_outlook(&self, agenda_summary: AgendaSummary) {
+        *lock(&self.agenda_summary) = agenda_summary;
     }
 
     /// A state machine that is being replaced may publish late, so progress only rises.
@@ -100,7 +100,7 @@ pub trait Commits: Send + Sync + 'static {
     fn skipped(&self, head: u64);
     /// What the group has yet to do has changed, in rows that can be read; or there is something to do
     /// in a group that was just opened.
-    fn outlook(&self, outlook: &Outlook);
+    fn agenda_summary(&self, agenda_summary: &AgendaSummary);
     /// These jobs will not be done.
     fn cancelled(&self, jobs: &[[u8; 16]]);
     /// Whether a socket or a feed waits for messages.
@@ -116,7 +116,7 @@ impl Commits for NoListeners {
     fn committed(&self, _: &Arc<Committed>) {}
     fn announce(&self) {}
     fn skipped(&self, _: u64) {}
-    fn outlook(&self, _: &Outlook) {}
+    fn agenda_summary(&self, _: &AgendaSummary) {}
     fn cancelled(&self, _: &[[u8; 16]]) {}
     fn has_listeners(&self) -> bool {
         false
@@ -130,7 +130,7 @@ pub struct Applier {
     rows: GroupRows,
     machine: Machine,
     /// By the rows that were handed to the store last.
-    outlook: Outlook,
+    agenda_summary: AgendaSummary,
     /// Of the outlook that was published last.
     published_revision: u64,
     /// This is the directory, and it has not been seen at a level that needs the raised disk format.
@@ -150,11 +150,11 @@ impl Applier {
     ) -> io::Result<Self> {
         let rows = GroupRows::new(group.clone());
         let machine = Machine::load(kind, &rows).map_err(io::Error::other)?;
-        let outlook = machine.outlook();
+        let agenda_summary = machine.agenda_summary();
         published.publish(progress_of(&group, &machine));
-        published.set_outlook(outlook);
-        if outlook.due_ms.is_some() {
-            commits.outlook(&outlook);
+        published.set_outlook(agenda_summary);
+        if agenda_summary.due_ms.is_some() {
+            commits.agenda_summary(&agenda_summary);
         }
         let may_raise_format = kind == Kind::Directory && !raise_format_if_due(&group, &rows)?;
         Ok(Applier {
@@ -162,8 +162,8 @@ impl Applier {
             kind,
             rows,
             machine,
-            outlook,
-            published_revision: outlook.revision,
+            agenda_summary,
+            published_revision: agenda_summary.revision,
             commits,
             published,
             group,
@@ -192,9 +192,9 @@ impl Applier {
             self.published
                 .computed_next
                 .store(index + 1, Ordering::Release);
-            let outcomes = match is_batch(&entry.payload) {
+            let responses = match is_batch(&entry.payload) {
                 true => self.apply_batch(&mut overlay, index, &entry.payload)?,
-                false => Outcomes::default(),
+                false => Responses::default(),
             };
             let head = head_of(&self.machine);
             write_trace::entries(
@@ -203,7 +203,7 @@ impl Applier {
                 Step::Applied { head },
             );
             if let Some(responder) = responder {
-                responder.respond(outcomes);
+                responder.respond(responses);
             }
             last = Some(entry.log_id);
         }
@@ -213,15 +213,15 @@ impl Applier {
         let mut writes = overlay.into_writes();
         writes.extend(membership);
         let due = storage::DueChange {
-            was: self.outlook.due_ms,
-            is: self.machine.outlook().due_ms,
+            was: self.agenda_summary.due_ms,
+            is: self.machine.agenda_summary().due_ms,
         };
-        self.outlook = self.machine.outlook();
+        self.agenda_summary = self.machine.agenda_summary();
         let last = last.expect("callers bring at least one entry");
         if let Some(wake_up) = self.group.apply(last, writes, due, done) {
             // Rows are less urgent than answers: the writer would have the processor before
             // a message is acknowledged and delivered.
-            after_the_woken(move || drop(wake_up));
+            spawn_deferred(move || drop(wake_up));
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Applier {
         overlay: &mut Overlay<'_>,
         index: u64,
         batch: &Bytes,
-    ) -> io::Result<Outcomes> {
+    ) -> io::Result<Responses> {
         let applied = self
             .machine
             .apply(overlay, index, batch)
@@ -242,8 +242,8 @@ impl Applier {
         if !applied.cancelled.is_empty() {
             self.commits.cancelled(&applied.cancelled);
         }
-        Ok(Outcomes {
-            outcomes: applied.outcomes,
+        Ok(Responses {
+            responses: applied.responses,
             parts: applied.parts,
         })
     }
@@ -251,10 +251,10 @@ impl Applier {
     pub(crate) fn publish_progress(&mut self) {
         self.published
             .publish(progress_of(&self.group, &self.machine));
-        if self.published_revision != self.outlook.revision {
-            self.published_revision = self.outlook.revision;
-            self.published.set_outlook(self.outlook);
-            self.commits.outlook(&self.outlook);
+        if self.published_revision != self.agenda_summary.revision {
+            self.published_revision = self.agenda_summary.revision;
+            self.published.set_outlook(self.agenda_summary);
+            self.commits.agenda_summary(&self.agenda_summary);
         }
     }
 
@@ -265,12 +265,12 @@ impl Applier {
         last: storage::LogId,
     ) -> io::Result<()> {
         let (done, written) = completion();
-        install.finish(last, self.outlook.due_ms, done);
+        install.finish(last, self.agenda_summary.due_ms, done);
         written.wait().await?;
         self.machine = Machine::load(self.kind, &self.rows).map_err(io::Error::other)?;
-        self.outlook = self.machine.outlook();
+        self.agenda_summary = self.machine.agenda_summary();
         // Another machine counts from elsewhere, so its outlook is published in any case.
-        self.published_revision = self.outlook.revision.wrapping_add(1);
+        self.published_revision = self.agenda_summary.revision.wrapping_add(1);
         // Before the progress: a read that waited for the progress takes the head next.
         self.commits
             .skipped(progress_of(&self.group, &self.machine).head);
@@ -283,7 +283,7 @@ impl Applier {
 ///
 /// tokio runs first what was woken last, and the others in order. Here that is the new task, which does nothing yet:
 /// so a sender who listens too is answered before it is sent its message, and both leave in one write.
-pub(crate) fn after_the_woken(work: impl FnOnce() + Send + 'static) {
+pub(crate) fn spawn_deferred(work: impl FnOnce() + Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(async move {
             yield_now().await;

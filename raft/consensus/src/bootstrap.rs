@@ -37,7 +37,7 @@ pub(super) async fn bootstrap(
         committed: true,
     };
     let (done, written) = completion();
-    group.found(vote, entry, vec![row], done);
+    group.bootstrap(vote, entry, vec![row], done);
     if leader != node {
         // Not on the disk yet, but ordered before whatever this replica promises.
         written.wait().await?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use accord_machine::AgendaSummary;
 use accord_machine::Kind;
-use accord_machine::Outlook;
 use accord_storage as storage;
 use accord_transport::NodeId;
 use accord_transport::Peer;
@@ -36,7 +36,7 @@ use crate::openraft::wire::AppendRequest;
 use crate::openraft::wire::decode_vote_request;
 use crate::openraft::wire::encode_higher_vote;
 use crate::openraft::wire::term_of;
-use crate::parts::Parts;
+use crate::parts::ReplicaParts;
 use crate::proposal::Proposal;
 use crate::proposal::ProposeError;
 use crate::proposal::Responder;
@@ -66,7 +66,7 @@ impl Consensus {
         opening: Opening<'_>,
         peer: impl Fn(NodeId) -> Option<Peer> + Send + Sync + 'static,
     ) -> io::Result<Consensus> {
-        let parts = Parts::new(options, kind, group, commits, Arc::new(peer));
+        let parts = ReplicaParts::new(options, kind, group, commits, Arc::new(peer));
         Ok(Consensus {
             engine: Engine::open(parts, opening).await?,
             incoming: IncomingSnapshot::default(),
@@ -201,8 +201,8 @@ impl Consensus {
     }
 
     /// What the group has yet to do, by rows that can be read here.
-    pub fn outlook(&self) -> Outlook {
-        self.engine.parts.published.outlook()
+    pub fn agenda_summary(&self) -> AgendaSummary {
+        self.engine.parts.published.agenda_summary()
     }
 
     pub fn group(&self) -> &storage::Group {
@@ -294,8 +294,8 @@ impl Consensus {
 
     /// Takes the place of a leader that a majority sees `dead`, on the fast path: true if that is
     /// done. It is not where the replicas have anything to decide.
-    pub async fn succeed(&self, dead: NodeId) -> bool {
-        self.engine.succeed(dead).await
+    pub async fn replace_dead_leader(&self, dead: NodeId) -> bool {
+        self.engine.replace_dead_leader(dead).await
     }
 
     /// Campaigns at once, with full Raft. Without a pre-vote only where a majority sees the leader dead: its lease
@@ -598,11 +598,14 @@ mod tests {
     async fn a_second_candidate_waits_for_a_campaign_whose_caller_was_cancelled() {
         let (_dir, store) = store();
         let consensus = open(&store, [2, NODE, 3]).await;
-        assert!(!consensus.succeed(3).await, "node 3 is not the leader");
+        assert!(
+            !consensus.replace_dead_leader(3).await,
+            "node 3 is not the leader"
+        );
         assert_eq!(consensus.engine.state(), State::FastPath);
-        assert!(consensus.succeed(2).now_or_never().is_none());
+        assert!(consensus.replace_dead_leader(2).now_or_never().is_none());
         assert_eq!(consensus.engine.state(), State::Campaigning);
-        let mut second = std::pin::pin!(consensus.succeed(2));
+        let mut second = std::pin::pin!(consensus.replace_dead_leader(2));
         assert!(second.as_mut().now_or_never().is_none());
         consensus.fall_back().await.unwrap();
         assert!(!second.await);

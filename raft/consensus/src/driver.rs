@@ -6,7 +6,7 @@
 
 mod actions;
 mod catch_up;
-mod surroundings;
+mod environment;
 #[cfg(test)]
 mod tests;
 
@@ -36,11 +36,11 @@ use crate::core::FastVoteRequest;
 use crate::core::LearnsOfCommits;
 use crate::core::Stored;
 use crate::engine_state::Trigger;
-use crate::parts::Parts;
+use crate::parts::ReplicaParts;
 use crate::proposal::Responder;
 use crate::store::Written;
 use crate::store::completion;
-use surroundings::Surroundings;
+use environment::Environment;
 
 /// Most entries that are read into memory to open a replica, or for one request to a lagging follower.
 const READ_ENTRIES_MAX: u64 = 256;
@@ -48,8 +48,8 @@ const READ_ENTRIES_MAX: u64 = 256;
 const UNAPPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(crate) struct Driver {
-    parts: Arc<Parts>,
-    surroundings: Surroundings,
+    parts: Arc<ReplicaParts>,
+    environment: Environment,
     locked: Mutex<Locked>,
     /// The store's writer is a thread without one.
     runtime: Handle,
@@ -73,22 +73,22 @@ impl Driver {
     /// # Errors
     /// If the group's state cannot be read.
     pub(crate) fn open(
-        parts: &Arc<Parts>,
+        parts: &Arc<ReplicaParts>,
         voters: &[NodeId],
         may_resume: bool,
     ) -> io::Result<Option<Arc<Driver>>> {
         let Some(stored) = read_stored(&parts.group, parts.options.node, voters)? else {
             return Ok(None);
         };
-        let surroundings = Surroundings::new(parts, voters);
-        let Some(core) = Core::open(parts.options.node, stored, may_resume, &surroundings) else {
+        let environment = Environment::new(parts, voters);
+        let Some(core) = Core::open(parts.options.node, stored, may_resume, &environment) else {
             return Ok(None);
         };
         #[cfg(feature = "sim")]
         crate::sim::record_fast_path(parts.options.node);
         Ok(Some(Arc::new(Driver {
             parts: Arc::clone(parts),
-            surroundings,
+            environment,
             locked: Mutex::new(Locked {
                 core,
                 actions: Vec::new(),
@@ -148,7 +148,7 @@ impl Driver {
             answer(owed, written.map(|()| driver.accepted(last, learns)));
         });
         // A refusal of the store goes to `done`.
-        drop(self.carry_out(locked, Some(done)));
+        drop(self.execute(locked, Some(done)));
         Ok(())
     }
 
@@ -162,7 +162,7 @@ impl Driver {
         self.decide(&mut locked, Event::VoteRequest { request, dead })
             .ok()?;
         let (done, written) = completion();
-        drop(self.carry_out(locked, Some(done)));
+        drop(self.execute(locked, Some(done)));
         Some(written)
     }
 
@@ -188,7 +188,7 @@ impl Driver {
 
     /// See [`Core::is_replicating`].
     pub(crate) fn is_replicating(&self) -> bool {
-        self.inspect(|core| core.is_replicating(&self.surroundings))
+        self.inspect(|core| core.is_replicating(&self.environment))
     }
 
     /// See [`Core::is_idle`].
@@ -204,7 +204,7 @@ impl Driver {
         learns: LearnsOfCommits,
     ) -> LearnsOfCommits {
         let learns = learns.when_answering(
-            self.surroundings.has_listeners(),
+            self.environment.has_listeners(),
             self.parts.knowledge().is_on_fast_path,
         );
         if let (Some(last), LearnsOfCommits::ByItself) = (last, learns) {
@@ -228,13 +228,13 @@ impl Driver {
         event: Event<'_>,
     ) -> Result<MutexGuard<'a, Locked>, Declined> {
         self.decide(&mut locked, event)?;
-        self.carry_out(locked, None).ok_or(Declined)
+        self.execute(locked, None).ok_or(Declined)
     }
 
     fn decide(&self, locked: &mut Locked, event: Event<'_>) -> Result<(), Declined> {
         locked
             .core
-            .handle(event, &self.surroundings, &mut locked.actions)
+            .handle(event, &self.environment, &mut locked.actions)
     }
 
     fn end_locked(&self, mut locked: MutexGuard<'_, Locked>) {

@@ -29,7 +29,7 @@ use crate::leader_changes::LeaderChanges;
 use crate::opening::Opening;
 use crate::openraft::FullRaft;
 use crate::openraft::membership;
-use crate::parts::Parts;
+use crate::parts::ReplicaParts;
 
 /// The timeout of one attempt to have a quorum confirm a leader that continues with full Raft.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ const fn restores_leaders() -> bool {
 }
 
 pub(crate) struct Engine {
-    pub(crate) parts: Arc<Parts>,
+    pub(crate) parts: Arc<ReplicaParts>,
     /// The voters when the replica was opened.
     voters: Vec<NodeId>,
     /// Set if the replica opened on the fast path. The driver has ended once full Raft starts.
@@ -60,7 +60,10 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the group's state cannot be read.
-    pub(crate) async fn open(parts: Arc<Parts>, opening: Opening<'_>) -> io::Result<Arc<Engine>> {
+    pub(crate) async fn open(
+        parts: Arc<ReplicaParts>,
+        opening: Opening<'_>,
+    ) -> io::Result<Arc<Engine>> {
         let (node, group) = (parts.options.node, &parts.group);
         let begins = match opening.replicas.filter(|_| group.is_pristine()) {
             Some(replicas) => bootstrap(node, group, &replicas).await? && opening.may_begin,
@@ -171,7 +174,7 @@ impl Engine {
 
     /// Campaigns on the fast path to replace the leader `dead`, and falls back if the campaign is lost. A concurrent
     /// caller waits for the same campaign. Returns whether this node has won.
-    pub(crate) async fn succeed(self: &Arc<Self>, dead: NodeId) -> bool {
+    pub(crate) async fn replace_dead_leader(self: &Arc<Self>, dead: NodeId) -> bool {
         if let Some(driver) = &self.driver
             && self.handle(Trigger::Campaign)
         {

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use accord_transport::fuzzing::settles;
+use accord_transport::fuzzing::assert_round_trip;
 use bytes::Bytes;
 
 use crate::FastVoteRequest;
@@ -23,47 +23,47 @@ pub fn peer_body(bytes: &[u8]) {
         return;
     };
     match kind % 32 {
-        0 => settles(
+        0 => assert_round_trip(
             body,
             |bytes| full_raft::decode_append(Bytes::copy_from_slice(bytes)),
             |(group, request)| full_raft::encode_append(group, request).concat().into(),
         ),
-        1 => settles(body, full_raft::decode_appended, |answer| {
+        1 => assert_round_trip(body, full_raft::decode_appended, |answer| {
             full_raft::encode_appended(&answer)
         }),
-        2 => settles(body, full_raft::decode_vote_request, |(group, request)| {
+        2 => assert_round_trip(body, full_raft::decode_vote_request, |(group, request)| {
             full_raft::encode_vote_request(group, &request)
         }),
-        3 => settles(body, full_raft::decode_vote_response, |answer| {
+        3 => assert_round_trip(body, full_raft::decode_vote_response, |answer| {
             full_raft::encode_vote_response(&answer)
         }),
-        4 => settles(body, wire::decode::<wire::Transfer>, |value| {
+        4 => assert_round_trip(body, wire::decode::<wire::Transfer>, |value| {
             wire::encode(&value)
         }),
-        5 => settles(body, wire::decode::<wire::SnapshotBegin>, |value| {
+        5 => assert_round_trip(body, wire::decode::<wire::SnapshotBegin>, |value| {
             wire::encode(&value)
         }),
-        6 => settles(body, wire::decode::<wire::SnapshotHave>, |value| {
+        6 => assert_round_trip(body, wire::decode::<wire::SnapshotHave>, |value| {
             wire::encode(&value)
         }),
-        7 => settles(
+        7 => assert_round_trip(
             body,
             |bytes| wire::decode_parts::<wire::SnapshotChunk>(Bytes::copy_from_slice(bytes)),
             |(header, rest)| wire::encode_parts(&header, rest).concat().into(),
         ),
-        8 => settles(body, wire::decode::<wire::SnapshotEnd>, |value| {
+        8 => assert_round_trip(body, wire::decode::<wire::SnapshotEnd>, |value| {
             wire::encode(&value)
         }),
-        14 => settles(body, types::decode_stored_membership, |membership| {
+        14 => assert_round_trip(body, types::decode_stored_membership, |membership| {
             types::encode_stored_membership(&membership).into()
         }),
-        15 => settles(body, entry, |entry| types::stored_entry(entry).payload),
-        16 => settles(
+        15 => assert_round_trip(body, entry, |entry| types::stored_entry(entry).payload),
+        16 => assert_round_trip(
             body,
             |bytes| decode_fast_append(SENDER, Bytes::copy_from_slice(bytes)),
             |(group, request)| fast_path::encode(group, &request).concat().into(),
         ),
-        17 => settles(
+        17 => assert_round_trip(
             body,
             |bytes| FastVoteRequest::decode(SENDER, bytes),
             |(group, vote_request)| vote_request.encode(group),

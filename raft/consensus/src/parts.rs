@@ -18,7 +18,7 @@ use crate::opening::ConsensusOptions;
 /// The link to another node, if there is one.
 pub(crate) type PeerOf = Arc<dyn Fn(NodeId) -> Option<Peer> + Send + Sync>;
 
-pub(crate) struct Parts {
+pub(crate) struct ReplicaParts {
     pub(crate) options: ConsensusOptions,
     pub(crate) kind: Kind,
     pub(crate) group: storage::Group,
@@ -28,15 +28,15 @@ pub(crate) struct Parts {
     knowledge: watch::Sender<Knowledge>,
 }
 
-impl Parts {
+impl ReplicaParts {
     pub(crate) fn new(
         options: &ConsensusOptions,
         kind: Kind,
         group: storage::Group,
         commits: Arc<dyn Commits>,
         peer: PeerOf,
-    ) -> Arc<Parts> {
-        Arc::new(Parts {
+    ) -> Arc<ReplicaParts> {
+        Arc::new(ReplicaParts {
             options: options.clone(),
             kind,
             group,

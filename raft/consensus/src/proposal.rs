@@ -1,6 +1,6 @@
 //! What becomes of a batch that a leader proposes.
 
-use accord_machine::PartOutcomes;
+use accord_machine::PartResponses;
 use accord_machine::Response;
 use accord_transport::NodeId;
 
@@ -18,22 +18,22 @@ pub enum ProposeError {
 
 /// What a batch's commands came to, in order, and which of them belong to which part.
 #[derive(Debug, Clone, Default)]
-pub struct Outcomes {
-    pub outcomes: Vec<Response>,
-    pub parts: Vec<PartOutcomes>,
+pub struct Responses {
+    pub responses: Vec<Response>,
+    pub parts: Vec<PartResponses>,
 }
 
-impl Outcomes {
+impl Responses {
     /// One list of outcomes for each part.
     pub fn by_part(&self) -> Vec<Vec<Response>> {
         let slots = self.parts.iter().map(|part| part.slots.clone());
-        slots.map(|slots| self.outcomes[slots].to_vec()).collect()
+        slots.map(|slots| self.responses[slots].to_vec()).collect()
     }
 }
 
 /// The proposer of an entry, which waits for its outcomes.
 pub(crate) trait Respond {
-    fn respond(self, outcomes: Outcomes);
+    fn respond(self, responses: Responses);
 }
 
 /// Calls back exactly once: with a result, or with "unknown" when dropped.
@@ -60,7 +60,7 @@ impl Drop for Responder {
 }
 
 impl Respond for Responder {
-    fn respond(self, outcomes: Outcomes) {
-        self.give(Ok(outcomes.by_part()));
+    fn respond(self, responses: Responses) {
+        self.give(Ok(responses.by_part()));
     }
 }

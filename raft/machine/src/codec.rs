@@ -17,13 +17,13 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 /// The decoder's size limit. It exceeds the size of a part, so any data from a command can be stored and read
 /// back. The factor of 8 fits the largest list of responses to a part: 4,096 channels with long names, at
 /// about 1 KiB each.
-const CLAIM_BYTES_MAX: usize = 8 * PART_BYTES_MAX;
+const DECODE_BYTES_MAX: usize = 8 * PART_BYTES_MAX;
 
-const CONFIG: Configuration<LittleEndian, Varint, Limit<CLAIM_BYTES_MAX>> =
-    bincode::config::standard().with_limit::<CLAIM_BYTES_MAX>();
+const CONFIG: Configuration<LittleEndian, Varint, Limit<DECODE_BYTES_MAX>> =
+    bincode::config::standard().with_limit::<DECODE_BYTES_MAX>();
 
 /// The initial capacity of a record's buffer. The rows that change with every entry fit without reallocation.
-const RECORD_BYTES_USUAL: usize = 64;
+const RECORD_CAPACITY_BYTES: usize = 64;
 
 /// The error for bytes that are not a valid encoding of the expected type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -59,7 +59,7 @@ pub(super) fn decode_first<'a, T: bincode::BorrowDecode<'a, ()>>(
 
 /// Encodes a record: the version byte, then the value.
 pub(super) fn encode_record(version: u8, value: &impl bincode::Encode) -> Vec<u8> {
-    let mut record = Vec::with_capacity(RECORD_BYTES_USUAL);
+    let mut record = Vec::with_capacity(RECORD_CAPACITY_BYTES);
     record.push(version);
     bincode::encode_into_std_write(value, &mut record, CONFIG)
         .expect("our types always encode into memory");

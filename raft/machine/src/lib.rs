@@ -47,7 +47,7 @@ pub use batch::{
     BATCH_BYTES_MAX, BATCH_HEADER_BYTES, Batch, BatchBuilder, COMMANDS_PER_BATCH_MAX,
     PART_LENGTH_BYTES, PARTS_MAX,
 };
-pub use channel::{ChannelMachine, Committed, IndexRow, Message, Outlook, Post};
+pub use channel::{AgendaSummary, ChannelMachine, Committed, IndexRow, Message, Post};
 pub use cluster::{DIRECTORY, NODES_MAX};
 pub use codec::{DecodeError, PART_BYTES_MAX};
 pub use directory::{Channel, DirectoryMachine, Node, Server};
@@ -57,7 +57,7 @@ pub use part::{
     BatchError, COMMANDS_PER_PART_MAX, EncodedCommand, PART_HEADER_BYTES, Part, PartBuilder,
     PartHeader, PartRef, SessionId,
 };
-pub use response::{EncodedResult, Response, decode_outcomes, encode_outcomes};
+pub use response::{EncodedResult, Response, decode_responses, encode_responses};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use testing::{digest, encode_part};
 pub use text::Text;
@@ -118,10 +118,10 @@ pub enum MachineError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// One response for each slot of the batch, in order.
-    pub outcomes: Vec<Response>,
+    pub responses: Vec<Response>,
     /// The range of responses for each part, in order. A batch that cannot be parsed counts as one part
     /// without a header.
-    pub parts: Vec<PartOutcomes>,
+    pub parts: Vec<PartResponses>,
     /// The messages that the batch added, if any.
     pub committed: Option<Committed>,
     /// The ids of the jobs that the batch cancelled. Their executor must stop running them.
@@ -130,10 +130,10 @@ pub struct Applied {
 
 /// The location of one part's responses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartOutcomes {
+pub struct PartResponses {
     /// The part's header, or `None` if it is invalid.
     pub header: Option<PartHeader>,
-    /// The part's range in [`Applied::outcomes`]. Never empty.
+    /// The part's range in [`Applied::responses`]. Never empty.
     pub slots: Range<usize>,
 }
 
@@ -142,14 +142,14 @@ impl Applied {
     pub fn by_part(&self) -> impl Iterator<Item = (Option<PartHeader>, &[Response])> {
         self.parts
             .iter()
-            .map(|part| (part.header, &self.outcomes[part.slots.clone()]))
+            .map(|part| (part.header, &self.responses[part.slots.clone()]))
     }
 
     /// Returns the result for a payload that is not a valid batch.
     fn malformed() -> Self {
         Self {
-            outcomes: vec![Response::Malformed],
-            parts: vec![PartOutcomes {
+            responses: vec![Response::Malformed],
+            parts: vec![PartResponses {
                 header: None,
                 slots: 0..1,
             }],
@@ -206,10 +206,10 @@ impl Machine {
 
     /// Returns a summary of the group's agenda. The directory's agenda is always empty.
     #[must_use]
-    pub fn outlook(&self) -> Outlook {
+    pub fn agenda_summary(&self) -> AgendaSummary {
         match self {
-            Self::Directory(_) => Outlook::default(),
-            Self::Channel(machine) => machine.outlook(),
+            Self::Directory(_) => AgendaSummary::default(),
+            Self::Channel(machine) => machine.agenda_summary(),
         }
     }
 }

@@ -90,7 +90,7 @@ impl ServerName {
     /// # Errors
     /// [`NameError::Characters`], [`NameError::Control`] or [`NameError::Blank`].
     pub fn parse(text: impl AsRef<str>) -> Result<Self, NameError> {
-        plain_name("A server name", text.as_ref()).map(Self)
+        parse_name("A server name", text.as_ref()).map(Self)
     }
 }
 
@@ -100,7 +100,7 @@ impl ChannelName {
     /// # Errors
     /// [`NameError::Characters`], [`NameError::Control`] or [`NameError::Blank`].
     pub fn parse(text: impl AsRef<str>) -> Result<Self, NameError> {
-        plain_name("A channel name", text.as_ref()).map(Self)
+        parse_name("A channel name", text.as_ref()).map(Self)
     }
 }
 
@@ -111,7 +111,7 @@ impl Username {
     /// [`NameError::Characters`].
     pub fn parse(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
-        characters("A username", &text, 1, USERNAME_CHARS_MAX)?;
+        check_char_count("A username", &text, 1, USERNAME_CHARS_MAX)?;
         Ok(Self(text.into()))
     }
 }
@@ -161,13 +161,13 @@ impl IdempotencyKey {
     pub fn parse(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
         bytes("An idempotency key", &text, KEY_BYTES_MAX)?;
-        no_control_characters("An idempotency key", &text)?;
+        reject_control_chars("An idempotency key", &text)?;
         Ok(Self(text))
     }
 }
 
 /// Implements `as_str`, `AsRef<str>`, `Display` and `Debug` for the string types.
-macro_rules! readable {
+macro_rules! impl_string_traits {
     ($($name:ident),+) => {$(
         impl $name {
             /// Returns the validated string.
@@ -198,7 +198,7 @@ macro_rules! readable {
     )+};
 }
 
-readable!(
+impl_string_traits!(
     ServerName,
     ChannelName,
     Username,
@@ -207,10 +207,10 @@ readable!(
     IdempotencyKey
 );
 
-fn plain_name(what: &'static str, text: &str) -> Result<String, NameError> {
+fn parse_name(what: &'static str, text: &str) -> Result<String, NameError> {
     let text: String = text.trim().nfc().collect();
-    characters(what, &text, NAME_CHARS_MIN, NAME_CHARS_MAX)?;
-    no_control_characters(what, &text)?;
+    check_char_count(what, &text, NAME_CHARS_MIN, NAME_CHARS_MAX)?;
+    reject_control_chars(what, &text)?;
     if text.chars().all(is_invisible) {
         return Err(NameError::Blank { what });
     }
@@ -244,14 +244,19 @@ fn is_invisible(char: char) -> bool {
         )
 }
 
-fn no_control_characters(what: &'static str, text: &str) -> Result<(), NameError> {
+fn reject_control_chars(what: &'static str, text: &str) -> Result<(), NameError> {
     if text.chars().any(char::is_control) {
         return Err(NameError::Control { what });
     }
     Ok(())
 }
 
-fn characters(what: &'static str, text: &str, min: usize, max: usize) -> Result<(), NameError> {
+fn check_char_count(
+    what: &'static str,
+    text: &str,
+    min: usize,
+    max: usize,
+) -> Result<(), NameError> {
     let found = text.chars().count();
     if (min..=max).contains(&found) {
         return Ok(());

@@ -193,15 +193,15 @@ bincode::impl_borrow_decode!(Response);
 /// Encodes the responses to one part, at most [`COMMANDS_PER_PART_MAX`](super::COMMANDS_PER_PART_MAX), for
 /// another node.
 #[must_use]
-pub fn encode_outcomes(outcomes: &[Response]) -> Bytes {
-    codec::encode_record(RESPONSES_VERSION, &outcomes).into()
+pub fn encode_responses(responses: &[Response]) -> Bytes {
+    codec::encode_record(RESPONSES_VERSION, &responses).into()
 }
 
-/// Decodes the output of [`encode_outcomes`].
+/// Decodes the output of [`encode_responses`].
 ///
 /// # Errors
 /// If the bytes are anything else.
-pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Response>, DecodeError> {
+pub fn decode_responses(bytes: &[u8]) -> Result<Vec<Response>, DecodeError> {
     codec::decode_record(RESPONSES_VERSION, bytes)
 }
 
@@ -249,9 +249,9 @@ mod tests {
     #[track_caller]
     fn check_bytes(response: &Response, expected: &[u8]) {
         let responses = std::slice::from_ref(response);
-        let encoded = encode_outcomes(responses);
+        let encoded = encode_responses(responses);
         assert_eq!(encoded, [&[2, 1][..], expected].concat());
-        assert_eq!(decode_outcomes(&encoded).unwrap(), responses);
+        assert_eq!(decode_responses(&encoded).unwrap(), responses);
     }
 
     #[track_caller]
@@ -388,7 +388,7 @@ mod tests {
         let responses =
             vec![Response::of::<CreateChannel<'_>>(&Ok(channel)); COMMANDS_PER_PART_MAX];
         assert_eq!(
-            decode_outcomes(&encode_outcomes(&responses)).unwrap(),
+            decode_responses(&encode_responses(&responses)).unwrap(),
             responses
         );
     }
@@ -420,17 +420,17 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(responses in proptest::collection::vec(response(), 0..20)) {
-            let encoded = encode_outcomes(&responses);
-            prop_assert_eq!(&decode_outcomes(&encoded).unwrap(), &responses);
+            let encoded = encode_responses(&responses);
+            prop_assert_eq!(&decode_responses(&encoded).unwrap(), &responses);
             let longer = [&encoded[..], &[0]].concat();
-            prop_assert!(decode_outcomes(&longer).is_err());
-            prop_assert!(decode_outcomes(&encoded[..encoded.len() - 1]).is_err());
+            prop_assert!(decode_responses(&longer).is_err());
+            prop_assert!(decode_responses(&encoded[..encoded.len() - 1]).is_err());
         }
 
         #[test]
         fn any_bytes_decode_or_fail(tag in 0..22_u8, bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
-            let _ = decode_outcomes(&bytes);
-            let _ = decode_outcomes(&[&[RESPONSES_VERSION][..], &bytes].concat());
+            let _ = decode_responses(&bytes);
+            let _ = decode_responses(&[&[RESPONSES_VERSION][..], &bytes].concat());
             let result = EncodedResult([&[tag][..], &bytes].concat().into());
             let _ = result.decode::<Post<'_>>();
             let _ = result.decode::<Newer>();

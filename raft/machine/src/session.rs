@@ -25,7 +25,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 use super::batch::Batch;
 use super::cluster::NODES_MAX;
 use super::part::{PartHeader, PartRef};
-use super::{Applied, MachineError, Overlay, PartOutcomes, Response, View, codec};
+use super::{Applied, MachineError, Overlay, PartResponses, Response, View, codec};
 
 /// The first byte of a session's key in `Table::State`, in both state machines.
 pub(super) const SESSION_TAG: u8 = 0x02;
@@ -43,7 +43,7 @@ struct Session {
 
 impl Session {
     /// Returns whether valid parts could have produced this row.
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         // `last + 1` must not overflow.
         self.sequence > 0 && (1..u64::MAX).contains(&self.last)
     }
@@ -92,7 +92,7 @@ impl Sessions {
             let node = parse_key(&key).ok_or(MachineError::Row("session"))?;
             let session: Session =
                 codec::decode_record(SESSION_VERSION, &value).map_err(damaged)?;
-            if !session.is_possible() {
+            if !session.is_valid() {
                 return Err(MachineError::Row("session"));
             }
             sessions.insert(node, session);
@@ -102,44 +102,47 @@ impl Sessions {
 
     /// Processes the parts of a batch in order. Calls `act` with the slot of each command that is next in its
     /// session, and responds to the other commands itself.
-    pub(super) fn take<'a, C: BorrowDecode<'a, ()>>(
+    pub(super) fn apply_batch<'a, C: BorrowDecode<'a, ()>>(
         &mut self,
         overlay: &mut Overlay<'_>,
         batch: &Batch<'a>,
         mut act: impl FnMut(&mut Overlay<'_>, usize, C) -> Result<Response, MachineError>,
     ) -> Result<Applied, MachineError> {
-        let mut outcomes = Vec::with_capacity(batch.slots());
+        let mut responses = Vec::with_capacity(batch.slots());
         let mut parts = Vec::with_capacity(batch.parts().len());
         let mut moved = BTreeSet::new();
         for part in batch.parts() {
-            let from = outcomes.len();
+            let from = responses.len();
             let to = from + part.slots();
-            match part.header().map(|header| self.turn(&mut moved, header)) {
-                None => outcomes.push(Response::Malformed),
-                Some(Sequencing::Refused) => outcomes.resize(to, Response::Malformed),
+            match part
+                .header()
+                .map(|header| self.check_sequence(&mut moved, header))
+            {
+                None => responses.push(Response::Malformed),
+                Some(Sequencing::Refused) => responses.resize(to, Response::Malformed),
                 Some(Sequencing::Unknown { newest }) => {
-                    outcomes.resize(to, Response::SessionUnknown { newest });
+                    responses.resize(to, Response::SessionUnknown { newest });
                 }
                 Some(Sequencing::Early { next }) => {
-                    outcomes.resize(to, Response::OutOfTurn { next })
+                    responses.resize(to, Response::OutOfTurn { next })
                 }
                 Some(Sequencing::Due { repeated }) => {
-                    outcomes.resize(from + repeated, Response::Repeated);
+                    responses.resize(from + repeated, Response::Repeated);
                     for command in due_commands(part, repeated) {
-                        outcomes.push(act(overlay, outcomes.len(), command)?);
+                        responses.push(act(overlay, responses.len(), command)?);
                     }
                     // This adds responses only if the part could not be decoded.
-                    outcomes.resize(to, Response::Malformed);
+                    responses.resize(to, Response::Malformed);
                 }
             }
-            parts.push(PartOutcomes {
+            parts.push(PartResponses {
                 header: part.header(),
                 slots: from..to,
             });
         }
         self.write(overlay, &moved);
         Ok(Applied {
-            outcomes,
+            responses,
             parts,
             committed: None,
             cancelled: Vec::new(),
@@ -147,7 +150,7 @@ impl Sessions {
     }
 
     /// Checks a part against its session. If the session advances, adds its node to `moved`.
-    fn turn(&mut self, moved: &mut BTreeSet<u64>, part: PartHeader) -> Sequencing {
+    fn check_sequence(&mut self, moved: &mut BTreeSet<u64>, part: PartHeader) -> Sequencing {
         let (node, sequence) = (part.session.node, part.session.sequence);
         let known = self.0.get(&node).copied();
         // 0 is not a valid sequence number, so it means "no session".
@@ -218,18 +221,22 @@ mod tests {
     use crate::{SessionId, encode_part};
 
     /// A machine whose commands are numbers and whose outcome repeats them.
-    fn take(sessions: &mut Sessions, rows: &mut Rows, parts: &[bytes::Bytes]) -> Vec<Response> {
+    fn apply_batch(
+        sessions: &mut Sessions,
+        rows: &mut Rows,
+        parts: &[bytes::Bytes],
+    ) -> Vec<Response> {
         let payload = Batch::concat(0, parts).unwrap();
         let batch = Batch::read(&payload).unwrap();
         let below = rows.clone();
         let mut overlay = Overlay::new(&below);
         let applied = sessions
-            .take(&mut overlay, &batch, |_, _, head: u64| {
+            .apply_batch(&mut overlay, &batch, |_, _, head: u64| {
                 Ok(expect::head_mismatch(head))
             })
             .unwrap();
         rows.apply(overlay.into_writes());
-        applied.outcomes
+        applied.responses
     }
 
     fn part(node: u64, sequence: u128, counters: std::ops::RangeInclusive<u64>) -> bytes::Bytes {
@@ -250,7 +257,7 @@ mod tests {
     fn in_order_and_once() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
         let mut check = |parts: &[bytes::Bytes], expected: &[Response]| {
-            assert_eq!(take(&mut sessions, &mut rows, parts), expected);
+            assert_eq!(apply_batch(&mut sessions, &mut rows, parts), expected);
             sessions = Sessions::load(&rows).unwrap();
         };
         use Response::{OutOfTurn, Repeated};
@@ -270,7 +277,7 @@ mod tests {
     fn a_newer_session_of_the_node_takes_the_place_of_the_older() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
         let mut check = |parts: &[bytes::Bytes], expected: &[Response]| {
-            assert_eq!(take(&mut sessions, &mut rows, parts), expected);
+            assert_eq!(apply_batch(&mut sessions, &mut rows, parts), expected);
             sessions = Sessions::load(&rows).unwrap();
         };
         check(
@@ -299,13 +306,16 @@ mod tests {
     fn a_first_part_sent_again_after_any_number_of_wakings_elsewhere_acts_once() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
         let first = [part(7, 5, 1..=2)];
-        assert_eq!(take(&mut sessions, &mut rows, &first), [acted(1), acted(2)]);
+        assert_eq!(
+            apply_batch(&mut sessions, &mut rows, &first),
+            [acted(1), acted(2)]
+        );
         for waking in 0..1_000 {
             for other in [3, 9] {
-                take(&mut sessions, &mut rows, &[part(other, 10 + waking, 1..=1)]);
+                apply_batch(&mut sessions, &mut rows, &[part(other, 10 + waking, 1..=1)]);
             }
         }
-        let again = take(&mut sessions, &mut rows, &first);
+        let again = apply_batch(&mut sessions, &mut rows, &first);
         assert_eq!(again, [Response::Repeated, Response::Repeated]);
         assert_eq!(rows.state.len(), 3, "wakings leave nothing behind");
     }
@@ -313,7 +323,7 @@ mod tests {
     #[test]
     fn golden_row() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
-        take(&mut sessions, &mut rows, &[part(0x0102, 300, 1..=3)]);
+        apply_batch(&mut sessions, &mut rows, &[part(0x0102, 300, 1..=3)]);
         let rows: Vec<_> = rows.state.into_iter().collect();
         assert_eq!(
             rows,
@@ -326,7 +336,7 @@ mod tests {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
         let most = NODES_MAX as u64;
         let parts: Vec<_> = (0..most).map(|node| part(node, 1, 1..=1)).collect();
-        take(&mut sessions, &mut rows, &parts);
+        apply_batch(&mut sessions, &mut rows, &parts);
         let more = [
             part(most, 1, 1..=2),
             part(most, 1, 3..=3),
@@ -334,14 +344,14 @@ mod tests {
         ];
         let (malformed, unknown) = (Response::Malformed, unknown(0));
         assert_eq!(
-            take(&mut sessions, &mut rows, &more),
+            apply_batch(&mut sessions, &mut rows, &more),
             [malformed.clone(), malformed.clone(), unknown, malformed]
         );
         assert_eq!(rows.state.len(), NODES_MAX);
         // The others go on, and open new sessions.
         let others = [part(0, 1, 2..=2), part(1, 2, 1..=1)];
         assert_eq!(
-            take(&mut sessions, &mut rows, &others),
+            apply_batch(&mut sessions, &mut rows, &others),
             [acted(2), acted(1)]
         );
         assert!(Sessions::load(&rows).is_ok());
@@ -355,11 +365,11 @@ mod tests {
         let mut bad = part(7, 1, 1..=2).to_vec();
         bad.push(0);
         assert_eq!(
-            take(&mut sessions, &mut rows, &[bad.into()]),
+            apply_batch(&mut sessions, &mut rows, &[bad.into()]),
             [Response::Malformed, Response::Malformed]
         );
         assert_eq!(
-            take(&mut sessions, &mut rows, &[part(7, 1, 3..=3)]),
+            apply_batch(&mut sessions, &mut rows, &[part(7, 1, 3..=3)]),
             [acted(3)]
         );
     }
@@ -378,7 +388,10 @@ mod tests {
         rows.state.insert(key(u64::MAX), row);
         sessions.0 = Sessions::load(&rows).unwrap().0;
         let again = [part(u64::MAX, u128::MAX, last..=last)];
-        assert_eq!(take(&mut sessions, &mut rows, &again), [Response::Repeated]);
+        assert_eq!(
+            apply_batch(&mut sessions, &mut rows, &again),
+            [Response::Repeated]
+        );
     }
 
     #[test]
@@ -436,14 +449,14 @@ mod tests {
                     .iter()
                     .map(|(node, sequence, first, more)| part(*node, *sequence, *first..=first + more))
                     .collect();
-                let outcomes = take(&mut kept, &mut kept_rows, &encoded);
+                let responses = apply_batch(&mut kept, &mut kept_rows, &encoded);
                 let mut loaded = Sessions::load(&rows).unwrap();
-                prop_assert_eq!(&take(&mut loaded, &mut rows, &encoded), &outcomes);
+                prop_assert_eq!(&apply_batch(&mut loaded, &mut rows, &encoded), &responses);
                 prop_assert_eq!(&rows, &kept_rows);
-                let mut outcomes = outcomes.into_iter();
+                let mut responses = responses.into_iter();
                 for (node, sequence, first, more) in parts {
                     for counter in first..=first + more {
-                        let outcome = outcomes.next().unwrap();
+                        let outcome = responses.next().unwrap();
                         let before = done.get(&node).copied().unwrap_or((0, 0));
                         if outcome == acted(counter) {
                             // Rising in both, so never twice.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 #[cfg(test)]
-use super::Outlook;
+use super::AgendaSummary;
 use super::overlay::is_empty_range;
 use super::{
     Applied, Batch, BatchBuilder, BatchError, EncodedCommand, Kind, Machine, MachineError, Overlay,
@@ -127,8 +127,8 @@ impl Replicas {
     }
 
     #[cfg(test)]
-    pub fn outlook(&self) -> Outlook {
-        self.continuous.0.outlook()
+    pub fn agenda_summary(&self) -> AgendaSummary {
+        self.continuous.0.agenda_summary()
     }
 
     /// Starts a replica from a snapshot of the current rows.
@@ -148,7 +148,12 @@ impl Replicas {
             std::mem::take(&mut self.forgetful),
         );
         assert_eq!(apply(&mut loaded, index, payload), applied);
-        let seen = |machine: &Machine| (machine.outlook().due_ms, machine.outlook().runs);
+        let seen = |machine: &Machine| {
+            (
+                machine.agenda_summary().due_ms,
+                machine.agenda_summary().runs,
+            )
+        };
         assert_eq!(seen(&loaded.0), seen(&self.continuous.0));
         self.forgetful = loaded.1;
         assert_eq!(self.forgetful, self.continuous.1);
@@ -202,7 +207,7 @@ fn check_split(applied: &Applied) {
         assert!(!part.slots.is_empty());
         next = part.slots.end;
     }
-    assert_eq!(next, applied.outcomes.len());
+    assert_eq!(next, applied.responses.len());
     assert_eq!(applied.by_part().count(), applied.parts.len());
 }
 

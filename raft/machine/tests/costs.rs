@@ -42,7 +42,7 @@ fn allocations_of_6400_messages_in_batches_of_64() {
         let payload = payload.unwrap();
         let apply = measure(|| applied = Some(channel.apply(&payload)));
         let (applied, writes) = applied.unwrap();
-        assert_eq!(applied.outcomes.len() as u64, POSTS);
+        assert_eq!(applied.responses.len() as u64, POSTS);
         channel.keep(&applied, writes);
         if batch >= BATCHES {
             counted.encode += encode.count_total;

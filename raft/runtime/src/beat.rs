@@ -31,7 +31,7 @@ impl Beat {
     }
 
     /// Returns the process-wide origin, if it has been set.
-    pub fn of_runtime() -> Option<Beat> {
+    pub fn process_wide() -> Option<Beat> {
         RUNTIME.get().copied()
     }
 

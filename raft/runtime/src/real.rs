@@ -42,7 +42,7 @@ pub fn feed<T: Send + 'static>(
 
 /// Duplicates the socket for direct writes. They never block, since the handle shares Tokio's non-blocking
 /// socket. Returns `None` if no file descriptor is available.
-pub fn second_writer(stream: &TcpStream) -> Option<net::TcpStream> {
+pub fn duplicate_socket(stream: &TcpStream) -> Option<net::TcpStream> {
     let descriptor = stream.as_fd().try_clone_to_owned();
     descriptor.ok().map(net::TcpStream::from)
 }

@@ -52,7 +52,7 @@ pub fn random() -> u64 {
 }
 
 /// Registers the current runtime as that of `node`.
-pub fn runs_here(node: u64) {
+pub fn register_node(node: u64) {
     let runtime = name(Handle::current().id());
     CLOCKS.with_borrow_mut(|clocks| {
         clocks.nodes.retain(|_, other| *other != node);

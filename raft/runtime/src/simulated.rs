@@ -47,7 +47,7 @@ pub fn feed<T: Send + 'static>(
 }
 
 /// Returns `None`: a simulated connection cannot be duplicated.
-pub fn second_writer(_: &TcpStream) -> Option<net::TcpStream> {
+pub fn duplicate_socket(_: &TcpStream) -> Option<net::TcpStream> {
     None
 }
 

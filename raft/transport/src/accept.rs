@@ -14,9 +14,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use super::handshake::{self, Agreement, Failure};
+use super::handshake::{self, HandshakeError, Negotiated};
 use super::hello::{Reason, Refusal};
-use super::link::{End, Link, Role};
+use super::link::{CloseReason, Link, Role};
 use super::mailbox::Mailbox;
 use super::{NodeId, Shared, Stream};
 
@@ -24,7 +24,7 @@ use super::{NodeId, Shared, Stream};
 /// encryption).
 const HANDSHAKES_MAX: usize = 128;
 /// The delay after a failed accept, since an error such as `EMFILE` would recur immediately.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The current incoming connection from a peer.
 pub(super) struct Incoming {
@@ -37,18 +37,14 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
     let mut connections = JoinSet::new();
     tokio::select! {
         () = shared.until_stopped() => {}
-        () = accept_for_ever(&shared, &listener, &mut connections) => {}
+        () = accept_loop(&shared, &listener, &mut connections) => {}
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
 }
 
-async fn accept_for_ever(
-    shared: &Arc<Shared>,
-    listener: &TcpListener,
-    connections: &mut JoinSet<()>,
-) {
-    let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+async fn accept_loop(shared: &Arc<Shared>, listener: &TcpListener, connections: &mut JoinSet<()>) {
+    let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -58,46 +54,46 @@ async fn accept_for_ever(
             Ok(accepted) => accepted,
             Err(error) => {
                 let text = format!("cannot accept connections: {error}");
-                if shared.may_warn(&text) {
+                if shared.should_warn(&text) {
                     warn!("{text}");
                 }
                 // No event signals that file descriptors are available again.
-                accord_runtime::pause(ACCEPT_PAUSE).await;
+                accord_runtime::pause(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             let text = format!("{HANDSHAKES_MAX} handshakes are already in progress");
-            note(
+            report_failure(
                 shared,
                 from,
-                &Failure::Ours(Refusal::new(Reason::TooMany, text)),
+                &HandshakeError::RefusedLocally(Refusal::new(Reason::TooMany, text)),
             );
             continue;
         };
         let shared = Arc::clone(shared);
         connections.spawn(async move {
-            let agreed = agree(&shared, stream, from).await;
-            drop(place);
-            if let Some((agreement, stream)) = agreed {
-                serve(&shared, agreement, stream).await;
+            let agreed = run_handshake(&shared, stream, from).await;
+            drop(permit);
+            if let Some((negotiated, stream)) = agreed {
+                serve(&shared, negotiated, stream).await;
             }
         });
     }
 }
 
-async fn agree(
+async fn run_handshake(
     shared: &Arc<Shared>,
     tcp: TcpStream,
     from: SocketAddr,
-) -> Option<(Agreement, Stream)> {
+) -> Option<(Negotiated, Stream)> {
     let attempt = async {
         tcp.set_nodelay(true)?;
         let mut stream = match &shared.config.encryption {
             Some(encryption) => encryption
                 .accept(tcp)
                 .await
-                .map_err(Failure::of_encryption)?,
+                .map_err(HandshakeError::from_encryption_error)?,
             None => Stream::Plain(tcp),
         };
         Ok((handshake::accept(shared, &mut stream).await?, stream))
@@ -109,12 +105,15 @@ async fn agree(
     };
     let too_late = |_| {
         let text = format!("the handshake timed out after {} ms", timeout.as_millis());
-        Err(Failure::Ours(Refusal::new(Reason::TimedOut, text)))
+        Err(HandshakeError::RefusedLocally(Refusal::new(
+            Reason::TimedOut,
+            text,
+        )))
     };
     match agreed.unwrap_or_else(too_late) {
         Ok(agreed) => Some(agreed),
         Err(failure) => {
-            note(shared, from, &failure);
+            report_failure(shared, from, &failure);
             None
         }
     }
@@ -122,11 +121,11 @@ async fn agree(
 
 /// Serves a connection from the end of its handshake until it closes. It first waits for the connection that
 /// it replaces, even if it has itself been replaced meanwhile, so connections end in order.
-async fn serve(shared: &Arc<Shared>, agreement: Agreement, stream: Stream) {
-    let Agreement {
+async fn serve(shared: &Arc<Shared>, negotiated: Negotiated, stream: Stream) {
+    let Negotiated {
         node,
         has_flow_control,
-    } = agreement;
+    } = negotiated;
     let mailbox = Arc::new(Mailbox::new(
         has_flow_control,
         shared.config.queue_bytes_max,
@@ -171,19 +170,19 @@ async fn serve(shared: &Arc<Shared>, agreement: Agreement, stream: Stream) {
         incoming.remove(&node);
     }
     drop(incoming);
-    note_end(shared, node, &end);
+    report_end(shared, node, &end);
 }
 
-fn note_end(shared: &Shared, node: NodeId, end: &End) {
+fn report_end(shared: &Shared, node: NodeId, end: &CloseReason) {
     if let Some(refusal) = end.refusal() {
         shared.counters.refused(&refusal);
     }
     let text = format!("connection of node {node} ended: {end}");
     match end {
-        End::Closed | End::HungUp => debug!(peer = node, "{text}"),
-        End::Broken(_) | End::Silent => info!(peer = node, "{text}"),
-        End::BadFrame(_) | End::Overflowed | End::Panicked => {
-            if shared.may_warn(&text) {
+        CloseReason::Closed | CloseReason::HungUp => debug!(peer = node, "{text}"),
+        CloseReason::Broken(_) | CloseReason::Silent => info!(peer = node, "{text}"),
+        CloseReason::BadFrame(_) | CloseReason::Overflowed | CloseReason::Panicked => {
+            if shared.should_warn(&text) {
                 warn!(peer = node, "{text}");
             }
         }
@@ -192,18 +191,22 @@ fn note_end(shared: &Shared, node: NodeId, end: &End) {
 
 /// Counts and logs a failed handshake. Log deduplication ignores the address, since each attempt uses a new
 /// port.
-fn note(shared: &Shared, from: SocketAddr, failure: &Failure) {
+fn report_failure(shared: &Shared, from: SocketAddr, failure: &HandshakeError) {
     let text = match failure {
         // A port scan, or a node that stopped during the handshake.
-        Failure::Broken(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
-        Failure::Broken(error) => format!("a connection broke during its handshake: {error}"),
-        Failure::Ours(refusal) => format!("refusing a connection: {refusal}"),
-        Failure::Theirs(refusal) => format!("a dialling node refused the connection: {refusal}"),
+        HandshakeError::Broken(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
+        HandshakeError::Broken(error) => {
+            format!("a connection broke during its handshake: {error}")
+        }
+        HandshakeError::RefusedLocally(refusal) => format!("refusing a connection: {refusal}"),
+        HandshakeError::RefusedByPeer(refusal) => {
+            format!("a dialling node refused the connection: {refusal}")
+        }
     };
     if let Some(refusal) = failure.refusal() {
         shared.counters.refused(refusal);
     }
-    if shared.may_warn(&text) {
+    if shared.should_warn(&text) {
         warn!(%from, "{text}");
     }
 }

@@ -38,36 +38,36 @@ pub enum CallError {
 /// A future for the response to a request. The request is sent even if the future is never polled. Dropping
 /// the future cancels a request that still waits for credit, except for control traffic.
 #[derive(Debug)]
-pub struct Call(CallState);
+pub struct ResponseFuture(ResponseState);
 
 #[derive(Debug)]
-enum CallState {
+enum ResponseState {
     Ended(Option<CallResult>),
     Waiting(oneshot::Receiver<CallResult>),
 }
 
-impl Call {
+impl ResponseFuture {
     pub(super) fn waiting(answer: oneshot::Receiver<CallResult>) -> Self {
-        Self(CallState::Waiting(answer))
+        Self(ResponseState::Waiting(answer))
     }
 
     pub(super) fn failed(error: CallError) -> Self {
-        Self(CallState::Ended(Some(Err(error))))
+        Self(ResponseState::Ended(Some(Err(error))))
     }
 }
 
-impl Future for Call {
+impl Future for ResponseFuture {
     type Output = Result<Bytes, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            CallState::Ended(answer) => Poll::Ready(
+            ResponseState::Ended(answer) => Poll::Ready(
                 answer
                     .take()
                     .expect("the future is not polled after completion"),
             ),
             // The sender is dropped without a result only when its link is lost.
-            CallState::Waiting(answer) => Pin::new(answer)
+            ResponseState::Waiting(answer) => Pin::new(answer)
                 .poll(context)
                 .map(|answer| answer.unwrap_or(Err(CallError::Lost))),
         }

@@ -2,7 +2,7 @@
 //!
 //! Calls are stored in a slab. An id combines a slot index with the slot's generation, so a late response
 //! never matches a newer call. Calls have no timers of their own: the slab keeps a lower bound on the
-//! earliest deadline and is scanned only after that time, at most once per [`DEADLINE_GRAIN`]. Pure: time is
+//! earliest deadline and is scanned only after that time, at most once per [`DEADLINE_RESOLUTION`]. Pure: time is
 //! an argument.
 
 use std::time::Duration;
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 /// The maximum number of pending calls on one connection. This also bounds the callee's queues.
 pub const CALLS_MAX: usize = 65_536;
 /// The maximum time by which a timeout fires late, unless the machine is overloaded.
-pub(super) const DEADLINE_GRAIN: Duration = Duration::from_millis(20);
+pub(super) const DEADLINE_RESOLUTION: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
-pub(super) struct Calls<W> {
+pub(super) struct PendingCalls<W> {
     slots: Vec<Slot<W>>,
     free: Vec<u32>,
     /// A lower bound on the deadlines of pending calls; `None` if there are none.
@@ -25,11 +25,11 @@ pub(super) struct Calls<W> {
 
 #[derive(Debug)]
 struct Slot<W> {
-    uses: u32,
+    generation: u32,
     live: Option<(W, Instant)>,
 }
 
-impl<W> Calls<W> {
+impl<W> PendingCalls<W> {
     pub(super) const fn new() -> Self {
         Self {
             slots: Vec::new(),
@@ -45,53 +45,53 @@ impl<W> Calls<W> {
 
     /// Adds a call and returns its id. Returns the waiter if the limit is reached.
     pub(super) fn insert(&mut self, waiter: W, deadline: Instant) -> Result<u64, W> {
-        let place = match self.free.pop() {
-            Some(place) => place,
+        let slot_index = match self.free.pop() {
+            Some(slot_index) => slot_index,
             None if self.slots.len() == CALLS_MAX => return Err(waiter),
             None => {
                 self.slots.push(Slot {
-                    uses: 0,
+                    generation: 0,
                     live: None,
                 });
                 u32::try_from(self.slots.len() - 1).expect("fewer than CALLS_MAX")
             }
         };
-        let slot = &mut self.slots[place as usize];
+        let slot = &mut self.slots[slot_index as usize];
         slot.live = Some((waiter, deadline));
         self.earliest = Some(
             self.earliest
                 .map_or(deadline, |earliest| earliest.min(deadline)),
         );
-        Ok(u64::from(slot.uses) << 32 | u64::from(place))
+        Ok(u64::from(slot.generation) << 32 | u64::from(slot_index))
     }
 
     /// Returns the waiter and deadline of a pending call. The deadline may only be extended.
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut (W, Instant)> {
-        let place = usize::try_from(id & u64::from(u32::MAX)).ok()?;
-        let slot = self.slots.get_mut(place)?;
+        let slot_index = usize::try_from(id & u64::from(u32::MAX)).ok()?;
+        let slot = self.slots.get_mut(slot_index)?;
         slot.live
             .as_mut()
-            .filter(|_| u64::from(slot.uses) == id >> 32)
+            .filter(|_| u64::from(slot.generation) == id >> 32)
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<W> {
-        let place = u32::try_from(id & u64::from(u32::MAX)).expect("masked");
-        let slot = self.slots.get_mut(place as usize)?;
-        if u64::from(slot.uses) != id >> 32 {
+        let slot_index = u32::try_from(id & u64::from(u32::MAX)).expect("masked");
+        let slot = self.slots.get_mut(slot_index as usize)?;
+        if u64::from(slot.generation) != id >> 32 {
             return None;
         }
         let (waiter, _) = slot.live.take()?;
-        slot.uses = slot.uses.wrapping_add(1);
-        self.free.push(place);
+        slot.generation = slot.generation.wrapping_add(1);
+        self.free.push(slot_index);
         if self.len() == 0 {
             self.earliest = None;
         }
         Some(waiter)
     }
 
-    /// Returns when to call [`Calls::expire`] next. The estimate can be early.
+    /// Returns when to call [`PendingCalls::expire`] next. The estimate can be early.
     pub(super) fn due(&self) -> Option<Instant> {
-        let soonest = self.searched_at.map(|at| at + DEADLINE_GRAIN);
+        let soonest = self.searched_at.map(|at| at + DEADLINE_RESOLUTION);
         self.earliest
             .map(|earliest| soonest.map_or(earliest, |soonest| earliest.max(soonest)))
     }
@@ -101,15 +101,15 @@ impl<W> Calls<W> {
         if self.due().is_none_or(|due| due > now) {
             return Vec::new();
         }
-        let places = self.slots.iter().zip(0_u32..);
+        let indexed_slots = self.slots.iter().zip(0_u32..);
         let late = |slot: &Slot<W>| {
             slot.live
                 .as_ref()
                 .is_some_and(|(_, deadline)| *deadline <= now)
         };
-        let late: Vec<u64> = places
+        let late: Vec<u64> = indexed_slots
             .filter(|(slot, _)| late(slot))
-            .map(|(slot, place)| u64::from(slot.uses) << 32 | u64::from(place))
+            .map(|(slot, slot_index)| u64::from(slot.generation) << 32 | u64::from(slot_index))
             .collect();
         let expired = late.into_iter().filter_map(|id| self.remove(id)).collect();
         let deadlines = self.slots.iter().filter_map(|slot| slot.live.as_ref());
@@ -129,7 +129,7 @@ impl<W> Calls<W> {
     }
 }
 
-impl<W> Default for Calls<W> {
+impl<W> Default for PendingCalls<W> {
     fn default() -> Self {
         Self::new()
     }
@@ -163,7 +163,7 @@ mod tests {
         #[test]
         fn every_call_ends_once_and_in_time(steps in prop::collection::vec(any_step(), 0..200)) {
             let mut now = Instant::now();
-            let (mut calls, mut model, mut ids) = (Calls::new(), BTreeMap::new(), Vec::new());
+            let (mut calls, mut model, mut ids) = (PendingCalls::new(), BTreeMap::new(), Vec::new());
             for (name, step) in steps.into_iter().enumerate() {
                 match step {
                     CallEvent::Insert { deadline_ms } => {
@@ -193,7 +193,7 @@ mod tests {
                 prop_assert_eq!(calls.len(), model.len());
                 prop_assert_eq!(calls.due().is_some(), !model.is_empty());
                 if let Some((due, earliest)) = calls.due().zip(model.values().min()) {
-                    prop_assert!(due <= (*earliest).max(now) + DEADLINE_GRAIN);
+                    prop_assert!(due <= (*earliest).max(now) + DEADLINE_RESOLUTION);
                 }
             }
             let mut left = calls.drain();
@@ -203,7 +203,7 @@ mod tests {
 
         #[test]
         fn foreign_ids_find_nobody(id in any::<u64>()) {
-            let mut calls = Calls::new();
+            let mut calls = PendingCalls::new();
             let known = calls.insert((), Instant::now()).unwrap();
             prop_assert_eq!(calls.remove(id).is_some(), id == known);
         }
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn the_bound_holds() {
-        let mut calls = Calls::new();
+        let mut calls = PendingCalls::new();
         let now = Instant::now();
         for _ in 0..CALLS_MAX {
             calls.insert((), now).unwrap();

@@ -20,7 +20,7 @@ pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
 
 /// Decodes a value that must span all of `bytes`. Allocates at most `LIMIT` bytes.
 pub fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malformed> {
-    let (value, used) = decode_some::<T, LIMIT>(bytes)?;
+    let (value, used) = decode_partial::<T, LIMIT>(bytes)?;
     if used != bytes.len() {
         return Err(Malformed(format!("{} trailing bytes", bytes.len() - used)));
     }
@@ -28,11 +28,13 @@ pub fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malf
 }
 
 /// Like [`decode`], but ignores trailing bytes, so that later versions can append fields.
-pub fn decode_beginning<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malformed> {
-    decode_some::<T, LIMIT>(bytes).map(|(value, _)| value)
+pub fn decode_extensible<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, Malformed> {
+    decode_partial::<T, LIMIT>(bytes).map(|(value, _)| value)
 }
 
-fn decode_some<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, usize), Malformed> {
+fn decode_partial<T: Decode<()>, const LIMIT: usize>(
+    bytes: &[u8],
+) -> Result<(T, usize), Malformed> {
     bincode::decode_from_slice(bytes, CONFIG.with_limit::<LIMIT>())
         .map_err(|error| Malformed(error.to_string()))
 }

@@ -9,9 +9,9 @@ use accord_runtime::{self as edge, TcpStream};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::handshake::{self, Agreement, Failure};
+use super::handshake::{self, HandshakeError, Negotiated};
 use super::hello::{Reason, Refusal};
-use super::link::{End, Link, Role};
+use super::link::{CloseReason, Link, Role};
 use super::liveness::Backoff;
 use super::mailbox::Mailbox;
 use super::peer::PeerState;
@@ -30,16 +30,16 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
             attempt = connect(&shared, &peer) => attempt,
         };
         match attempt {
-            Ok((agreement, stream)) => {
+            Ok((negotiated, stream)) => {
                 let up_at = Instant::now();
-                is_refused = !tend(&shared, &peer, agreement, stream, ups > 0).await;
+                is_refused = !run_link(&shared, &peer, negotiated, stream, ups > 0).await;
                 ups += u64::from(!is_refused);
                 // Keep backing off if the link broke soon after it came up.
                 if up_at.elapsed() >= timing.redial_max {
                     backoff.reset();
                 }
             }
-            Err(failure) => note(&shared, &peer, &failure),
+            Err(failure) => report_failure(&shared, &peer, &failure),
         }
         let pause = backoff.pause(edge::random());
         // If this node rejected the link, an incoming connection must not cut the backoff short: both nodes
@@ -57,7 +57,10 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
     }
 }
 
-async fn connect(shared: &Arc<Shared>, peer: &PeerState) -> Result<(Agreement, Stream), Failure> {
+async fn connect(
+    shared: &Arc<Shared>,
+    peer: &PeerState,
+) -> Result<(Negotiated, Stream), HandshakeError> {
     let attempt = async {
         let tcp = open(&peer.addr).await?;
         let mut stream = match &shared.config.encryption {
@@ -65,15 +68,15 @@ async fn connect(shared: &Arc<Shared>, peer: &PeerState) -> Result<(Agreement, S
             Some(encryption) => match encryption.dial(&peer.addr, tcp).await {
                 Ok(Some(stream)) => stream,
                 Ok(None) => Stream::Plain(open(&peer.addr).await?),
-                Err(error) => return Err(Failure::of_encryption(error)),
+                Err(error) => return Err(HandshakeError::from_encryption_error(error)),
             },
         };
-        let agreement = handshake::dial(shared, peer.node, &mut stream).await?;
-        Ok((agreement, stream))
+        let negotiated = handshake::dial(shared, peer.node, &mut stream).await?;
+        Ok((negotiated, stream))
     };
     match tokio::time::timeout(shared.config.timing.handshake_timeout, attempt).await {
         Ok(result) => result,
-        Err(_) => Err(Failure::Broken(io::ErrorKind::TimedOut.into())),
+        Err(_) => Err(HandshakeError::Broken(io::ErrorKind::TimedOut.into())),
     }
 }
 
@@ -90,15 +93,15 @@ async fn open(addr: &str) -> io::Result<TcpStream> {
 /// Runs a link until it ends. Returns false if it never came up.
 ///
 /// Calls are possible by the time `peer_up` runs, and all calls have ended by the time `peer_down` runs.
-async fn tend(
+async fn run_link(
     shared: &Arc<Shared>,
     peer: &Arc<PeerState>,
-    agreement: Agreement,
+    negotiated: Negotiated,
     stream: Stream,
     again: bool,
 ) -> bool {
     let mailbox = Arc::new(Mailbox::new(
-        agreement.has_flow_control,
+        negotiated.has_flow_control,
         shared.config.queue_bytes_max,
     ));
     let link = Link::new(
@@ -111,13 +114,13 @@ async fn tend(
     let reconnections = shared.reconnections.load(Ordering::SeqCst);
     let introduced = tokio::select! {
         introduced = introduce(shared, peer.node, &mailbox) => introduced.map_err(|why| {
-            Failure::Ours(Refusal::new(Reason::OtherIdentity, why.to_string()))
+            HandshakeError::RefusedLocally(Refusal::new(Reason::OtherIdentity, why.to_string()))
         }),
-        end = &mut link => Err(Failure::Broken(io::Error::other(end))),
+        end = &mut link => Err(HandshakeError::Broken(io::Error::other(end))),
         () = shared.until_stopped() => return false,
     };
     if let Err(failure) = introduced {
-        note(shared, peer, &failure);
+        report_failure(shared, peer, &failure);
         return false;
     }
     peer.went_up(Arc::clone(&mailbox));
@@ -137,9 +140,9 @@ async fn tend(
         shared.counters.refused(&refusal);
     }
     let text = format!("link to node {} is lost: {end}", peer.node);
-    if matches!(end, End::Closed) {
+    if matches!(end, CloseReason::Closed) {
         info!(peer = peer.node, "{text}");
-    } else if shared.may_warn(&text) {
+    } else if shared.should_warn(&text) {
         warn!(peer = peer.node, "{text}");
     }
     shared.sightings_changed();
@@ -164,19 +167,19 @@ async fn introduce(
         .call(Traffic::Control, kind, &[body], deadline)
         .await;
     let service = Arc::clone(&shared.service);
-    let judged = edge::blocking(move || service.introduced(node, answer)).await;
-    judged.map_err(stopping)?
+    let validated = edge::blocking(move || service.introduced(node, answer)).await;
+    validated.map_err(stopping)?
 }
 
-fn note(shared: &Shared, peer: &PeerState, failure: &Failure) {
+fn report_failure(shared: &Shared, peer: &PeerState, failure: &HandshakeError) {
     let text = match failure {
-        Failure::Broken(error) => {
+        HandshakeError::Broken(error) => {
             format!("cannot reach node {} at {}: {error}", peer.node, peer.addr)
         }
-        Failure::Ours(refusal) => {
+        HandshakeError::RefusedLocally(refusal) => {
             format!("refusing node {} at {}: {refusal}", peer.node, peer.addr)
         }
-        Failure::Theirs(refusal) => {
+        HandshakeError::RefusedByPeer(refusal) => {
             format!(
                 "node {} at {} refused the connection: {refusal}",
                 peer.node, peer.addr
@@ -186,7 +189,7 @@ fn note(shared: &Shared, peer: &PeerState, failure: &Failure) {
     if let Some(refusal) = failure.refusal() {
         shared.counters.refused(refusal);
     }
-    if shared.may_warn(&text) {
+    if shared.should_warn(&text) {
         warn!(peer = peer.node, "{text}");
     }
     peer.failed(text);

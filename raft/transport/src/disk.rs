@@ -31,7 +31,7 @@ impl Disk {
     ///
     /// # Errors
     /// If the disk is outdated or unknown. The text is for the operators of both nodes.
-    pub fn judged(self, node: NodeId, known: Option<Disk>) -> Result<Admitted, Rejection> {
+    pub fn check_against(self, node: NodeId, known: Option<Disk>) -> Result<Admitted, Rejection> {
         match known {
             None => Ok(Admitted::New),
             Some(known) if known == self => Ok(Admitted::Known),
@@ -92,19 +92,31 @@ mod tests {
 
     #[test]
     fn only_a_higher_incarnation_replaces_a_known_disk() {
-        let judged = |new: Disk, known| new.judged(3, known);
-        assert_eq!(judged(disk(1, 0), None), Ok(Admitted::New));
-        assert_eq!(judged(disk(1, 0), Some(disk(1, 0))), Ok(Admitted::Known));
-        assert_eq!(judged(disk(2, 5), Some(disk(1, 0))), Ok(Admitted::New));
-        assert_eq!(judged(disk(2, 5), Some(disk(2, 5))), Ok(Admitted::Known));
-        assert_eq!(judged(disk(3, 6), Some(disk(2, 5))), Ok(Admitted::New));
+        let check_against = |new: Disk, known| new.check_against(3, known);
+        assert_eq!(check_against(disk(1, 0), None), Ok(Admitted::New));
+        assert_eq!(
+            check_against(disk(1, 0), Some(disk(1, 0))),
+            Ok(Admitted::Known)
+        );
+        assert_eq!(
+            check_against(disk(2, 5), Some(disk(1, 0))),
+            Ok(Admitted::New)
+        );
+        assert_eq!(
+            check_against(disk(2, 5), Some(disk(2, 5))),
+            Ok(Admitted::Known)
+        );
+        assert_eq!(
+            check_against(disk(3, 6), Some(disk(2, 5))),
+            Ok(Admitted::New)
+        );
         for (new, known, text) in [
             (disk(2, 0), disk(1, 0), "was emptied or replaced"),
             (disk(2, 5), disk(3, 5), "was emptied or replaced"),
             (disk(1, 0), disk(2, 5), "old copy"),
             (disk(2, 5), disk(3, 6), "old copy"),
         ] {
-            let refused = judged(new, Some(known)).unwrap_err().to_string();
+            let refused = check_against(new, Some(known)).unwrap_err().to_string();
             assert!(refused.contains(text), "{refused}");
             assert!(
                 refused.contains("rejoin --config FILE --node 3"),

@@ -90,7 +90,7 @@ impl Header {
 
 /// Removes and returns the first frame of `buffer` if it is complete. The body is not copied.
 pub(super) fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
-    let Some(len) = announced(buffer)? else {
+    let Some(len) = peek_len(buffer)? else {
         return Ok(None);
     };
     let Some(frame_type) = frame_type(buffer)? else {
@@ -114,12 +114,12 @@ pub(super) fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError>
 }
 
 /// Returns the number of bytes needed to complete the first frame of `buffer`, or its length prefix.
-pub(super) fn missing(buffer: &BytesMut) -> usize {
-    let len = announced(buffer).ok().flatten().unwrap_or(0);
+pub(super) fn missing_bytes(buffer: &BytesMut) -> usize {
+    let len = peek_len(buffer).ok().flatten().unwrap_or(0);
     (LEN_BYTES + len).saturating_sub(buffer.len())
 }
 
-fn announced(buffer: &BytesMut) -> Result<Option<usize>, FrameError> {
+fn peek_len(buffer: &BytesMut) -> Result<Option<usize>, FrameError> {
     let Some(bytes) = buffer.first_chunk::<LEN_BYTES>() else {
         return Ok(None);
     };
@@ -235,14 +235,14 @@ mod tests {
             let whole = decode_pieces(std::iter::once(bytes.as_slice()));
             let single = decode_pieces(bytes.chunks(1));
             prop_assert_eq!(whole, single);
-            missing(&BytesMut::from(bytes.as_slice()));
+            missing_bytes(&BytesMut::from(bytes.as_slice()));
         }
 
         #[test]
         fn missing_is_what_completes_the_frame(frame in any_frame(), cut in any::<prop::sample::Index>()) {
             let bytes = encoded(&frame);
             let cut = cut.index(bytes.len() - LEN_BYTES + 1) + LEN_BYTES;
-            prop_assert_eq!(missing(&BytesMut::from(&bytes[..cut])), bytes.len() - cut);
+            prop_assert_eq!(missing_bytes(&BytesMut::from(&bytes[..cut])), bytes.len() - cut);
         }
     }
 }

@@ -14,7 +14,7 @@ use super::liveness;
 
 /// Asserts that a decoded value survives an encode and decode round trip. The input may differ from its
 /// re-encoding, since integers can have overlong encodings.
-pub fn settles<T, E: std::fmt::Debug>(
+pub fn assert_round_trip<T, E: std::fmt::Debug>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
     encode: impl Fn(T) -> Bytes,
@@ -72,7 +72,7 @@ fn frames(pieces: &[&[u8]]) -> Result<Vec<Frame>, FrameError> {
         while let Some(frame) = frame::decode(&mut buffer)? {
             frames.push(frame);
         }
-        assert!(frame::missing(&buffer) <= frame::FRAME_BYTES_MAX + 4);
+        assert!(frame::missing_bytes(&buffer) <= frame::FRAME_BYTES_MAX + 4);
     }
     Ok(frames)
 }
@@ -87,11 +87,11 @@ pub fn peer_hello(bytes: &[u8]) {
     assert_eq!(read(&canonical), Ok(message.clone()));
     if let Message::Hello(said) | Message::Welcome(said) = message {
         let own = own();
-        if hello::judge_dialler(&own, |node| node < 10, &said).is_ok() {
+        if hello::validate_dialler(&own, |node| node < 10, &said).is_ok() {
             assert_eq!(said.cluster, own.cluster);
             assert_eq!(said.target, own.node);
         }
-        if let Err(refusal) = hello::judge_acceptor(&own, &said) {
+        if let Err(refusal) = hello::validate_acceptor(&own, &said) {
             assert!(!refusal.text.chars().any(char::is_control));
         }
     }

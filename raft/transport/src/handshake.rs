@@ -11,23 +11,23 @@ use super::{NodeId, Shared, Stream};
 
 /// The reason that a connection could not be established.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum HandshakeError {
     #[error("{0}")]
     Broken(#[from] io::Error),
     /// This node rejected the connection.
     #[error("{0}")]
-    Ours(Refusal),
+    RefusedLocally(Refusal),
     /// The peer rejected the connection.
     #[error("{0}")]
-    Theirs(Refusal),
+    RefusedByPeer(Refusal),
 }
 
-impl Failure {
+impl HandshakeError {
     /// Classifies an error from [`Encryption`](super::Encryption).
-    pub(super) fn of_encryption(error: io::Error) -> Self {
+    pub(super) fn from_encryption_error(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::InvalidData => {
-                Self::Ours(Refusal::new(Reason::Certificate, error.to_string()))
+                Self::RefusedLocally(Refusal::new(Reason::Certificate, error.to_string()))
             }
             _ => Self::Broken(error),
         }
@@ -36,14 +36,14 @@ impl Failure {
     pub(super) fn refusal(&self) -> Option<&Refusal> {
         match self {
             Self::Broken(_) => None,
-            Self::Ours(refusal) | Self::Theirs(refusal) => Some(refusal),
+            Self::RefusedLocally(refusal) | Self::RefusedByPeer(refusal) => Some(refusal),
         }
     }
 }
 
 /// The result of a handshake.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Agreement {
+pub(super) struct Negotiated {
     pub(super) node: NodeId,
     pub(super) has_flow_control: bool,
 }
@@ -53,21 +53,21 @@ pub(super) async fn dial(
     shared: &Arc<Shared>,
     node: NodeId,
     stream: &mut Stream,
-) -> Result<Agreement, Failure> {
-    let own = describe(shared, node);
+) -> Result<Negotiated, HandshakeError> {
+    let own = local_hello(shared, node);
     send(stream, &Message::Hello(own.clone())).await?;
-    let judged = match receive(stream).await {
-        Ok((Message::Welcome(other), prefix)) => match hello::judge_acceptor(&own, &other) {
+    let validated = match receive(stream).await {
+        Ok((Message::Welcome(other), prefix)) => match hello::validate_acceptor(&own, &other) {
             Ok(()) => admit(shared, other, prefix).await,
             Err(refusal) => Err(refusal),
         },
-        Ok((Message::Refused(refusal), _)) => return Err(Failure::Theirs(refusal)),
+        Ok((Message::Refused(refusal), _)) => return Err(HandshakeError::RefusedByPeer(refusal)),
         Ok((Message::Hello(_) | Message::Ready, _)) => Err(out_of_order()),
-        Err(Failure::Ours(refusal)) => Err(refusal),
+        Err(HandshakeError::RefusedLocally(refusal)) => Err(refusal),
         Err(failure) => return Err(failure),
     };
-    match judged {
-        Ok(agreement) => Ok(send(stream, &Message::Ready).await.map(|()| agreement)?),
+    match validated {
+        Ok(negotiated) => Ok(send(stream, &Message::Ready).await.map(|()| negotiated)?),
         Err(refusal) => Err(refuse(stream, refusal).await),
     }
 }
@@ -76,32 +76,32 @@ pub(super) async fn dial(
 pub(super) async fn accept(
     shared: &Arc<Shared>,
     stream: &mut Stream,
-) -> Result<Agreement, Failure> {
-    let judged = match receive(stream).await {
+) -> Result<Negotiated, HandshakeError> {
+    let validated = match receive(stream).await {
         Ok((Message::Hello(other), prefix)) => {
-            let own = describe(shared, other.node);
-            match hello::judge_dialler(&own, |node| shared.peers.contains_key(&node), &other) {
+            let own = local_hello(shared, other.node);
+            match hello::validate_dialler(&own, |node| shared.peers.contains_key(&node), &other) {
                 Ok(()) => admit(shared, other, prefix).await.map(|it| (it, own)),
                 Err(refusal) => Err(refusal),
             }
         }
         Ok(_) => Err(out_of_order()),
-        Err(Failure::Ours(refusal)) => Err(refusal),
+        Err(HandshakeError::RefusedLocally(refusal)) => Err(refusal),
         Err(failure) => return Err(failure),
     };
-    let (agreement, own) = match judged {
+    let (negotiated, own) = match validated {
         Ok(agreed) => agreed,
         Err(refusal) => return Err(refuse(stream, refusal).await),
     };
     send(stream, &Message::Welcome(own)).await?;
     match receive(stream).await?.0 {
-        Message::Ready => Ok(agreement),
-        Message::Refused(refusal) => Err(Failure::Theirs(refusal)),
+        Message::Ready => Ok(negotiated),
+        Message::Refused(refusal) => Err(HandshakeError::RefusedByPeer(refusal)),
         Message::Hello(_) | Message::Welcome(_) => Err(refuse(stream, out_of_order()).await),
     }
 }
 
-fn describe(shared: &Shared, target: NodeId) -> Hello {
+fn local_hello(shared: &Shared, target: NodeId) -> Hello {
     let config = &shared.config;
     Hello {
         cluster: config.cluster.clone(),
@@ -113,13 +113,13 @@ fn describe(shared: &Shared, target: NodeId) -> Hello {
 }
 
 /// Has the service check the peer's disk identity, on a blocking thread.
-async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Agreement, Refusal> {
+async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Negotiated, Refusal> {
     let service = Arc::clone(&shared.service);
     let admitted = edge::blocking(move || service.admit(other.node, other.disk)).await;
-    let judged =
+    let validated =
         admitted.unwrap_or_else(|_| Err("the storage identity could not be checked".into()));
-    match judged {
-        Ok(()) => Ok(Agreement {
+    match validated {
+        Ok(()) => Ok(Negotiated {
             node: other.node,
             has_flow_control: prefix.has_flow_control(),
         }),
@@ -128,12 +128,12 @@ async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Agr
 }
 
 /// Sends the refusal on a best-effort basis, unless the other end uses a different protocol.
-async fn refuse(stream: &mut Stream, refusal: Refusal) -> Failure {
+async fn refuse(stream: &mut Stream, refusal: Refusal) -> HandshakeError {
     if refusal.reason != Reason::BadMagic {
         // The connection is rejected even if the message is lost.
         let _ = send(stream, &Message::Refused(refusal.clone())).await;
     }
-    Failure::Ours(refusal)
+    HandshakeError::RefusedLocally(refusal)
 }
 
 async fn send(stream: &mut Stream, message: &Message) -> io::Result<()> {
@@ -142,7 +142,7 @@ async fn send(stream: &mut Stream, message: &Message) -> io::Result<()> {
 }
 
 /// Reads exactly one message, leaving any frames that follow it unread.
-async fn receive(stream: &mut Stream) -> Result<(Message, Prefix), Failure> {
+async fn receive(stream: &mut Stream) -> Result<(Message, Prefix), HandshakeError> {
     let mut prefix = [0; PREFIX_BYTES];
     let mut filled = 0;
     while filled < PREFIX_BYTES {
@@ -151,14 +151,14 @@ async fn receive(stream: &mut Stream) -> Result<(Message, Prefix), Failure> {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         filled += read;
-        if !hello::may_begin(&prefix[..filled]) {
-            return Err(Failure::Ours(hello::bad_magic()));
+        if !hello::matches_magic(&prefix[..filled]) {
+            return Err(HandshakeError::RefusedLocally(hello::bad_magic()));
         }
     }
-    let prefix = hello::decode_prefix(&prefix).map_err(Failure::Ours)?;
+    let prefix = hello::decode_prefix(&prefix).map_err(HandshakeError::RefusedLocally)?;
     let mut body = vec![0; prefix.body_bytes];
     stream.read_exact(&mut body).await?;
-    let message = hello::decode_body(prefix, &body).map_err(Failure::Ours)?;
+    let message = hello::decode_body(prefix, &body).map_err(HandshakeError::RefusedLocally)?;
     Ok((message, prefix))
 }
 

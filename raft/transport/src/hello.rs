@@ -178,7 +178,8 @@ pub(super) struct Prefix {
 impl Prefix {
     /// Returns whether both ends support credit and fragments.
     pub(super) fn has_flow_control(self) -> bool {
-        agree(VERSIONS, self.versions).is_ok_and(|version| version >= FLOW_CONTROL_VERSION)
+        negotiate_version(VERSIONS, self.versions)
+            .is_ok_and(|version| version >= FLOW_CONTROL_VERSION)
     }
 }
 
@@ -189,7 +190,7 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
         Message::Ready => (READY, Vec::new()),
         Message::Refused(refusal) => {
             let mut body = vec![refusal.reason.code()];
-            body.extend_from_slice(shortened(&refusal.text, TEXT_BYTES_MAX).as_bytes());
+            body.extend_from_slice(truncate_utf8(&refusal.text, TEXT_BYTES_MAX).as_bytes());
             (REFUSED, body)
         }
     };
@@ -205,7 +206,7 @@ pub(super) fn encode(message: &Message) -> Vec<u8> {
 }
 
 /// Returns whether `bytes` match the start of the magic. This detects garbage before a full prefix arrives.
-pub(super) fn may_begin(bytes: &[u8]) -> bool {
+pub(super) fn matches_magic(bytes: &[u8]) -> bool {
     bytes
         .iter()
         .zip(&MAGIC)
@@ -220,7 +221,7 @@ pub(super) fn bad_magic() -> Refusal {
 }
 
 pub(super) fn decode_prefix(bytes: &[u8; PREFIX_BYTES]) -> Result<Prefix, Refusal> {
-    if !may_begin(bytes) {
+    if !matches_magic(bytes) {
         return Err(bad_magic());
     }
     let number = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
@@ -247,10 +248,14 @@ pub(super) fn decode_body(prefix: Prefix, body: &[u8]) -> Result<Message, Refusa
             .get(usize::from(code))
             .copied()
             .unwrap_or(Reason::Malformed);
-        let text = shortened(&printable(&String::from_utf8_lossy(text)), TEXT_BYTES_MAX).to_owned();
+        let text = truncate_utf8(
+            &escape_control_chars(&String::from_utf8_lossy(text)),
+            TEXT_BYTES_MAX,
+        )
+        .to_owned();
         return Ok(Message::Refused(Refusal { reason, text }));
     }
-    agree(VERSIONS, prefix.versions)?;
+    negotiate_version(VERSIONS, prefix.versions)?;
     match prefix.message_type {
         HELLO => decode_hello(body).map(Message::Hello),
         WELCOME => decode_hello(body).map(Message::Welcome),
@@ -260,7 +265,7 @@ pub(super) fn decode_body(prefix: Prefix, body: &[u8]) -> Result<Message, Refusa
 }
 
 /// Returns the highest version that both ends support.
-fn agree(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
+fn negotiate_version(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
     let common = ours.highest.min(theirs.highest);
     if common >= ours.lowest.max(theirs.lowest) {
         return Ok(common);
@@ -274,12 +279,12 @@ fn agree(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
 
 /// Validates a dialler's hello, except for its disk identity. Error texts name nodes by id, because both ends
 /// log them.
-pub(super) fn judge_dialler(
+pub(super) fn validate_dialler(
     own: &Hello,
     is_known: impl Fn(NodeId) -> bool,
     dialler: &Hello,
 ) -> Result<(), Refusal> {
-    judge_cluster(own, dialler)?;
+    validate_cluster(own, dialler)?;
     if dialler.target != own.node {
         let (wanted, reached) = (dialler.target, own.node);
         let text = format!(
@@ -299,13 +304,13 @@ pub(super) fn judge_dialler(
         );
         return Err(Refusal::new(Reason::UnknownNode, text));
     }
-    judge_settings(own, dialler)
+    validate_settings(own, dialler)
 }
 
 /// Validates an acceptor's hello. This repeats most of the acceptor's checks, because neither end assumes
 /// that the other is correct.
-pub(super) fn judge_acceptor(own: &Hello, acceptor: &Hello) -> Result<(), Refusal> {
-    judge_cluster(own, acceptor)?;
+pub(super) fn validate_acceptor(own: &Hello, acceptor: &Hello) -> Result<(), Refusal> {
+    validate_cluster(own, acceptor)?;
     if acceptor.node != own.target || acceptor.target != own.node {
         let text = format!(
             "node {} dialled node {} but got a response from node {} addressed to node {}",
@@ -313,10 +318,10 @@ pub(super) fn judge_acceptor(own: &Hello, acceptor: &Hello) -> Result<(), Refusa
         );
         return Err(Refusal::new(Reason::OtherNode, text));
     }
-    judge_settings(own, acceptor)
+    validate_settings(own, acceptor)
 }
 
-fn judge_cluster(own: &Hello, other: &Hello) -> Result<(), Refusal> {
+fn validate_cluster(own: &Hello, other: &Hello) -> Result<(), Refusal> {
     if own.cluster == other.cluster {
         return Ok(());
     }
@@ -324,13 +329,13 @@ fn judge_cluster(own: &Hello, other: &Hello) -> Result<(), Refusal> {
         "the cluster is '{}' on node {} but '{}' on node {}",
         own.cluster,
         own.node,
-        printable(&other.cluster),
+        escape_control_chars(&other.cluster),
         other.node
     );
     Err(Refusal::new(Reason::OtherCluster, text))
 }
 
-fn judge_settings(own: &Hello, other: &Hello) -> Result<(), Refusal> {
+fn validate_settings(own: &Hello, other: &Hello) -> Result<(), Refusal> {
     if own.fingerprint == other.fingerprint {
         return Ok(());
     }
@@ -339,13 +344,13 @@ fn judge_settings(own: &Hello, other: &Hello) -> Result<(), Refusal> {
         own.node,
         own.fingerprint,
         other.node,
-        printable(&other.fingerprint)
+        escape_control_chars(&other.fingerprint)
     );
     Err(Refusal::new(Reason::OtherSettings, text))
 }
 
 /// Escapes control characters, so that remote input cannot forge log lines.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn escape_control_chars(text: &str) -> String {
     let escaped = |c: char| match c.is_control() {
         true => c.escape_default().to_string(),
         false => c.to_string(),
@@ -354,7 +359,7 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, on a character boundary.
-pub(super) fn shortened(text: &str, bytes_max: usize) -> &str {
+pub(super) fn truncate_utf8(text: &str, bytes_max: usize) -> &str {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -466,10 +471,12 @@ mod tests {
     #[test]
     fn dialler_is_judged() {
         let check = |dialler: Hello, expected: Option<(Reason, &str)>| {
-            let judged = judge_dialler(&welcome(), |node| node <= 3, &dialler);
-            let judged = judged.err().map(|refusal| (refusal.reason, refusal.text));
+            let validated = validate_dialler(&welcome(), |node| node <= 3, &dialler);
+            let validated = validated
+                .err()
+                .map(|refusal| (refusal.reason, refusal.text));
             assert_eq!(
-                judged,
+                validated,
                 expected.map(|(reason, text)| (reason, text.to_owned()))
             );
         };
@@ -524,7 +531,7 @@ mod tests {
     fn acceptor_is_judged() {
         let check = |acceptor: Hello, expected: Option<Reason>| {
             assert_eq!(
-                judge_acceptor(&hello(), &acceptor)
+                validate_acceptor(&hello(), &acceptor)
                     .err()
                     .map(|refusal| refusal.reason),
                 expected
@@ -565,9 +572,9 @@ mod tests {
 
     #[test]
     fn texts_are_cut_between_characters() {
-        assert_eq!(shortened("xéé", 4), "xé");
-        assert_eq!(shortened("xéé", 5), "xéé");
-        assert_eq!(shortened("é", 1), "");
+        assert_eq!(truncate_utf8("xéé", 4), "xé");
+        assert_eq!(truncate_utf8("xéé", 5), "xéé");
+        assert_eq!(truncate_utf8("é", 1), "");
     }
 
     #[test]
@@ -612,8 +619,8 @@ mod tests {
         #[test]
         fn versions_agree_the_same_from_both_ends(a in 0_u16..5, b in 0_u16..5, c in 0_u16..5, d in 0_u16..5) {
             let (x, y) = (Versions { lowest: a.min(b), highest: a.max(b) }, Versions { lowest: c.min(d), highest: c.max(d) });
-            prop_assert_eq!(agree(x, y).ok(), agree(y, x).ok());
-            if let Ok(version) = agree(x, y) {
+            prop_assert_eq!(negotiate_version(x, y).ok(), negotiate_version(y, x).ok());
+            if let Ok(version) = negotiate_version(x, y) {
                 prop_assert!((x.lowest..=x.highest).contains(&version) && (y.lowest..=y.highest).contains(&version));
             }
         }

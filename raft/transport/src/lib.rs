@@ -70,7 +70,7 @@ use liveness::{CALLERS_SILENCE, LogLimit, Sightings};
 use peer::PeerState;
 use stats::Counters;
 
-pub use call::{Call, CallError};
+pub use call::{CallError, ResponseFuture};
 pub use disk::{Admitted, Disk};
 pub use frame::URGENT;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX};
@@ -78,7 +78,7 @@ pub use hello::Reason;
 pub use liveness::{Reach, Sighting, View};
 pub use mailbox::{CALLS_MAX, Unsent};
 pub use outgoing::{LinkLoad, QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX};
-pub use peer::{BulkTurn, Peer};
+pub use peer::{BulkPermit, Peer};
 pub use rejection::Rejection;
 pub use reply::Reply;
 pub use scheduler::Traffic;
@@ -244,7 +244,7 @@ impl Transport {
     /// Returns whether `node` can reach this node, even if the outgoing link is down. A frozen node's
     /// connection stays open for a while, so this requires recent input that arrived after the outgoing link
     /// was lost.
-    pub fn is_called_by(&self, node: NodeId) -> bool {
+    pub fn has_incoming_link(&self, node: NodeId) -> bool {
         let timing = &self.shared.config.timing;
         let silence_max = timing.ping_every * CALLERS_SILENCE + timing.silent_after;
         let lost_at = self.shared.peers.get(&node).and_then(|peer| peer.lost_at());
@@ -360,7 +360,7 @@ impl Shared {
             .filter(|peer| peer.is_up())
             .map(|peer| peer.node);
         self.sightings.set(up);
-        self.each_mailbox(|mailbox| mailbox.nudge());
+        self.each_mailbox(|mailbox| mailbox.wake_link());
         self.alive_changed();
     }
 
@@ -379,7 +379,7 @@ impl Shared {
     }
 
     /// Rate-limits warnings: returns false if `text` was logged recently.
-    fn may_warn(&self, text: &str) -> bool {
+    fn should_warn(&self, text: &str) -> bool {
         lock(&self.warnings).allows(text, Instant::now())
     }
 }

@@ -28,7 +28,7 @@ use super::fragments::Fragments;
 use super::frame::{self, Frame, FrameError, FrameType};
 use super::hello::{Reason, Refusal};
 use super::liveness::{Liveness, decode_nodes};
-use super::mailbox::{Look, Mailbox, MailboxStatus, Progress, Waiter};
+use super::mailbox::{Mailbox, MailboxStatus, PollResult, Progress, Waiter};
 use super::peer::PeerState;
 use super::reply::{Reply, read_answer};
 use super::send_queue::{Chunk, Written};
@@ -53,7 +53,7 @@ pub(super) enum Role {
 
 /// The reason that a link ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum End {
+pub(super) enum CloseReason {
     #[error("closed by this node")]
     Closed,
     #[error("the other end closed the connection")]
@@ -70,7 +70,7 @@ pub(super) enum End {
     Panicked,
 }
 
-impl End {
+impl CloseReason {
     /// Returns a refusal if the link ended because the peer violated the protocol.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let reason = match self {
@@ -128,7 +128,7 @@ impl Link {
             Role::Accepted(_) => Liveness::of_callee(timing, shared.config.beat, now),
         };
         let writer = match &stream {
-            Stream::Plain(tcp) => edge::second_writer(tcp),
+            Stream::Plain(tcp) => edge::duplicate_socket(tcp),
             Stream::Encrypted(_) => None,
         };
         mailbox.set_writer(writer);
@@ -158,46 +158,46 @@ impl Link {
 
     /// Runs the link until it ends. A panic closes only this connection, so that a peer's input cannot kill
     /// the dial task or the process.
-    pub(super) async fn ended(self) -> End {
+    pub(super) async fn ended(self) -> CloseReason {
         let caught = AssertUnwindSafe(self).catch_unwind();
-        caught.await.unwrap_or(End::Panicked)
+        caught.await.unwrap_or(CloseReason::Panicked)
     }
 
     /// Runs one round of reads, writes and timers. Returns false if the task can sleep.
-    fn round(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    fn round(&mut self, context: &mut Context<'_>) -> Result<bool, CloseReason> {
         let now = Instant::now();
         let has_read = self.read(context, now)?;
-        let polled = self.look(context, now);
+        let polled = self.poll_outgoing(context, now);
         match polled.status {
             MailboxStatus::Open => {}
             MailboxStatus::Closed => return Err(self.flush_remaining(context, now)),
-            MailboxStatus::Overflowed => return Err(End::Overflowed),
+            MailboxStatus::Overflowed => return Err(CloseReason::Overflowed),
         }
-        let must_pause = polled.must_pause_reading && self.serves();
+        let must_pause = polled.must_pause_reading && self.is_incoming();
         let was_paused = std::mem::replace(&mut self.is_paused, must_pause);
         let has_written = self.write(context, now)?;
         let has_ticked = self.tick(context, now, polled.due)?;
         Ok(has_read || has_written || has_ticked || (was_paused && !must_pause))
     }
 
-    fn serves(&self) -> bool {
+    fn is_incoming(&self) -> bool {
         matches!(self.role, Role::Accepted(_))
     }
 
-    fn read(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, End> {
+    fn read(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, CloseReason> {
         if self.is_paused {
             return Ok(false);
         }
         if self.input.capacity() - self.input.len() < READ_BYTES_MIN {
             self.input
-                .reserve(frame::missing(&self.input).max(READ_BYTES));
+                .reserve(frame::missing_bytes(&self.input).max(READ_BYTES));
         }
         let bytes = match pin!(self.stream.read_buf(&mut self.input)).poll(context) {
             Poll::Pending => return Ok(false),
             Poll::Ready(bytes) => bytes?,
         };
         if bytes == 0 {
-            return Err(End::HungUp);
+            return Err(CloseReason::HungUp);
         }
         self.liveness.received(now);
         self.heard_at = now;
@@ -205,15 +205,15 @@ impl Link {
         if let Some(receipts) = &mut self.receipts {
             receipts.read(bytes);
         }
-        self.take_in(now)?;
+        self.dispatch_frames(now)?;
         Ok(true)
     }
 
     /// Dispatches every complete frame in the read buffer.
-    fn take_in(&mut self, now: Instant) -> Result<(), End> {
+    fn dispatch_frames(&mut self, now: Instant) -> Result<(), CloseReason> {
         let mut frames = 0;
         while let Some(frame) = frame::decode(&mut self.input)? {
-            if frames == 0 && self.serves() {
+            if frames == 0 && self.is_incoming() {
                 self.mailbox.stay_awake();
             }
             frames += 1;
@@ -262,7 +262,7 @@ impl Link {
         Ok(())
     }
 
-    fn look(&mut self, context: &Context<'_>, now: Instant) -> Look {
+    fn poll_outgoing(&mut self, context: &Context<'_>, now: Instant) -> PollResult {
         // Queue no credit behind unwritten output, where it would pile up. Credit is cumulative.
         let receipts = self.receipts.as_mut().filter(|_| self.output.is_empty());
         let progress = Progress {
@@ -274,8 +274,8 @@ impl Link {
         };
         let polled = self
             .mailbox
-            .look(&mut self.output, progress, now, context.waker());
-        self.count(polled.written_past);
+            .poll_outgoing(&mut self.output, progress, now, context.waker());
+        self.count(polled.written_directly);
         polled
     }
 
@@ -291,7 +291,7 @@ impl Link {
         Some(self.shared.sightings.ping_body())
     }
 
-    fn write(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, End> {
+    fn write(&mut self, context: &mut Context<'_>, now: Instant) -> Result<bool, CloseReason> {
         let bytes = match self.poll_write(context) {
             Poll::Pending => return Ok(false),
             Poll::Ready(bytes) => bytes?,
@@ -355,7 +355,12 @@ impl Link {
         self.shared.counters.frames_out.add(written.frames);
     }
 
-    fn tick(&mut self, context: &mut Context<'_>, now: Instant, due: Instant) -> Result<bool, End> {
+    fn tick(
+        &mut self,
+        context: &mut Context<'_>,
+        now: Instant,
+        due: Instant,
+    ) -> Result<bool, CloseReason> {
         if self.timer_fired || due < self.timer.deadline() {
             self.timer.as_mut().reset(due);
             self.timer_fired = false;
@@ -366,27 +371,27 @@ impl Link {
         self.timer_fired = true;
         self.mailbox.expire(now);
         if self.liveness.is_silent(now) {
-            Err(End::Silent)
+            Err(CloseReason::Silent)
         } else {
             Ok(true)
         }
     }
 
     /// Writes the frames queued before the mailbox closed, as far as possible without blocking.
-    fn flush_remaining(&mut self, context: &mut Context<'_>, now: Instant) -> End {
+    fn flush_remaining(&mut self, context: &mut Context<'_>, now: Instant) -> CloseReason {
         while matches!(self.write(context, now), Ok(true)) {
             if self.output.is_empty() {
-                self.look(context, now);
+                self.poll_outgoing(context, now);
             }
         }
-        End::Closed
+        CloseReason::Closed
     }
 }
 
 impl Future for Link {
-    type Output = End;
+    type Output = CloseReason;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<End> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CloseReason> {
         let link = self.get_mut();
         if !std::mem::replace(&mut link.has_yielded, true) {
             context.waker().wake_by_ref();
@@ -409,7 +414,7 @@ impl Future for Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        let written_past = self.mailbox.shut();
-        self.count(written_past);
+        let written_directly = self.mailbox.shut_down();
+        self.count(written_directly);
     }
 }

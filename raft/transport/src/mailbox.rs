@@ -19,11 +19,11 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::call::{self, Call, CallError, CallResult};
-use super::calls::Calls;
+use super::call::{self, CallError, CallResult, ResponseFuture};
+use super::calls::PendingCalls;
 use super::frame::{BODY_BYTES_MAX, FrameError, FrameType, Header, URGENT};
 use super::outgoing::{LinkLoad, Outgoing};
-use super::scheduler::{Traffic, Waiting};
+use super::scheduler::{QueuedFrame, Traffic};
 use super::send_queue::{Chunk, Written};
 
 pub use super::calls::CALLS_MAX;
@@ -59,7 +59,7 @@ impl Unsent {
     }
 
     /// Delivers the error to the waiter. Must not run under a lock.
-    pub fn tell(self) {
+    pub fn deliver_error(self) {
         self.waiter.complete(Err(self.error));
     }
 }
@@ -71,9 +71,9 @@ impl fmt::Debug for Waiter {
 }
 
 /// The gap below which frames count as a burst. The link task sends a burst in one write.
-const APART_MIN: Duration = Duration::from_micros(50);
+const BURST_GAP: Duration = Duration::from_micros(50);
 /// The number of consecutive isolated frames that enables direct writes.
-const APART_FRAMES: u32 = 2;
+const ISOLATED_FRAMES_MIN: u32 = 2;
 
 /// The size above which a response gets its own flow, so that it does not delay append responses.
 const SMALL_ANSWER_BYTES_MAX: usize = 16 << 10;
@@ -91,7 +91,7 @@ pub(super) struct Mailbox(Mutex<MailboxState>);
 struct MailboxState {
     status: MailboxStatus,
     outgoing: Outgoing,
-    calls: Calls<Waiter>,
+    calls: PendingCalls<Waiter>,
     /// The link task's waker, taken when the task is woken.
     waker: Option<Waker>,
     /// Whether the link task has nothing to write, so that the next frame must wake it.
@@ -101,11 +101,11 @@ struct MailboxState {
     /// A socket handle for direct writes while the link task sleeps. Writing is faster than waking the task.
     writer: Option<net::TcpStream>,
     /// The amount written directly since the link task last polled.
-    written_past: Written,
+    written_directly: Written,
     /// The time at which the last frame was queued.
     pushed_at: Instant,
     /// The number of consecutive frames that were not part of a burst.
-    apart: u32,
+    isolated_frames: u32,
     /// The time of the last input from the peer.
     heard_at: Instant,
 }
@@ -118,7 +118,7 @@ pub(super) enum MailboxStatus {
     Overflowed,
 }
 
-/// The link task's input to [`Mailbox::look`].
+/// The link task's input to [`Mailbox::poll_outgoing`].
 pub(super) struct Progress {
     pub(super) written: Written,
     pub(super) ping: Option<Bytes>,
@@ -129,10 +129,10 @@ pub(super) struct Progress {
     pub(super) due: Instant,
 }
 
-/// The result of [`Mailbox::look`].
-pub(super) struct Look {
+/// The result of [`Mailbox::poll_outgoing`].
+pub(super) struct PollResult {
     /// The amount written directly, bypassing the link task.
-    pub(super) written_past: Written,
+    pub(super) written_directly: Written,
     pub(super) status: MailboxStatus,
     pub(super) must_pause_reading: bool,
     /// The time at which to poll again unless woken earlier.
@@ -144,14 +144,14 @@ impl Mailbox {
         Self(Mutex::new(MailboxState {
             status: MailboxStatus::Open,
             outgoing: Outgoing::new(has_flow_control, queue_bytes_max),
-            calls: Calls::default(),
+            calls: PendingCalls::default(),
             waker: None,
             asleep: false,
             armed: Instant::now(),
             writer: None,
-            written_past: Written::default(),
+            written_directly: Written::default(),
             pushed_at: Instant::now(),
-            apart: 0,
+            isolated_frames: 0,
             heard_at: Instant::now(),
         }))
     }
@@ -167,11 +167,11 @@ impl Mailbox {
         kind: u8,
         parts: &[Bytes],
         deadline: Duration,
-    ) -> Call {
+    ) -> ResponseFuture {
         let (caller, answer) = oneshot::channel();
         match self.enqueue(traffic, kind, parts, deadline, Waiter::Caller(caller)) {
-            Ok(()) => Call::waiting(answer),
-            Err(unsent) => Call::failed(unsent.error),
+            Ok(()) => ResponseFuture::waiting(answer),
+            Err(unsent) => ResponseFuture::failed(unsent.error),
         }
     }
 
@@ -213,7 +213,7 @@ impl Mailbox {
         };
         let must_write = state.push(traffic, header, parts, is_urgent, now);
         let waker = if must_write || deadline < state.armed {
-            state.fall_back()
+            state.take_waker()
         } else {
             None
         };
@@ -244,13 +244,13 @@ impl Mailbox {
         let now = Instant::now();
         let waker = if state.has_capacity(traffic, body_bytes, is_urgent) {
             let must_write = state.push(traffic, header(status), parts, is_urgent, now);
-            must_write.then(|| state.fall_back()).flatten()
+            must_write.then(|| state.take_waker()).flatten()
         } else if state.outgoing.has_frame_capacity() {
             state.outgoing.push_urgent(header(call::LOST), &[], now);
-            state.fall_back()
+            state.take_waker()
         } else {
             state.status = MailboxStatus::Overflowed;
-            state.fall_back()
+            state.take_waker()
         };
         drop(state);
         wake(waker);
@@ -262,7 +262,7 @@ impl Mailbox {
         if state.status == MailboxStatus::Open {
             state.status = MailboxStatus::Closed;
         }
-        let waker = state.fall_back();
+        let waker = state.take_waker();
         drop(state);
         wake(waker);
     }
@@ -307,8 +307,8 @@ impl Mailbox {
     }
 
     /// Wakes the link task.
-    pub(super) fn nudge(&self) {
-        let waker = lock(&self.0).fall_back();
+    pub(super) fn wake_link(&self) {
+        let waker = lock(&self.0).take_waker();
         wake(waker);
     }
 
@@ -319,13 +319,13 @@ impl Mailbox {
 
     /// Records the link task's progress, moves queued frames to `out` if it is empty, and registers the
     /// waker.
-    pub(super) fn look(
+    pub(super) fn poll_outgoing(
         &self,
         out: &mut VecDeque<Chunk>,
         progress: Progress,
         now: Instant,
         waker: &Waker,
-    ) -> Look {
+    ) -> PollResult {
         let due = progress.due;
         let mut state = lock(&self.0);
         state.heard_at = progress.heard_at;
@@ -358,8 +358,8 @@ impl Mailbox {
         {
             state.waker = Some(waker.clone());
         }
-        Look {
-            written_past: std::mem::take(&mut state.written_past),
+        PollResult {
+            written_directly: std::mem::take(&mut state.written_directly),
             status: state.status,
             must_pause_reading: state.outgoing.must_pause_reading(),
             due: state.armed,
@@ -401,19 +401,19 @@ impl Mailbox {
 
     /// Closes the mailbox and fails every pending call, as the link task's last step. Returns the amount
     /// written directly since its last poll.
-    pub(super) fn shut(&self) -> Written {
+    pub(super) fn shut_down(&self) -> Written {
         let mut state = lock(&self.0);
         state.status = MailboxStatus::Closed;
         state.outgoing = Outgoing::new(false, 0);
         state.waker = None;
         state.writer = None;
         let waiters = state.calls.drain();
-        let written_past = std::mem::take(&mut state.written_past);
+        let written_directly = std::mem::take(&mut state.written_directly);
         drop(state);
         for waiter in waiters {
             waiter.complete(Err(CallError::Lost));
         }
-        written_past
+        written_directly
     }
 }
 
@@ -436,10 +436,10 @@ impl MailboxState {
         is_urgent: bool,
         now: Instant,
     ) -> bool {
-        let is_apart = now.saturating_duration_since(self.pushed_at) >= APART_MIN;
+        let is_isolated = now.saturating_duration_since(self.pushed_at) >= BURST_GAP;
         self.pushed_at = now;
-        self.apart = if is_apart {
-            self.apart.saturating_add(1)
+        self.isolated_frames = if is_isolated {
+            self.isolated_frames.saturating_add(1)
         } else {
             0
         };
@@ -448,7 +448,7 @@ impl MailboxState {
         } else if !self.outgoing.push(traffic, header, parts, now) {
             return self.asleep;
         }
-        self.asleep && !self.write_past()
+        self.asleep && !self.write_directly()
     }
 
     /// Moves frames that have credit to the send queue. Drops cancelled requests and expired responses.
@@ -471,8 +471,12 @@ impl MailboxState {
 
     /// Writes an isolated frame directly while the link task sleeps. Returns false if the task must still be
     /// woken. Bursts are left to the task, which batches them into one write.
-    fn write_past(&mut self) -> bool {
-        let Some(writer) = self.writer.as_mut().filter(|_| self.apart >= APART_FRAMES) else {
+    fn write_directly(&mut self) -> bool {
+        let Some(writer) = self
+            .writer
+            .as_mut()
+            .filter(|_| self.isolated_frames >= ISOLATED_FRAMES_MIN)
+        else {
             return false;
         };
         // Ignore errors: the link task will see them on its own write.
@@ -481,19 +485,19 @@ impl MailboxState {
             .send_queue
             .write_now(|bytes| writer.write(bytes));
         let written = written.unwrap_or_default();
-        self.written_past.bytes += written.bytes;
-        self.written_past.frames += written.frames;
+        self.written_directly.bytes += written.bytes;
+        self.written_directly.frames += written.frames;
         written.frames > 0
     }
 
-    fn fall_back(&mut self) -> Option<Waker> {
+    fn take_waker(&mut self) -> Option<Waker> {
         self.asleep = false;
         self.waker.take()
     }
 }
 
 /// Returns false for a request whose call has timed out or was cancelled.
-fn is_awaited(calls: &mut Calls<Waiter>, frame: &Waiting) -> bool {
+fn is_awaited(calls: &mut PendingCalls<Waiter>, frame: &QueuedFrame) -> bool {
     let id = frame.header.id;
     if frame.header.frame_type != FrameType::Request {
         return true;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::credit::Credit;
 use super::frame::{FRAME_BYTES_MAX, FrameError, HEADER_BYTES, Header};
-use super::scheduler::{Scheduler, Traffic, Waiting};
+use super::scheduler::{QueuedFrame, Scheduler, Traffic};
 use super::send_queue::SendQueue;
 
 /// What one peer that reads slowly can cost in memory, unless the configuration says less.
@@ -123,7 +123,11 @@ impl Outgoing {
     }
 
     /// Moves waiting frames to the send queue, as far as the window allows. Drops those that `is_wanted` rejects.
-    pub(super) fn release(&mut self, now: Instant, mut is_wanted: impl FnMut(&Waiting) -> bool) {
+    pub(super) fn release(
+        &mut self,
+        now: Instant,
+        mut is_wanted: impl FnMut(&QueuedFrame) -> bool,
+    ) {
         while !self.scheduler.is_empty()
             && let room @ 1.. = self.room(now)
         {
@@ -139,7 +143,7 @@ impl Outgoing {
     }
 
     /// Drops the waiting frames that `is_wanted` rejects.
-    pub(super) fn retain(&mut self, is_wanted: impl FnMut(&Waiting) -> bool) {
+    pub(super) fn retain(&mut self, is_wanted: impl FnMut(&QueuedFrame) -> bool) {
         self.scheduler.retain(is_wanted);
     }
 

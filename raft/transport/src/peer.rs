@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
-use super::call::{Call, CallError};
+use super::call::{CallError, ResponseFuture};
 use super::liveness::{Reach, WayBack};
 use super::mailbox::{Mailbox, Unsent, Waiter};
 use super::{LinkLoad, NodeId, PeerAddress, Traffic};
@@ -24,7 +24,7 @@ const BULK_POLL: Duration = Duration::from_millis(5);
 
 /// A permit to queue one catch-up chunk on a link. Hold it until the chunk is queued.
 #[derive(Debug)]
-pub struct BulkTurn {
+pub struct BulkPermit {
     /// The maximum size of the chunk.
     pub bytes: usize,
     _turn: OwnedMutexGuard<()>,
@@ -52,7 +52,7 @@ impl Peer {
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn lose(&self) {
         if let Some(mailbox) = self.0.mailbox() {
-            mailbox.shut();
+            mailbox.shut_down();
         }
         self.0.went_down("a test".into());
     }
@@ -75,7 +75,7 @@ impl Peer {
 
     /// Returns whether the peer can take part in channels: it is up, is not recovering from disk loss
     /// (docs/adr/0012), and its disk is not full.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_available(&self) -> bool {
         let is_out = |flag: &AtomicBool| flag.load(Ordering::Acquire);
         self.is_up() && !is_out(&self.0.recovers) && !is_out(&self.0.is_full)
     }
@@ -112,13 +112,13 @@ impl Peer {
 
     /// Waits until the link has capacity for catch-up, or is down. Permits are granted in FIFO order, and
     /// keep callers from reading the log faster than the link can send it.
-    pub async fn bulk_turn(&self) -> BulkTurn {
-        let turn = Arc::clone(&self.0.bulk_turns).lock_owned().await;
+    pub async fn acquire_bulk_permit(&self) -> BulkPermit {
+        let turn = Arc::clone(&self.0.bulk_lock).lock_owned().await;
         loop {
             let mailbox = self.0.mailbox();
             if let Some(bytes) = mailbox.map_or(Some(0), |it| it.bulk_allowance()) {
                 let bytes = bytes.clamp(BULK_BYTES_MIN, BULK_BYTES_MAX);
-                return BulkTurn { bytes, _turn: turn };
+                return BulkPermit { bytes, _turn: turn };
             }
             accord_runtime::pause(BULK_POLL).await;
         }
@@ -131,7 +131,7 @@ impl Peer {
 
     /// Queues a control request of at most [`BODY_BYTES_MAX`](super::BODY_BYTES_MAX) bytes. The call times
     /// out at most 20 ms after `deadline`, and its request is dropped if it still waits for credit.
-    pub fn call(&self, kind: u8, body: Bytes, deadline: Duration) -> Call {
+    pub fn call(&self, kind: u8, body: Bytes, deadline: Duration) -> ResponseFuture {
         self.call_parts(
             Traffic::Control,
             kind,
@@ -148,7 +148,7 @@ impl Peer {
         kind: u8,
         parts: &[Bytes],
         deadline: Duration,
-    ) -> Call {
+    ) -> ResponseFuture {
         let mailbox = self
             .0
             .mailbox
@@ -156,7 +156,7 @@ impl Peer {
             .unwrap_or_else(PoisonError::into_inner);
         match &*mailbox {
             Some(mailbox) => mailbox.call(traffic, kind, parts, deadline),
-            None => Call::failed(CallError::Down),
+            None => ResponseFuture::failed(CallError::Down),
         }
     }
 
@@ -198,8 +198,8 @@ impl Peer {
     }
 
     /// Returns the error from the last dial or lost link, or `None` while the link is up.
-    pub fn trouble(&self) -> Option<String> {
-        lock(&self.0.trouble).clone()
+    pub fn last_error(&self) -> Option<String> {
+        lock(&self.0.last_error).clone()
     }
 }
 
@@ -222,7 +222,7 @@ pub(super) struct PeerState {
     sees: Mutex<Option<Arc<[NodeId]>>>,
     /// Tracks, from those pings, whether the peer can reach this node.
     way_back: Mutex<WayBack>,
-    trouble: Mutex<Option<String>>,
+    last_error: Mutex<Option<String>>,
     /// See [`Peer::away_since_ms`].
     away_since_ms: AtomicU64,
     /// Whether the peer reports that it is recovering from disk loss.
@@ -230,7 +230,7 @@ pub(super) struct PeerState {
     /// Whether the peer reports that its disk is too full for channel entries.
     is_full: AtomicBool,
     has_resigned: AtomicBool,
-    bulk_turns: Arc<tokio::sync::Mutex<()>>,
+    bulk_lock: Arc<tokio::sync::Mutex<()>>,
     /// The time at which the outgoing link was last lost.
     lost_at: Mutex<Option<Instant>>,
 }
@@ -245,12 +245,12 @@ impl PeerState {
             mailbox: RwLock::default(),
             sees: Mutex::default(),
             way_back: Mutex::new(WayBack::new(Instant::now())),
-            trouble: Mutex::default(),
+            last_error: Mutex::default(),
             away_since_ms: AtomicU64::new(clock::now_ms()),
             recovers: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             has_resigned: AtomicBool::new(false),
-            bulk_turns: Arc::default(),
+            bulk_lock: Arc::default(),
             lost_at: Mutex::default(),
         }
     }
@@ -267,25 +267,25 @@ impl PeerState {
     }
 
     pub(super) fn went_up(&self, mailbox: Arc<Mailbox>) {
-        *lock(&self.trouble) = None;
+        *lock(&self.last_error) = None;
         *lock(&self.way_back) = WayBack::new(Instant::now());
         *self.mailbox.write().unwrap_or_else(PoisonError::into_inner) = Some(mailbox);
     }
 
-    pub(super) fn went_down(&self, trouble: String) {
+    pub(super) fn went_down(&self, last_error: String) {
         *self.mailbox.write().unwrap_or_else(PoisonError::into_inner) = None;
         *lock(&self.sees) = None;
         *lock(&self.lost_at) = Some(Instant::now());
         self.away_since_ms.store(clock::now_ms(), Ordering::Release);
-        self.failed(trouble);
+        self.failed(last_error);
     }
 
     pub(super) fn lost_at(&self) -> Option<Instant> {
         *lock(&self.lost_at)
     }
 
-    pub(super) fn failed(&self, trouble: String) {
-        *lock(&self.trouble) = Some(trouble);
+    pub(super) fn failed(&self, last_error: String) {
+        *lock(&self.last_error) = Some(last_error);
     }
 
     pub(super) fn sees(&self) -> Option<Arc<[NodeId]>> {

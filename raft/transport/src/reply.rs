@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::call::{Call, CallError, CallResult, LOST, OK, REFUSED};
+use super::call::{CallError, CallResult, LOST, OK, REFUSED, ResponseFuture};
 use super::frame::{BODY_BYTES_MAX, URGENT};
 use super::hello;
 use super::mailbox::Mailbox;
@@ -29,9 +29,12 @@ enum To {
 
 impl Reply {
     /// Creates a request from a node to itself, whose response uses no connection.
-    pub fn local() -> (Self, Call) {
+    pub fn local() -> (Self, ResponseFuture) {
         let (sender, receiver) = oneshot::channel();
-        (Self(Some(To::Local(sender))), Call::waiting(receiver))
+        (
+            Self(Some(To::Local(sender))),
+            ResponseFuture::waiting(receiver),
+        )
     }
 
     pub(super) fn over(mailbox: Arc<Mailbox>, id: u64, kind: u8) -> Self {
@@ -77,7 +80,7 @@ impl Reply {
     }
 
     fn end_with_refusal(&mut self, why: &str) {
-        let why = hello::shortened(why, REFUSAL_BYTES_MAX);
+        let why = hello::truncate_utf8(why, REFUSAL_BYTES_MAX);
         match self.0.take() {
             Some(To::Mailbox {
                 mailbox,

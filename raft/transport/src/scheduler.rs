@@ -61,7 +61,7 @@ type Position = (u64, u64);
 
 /// A queued frame, or its unsent remainder.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct QueuedFrame {
     pub(super) header: Header,
     pub(super) traffic: Traffic,
     pub(super) since: Instant,
@@ -78,7 +78,7 @@ struct Flow {
 
 #[derive(Debug, Default)]
 pub(super) struct Scheduler {
-    waiting: BTreeMap<Position, Waiting>,
+    waiting: BTreeMap<Position, QueuedFrame>,
     flows: BTreeMap<FlowId, Flow>,
     /// The partially sent frames. They must be completed.
     begun: Vec<Position>,
@@ -119,7 +119,7 @@ impl Scheduler {
         flow.weight = traffic.weight();
         flow.frames += 1;
         flow.finish = flow.finish.max(self.clock) + bytes as u64 * (WEIGHT_MAX / flow.weight);
-        let frame = Waiting {
+        let frame = QueuedFrame {
             header,
             traffic,
             since: now,
@@ -137,7 +137,7 @@ impl Scheduler {
     pub(super) fn pop(
         &mut self,
         bytes_max: usize,
-        mut is_wanted: impl FnMut(&Waiting) -> bool,
+        mut is_wanted: impl FnMut(&QueuedFrame) -> bool,
     ) -> Option<(Header, Vec<Bytes>)> {
         let bytes_max = bytes_max.max(FRAGMENT_BYTES_MIN);
         loop {
@@ -158,7 +158,7 @@ impl Scheduler {
     }
 
     /// Drops the unstarted frames for which `is_wanted` returns false.
-    pub(super) fn retain(&mut self, mut is_wanted: impl FnMut(&Waiting) -> bool) {
+    pub(super) fn retain(&mut self, mut is_wanted: impl FnMut(&QueuedFrame) -> bool) {
         let frames = self.waiting.iter();
         let unwanted = frames.filter(|(at, frame)| !self.begun.contains(at) && !is_wanted(frame));
         let unwanted: Vec<Position> = unwanted.map(|(at, _)| *at).collect();
@@ -189,7 +189,7 @@ impl Scheduler {
         Some((header, fragment))
     }
 
-    fn remove(&mut self, position: Position) -> Option<Waiting> {
+    fn remove(&mut self, position: Position) -> Option<QueuedFrame> {
         let frame = self.waiting.remove(&position)?;
         self.begun.retain(|begun| *begun != position);
         let bytes = HEADER_BYTES + frame.body_bytes;
@@ -205,7 +205,7 @@ impl Scheduler {
     }
 }
 
-impl Waiting {
+impl QueuedFrame {
     /// Removes the first `bytes` of the body, without copying them.
     fn split_off(&mut self, mut bytes: usize) -> Vec<Bytes> {
         self.body_bytes -= bytes;

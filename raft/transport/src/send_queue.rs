@@ -26,7 +26,7 @@ pub(super) struct Chunk {
     /// The number of frames that end in this chunk.
     pub(super) frames: usize,
     /// Whether the chunk ends on a frame boundary.
-    is_whole: bool,
+    ends_frame: bool,
 }
 
 /// The bytes and frames written to the socket.
@@ -45,7 +45,7 @@ pub(super) struct SendQueue {
     gathering: BytesMut,
     gathering_frames: usize,
     /// Whether a frame is partially pushed.
-    is_amid: bool,
+    is_mid_frame: bool,
     /// The bytes that were pushed but not yet reported as written.
     bytes: usize,
     frames: usize,
@@ -76,12 +76,12 @@ impl SendQueue {
     /// Queues a frame. `parts` form its body, and total at most `BODY_BYTES_MAX` bytes.
     pub(super) fn push(&mut self, header: Header, parts: &[Bytes]) {
         let body_bytes = parts.iter().map(Bytes::len).sum();
-        if self.sealed.back().is_some_and(|last| !last.is_whole) {
+        if self.sealed.back().is_some_and(|last| !last.ends_frame) {
             // Seal at the end of the previous frame, so that `take` can stop there.
             self.seal();
         }
         self.gather(&header.encode(body_bytes));
-        self.is_amid = true;
+        self.is_mid_frame = true;
         for part in parts {
             if part.len() <= COPY_BYTES_MAX {
                 self.gather(part);
@@ -90,7 +90,7 @@ impl SendQueue {
                 self.sealed.push_back(Chunk {
                     bytes: part.clone(),
                     frames: 0,
-                    is_whole: false,
+                    ends_frame: false,
                 });
             }
         }
@@ -99,11 +99,11 @@ impl SendQueue {
         match self.sealed.back_mut() {
             Some(last) if self.gathering.is_empty() => {
                 last.frames += 1;
-                last.is_whole = true;
+                last.ends_frame = true;
             }
             _ => self.gathering_frames += 1,
         }
-        self.is_amid = false;
+        self.is_mid_frame = false;
     }
 
     /// Passes the queued bytes to `write` if they are in a single buffer. Returns the amount written.
@@ -138,20 +138,20 @@ impl SendQueue {
             out.push_back(Chunk {
                 bytes: self.urgent.split().freeze(),
                 frames: std::mem::take(&mut self.urgent_frames),
-                is_whole: true,
+                ends_frame: true,
             });
         }
         let mut taken = 0;
         // Stop only on a frame boundary, since an urgent frame may be taken next.
-        let mut is_whole = true;
-        while taken < TAKE_BYTES_MAX || !is_whole {
+        let mut ends_frame = true;
+        while taken < TAKE_BYTES_MAX || !ends_frame {
             let Some(chunk) = self.sealed.pop_front() else {
                 self.seal();
                 out.extend(self.sealed.pop_front());
                 return;
             };
             taken += chunk.bytes.len();
-            is_whole = chunk.is_whole;
+            ends_frame = chunk.ends_frame;
             out.push_back(chunk);
         }
     }
@@ -179,11 +179,11 @@ impl SendQueue {
         if !self.gathering.is_empty() {
             let bytes = self.gathering.split().freeze();
             let frames = std::mem::take(&mut self.gathering_frames);
-            let is_whole = !self.is_amid;
+            let ends_frame = !self.is_mid_frame;
             self.sealed.push_back(Chunk {
                 bytes,
                 frames,
-                is_whole,
+                ends_frame,
             });
         }
     }

@@ -20,7 +20,7 @@ const KEYS_MAX: usize = 32;
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
 impl Algorithm {
-    pub(super) fn keyed(self, secret: &[u8]) -> Option<hmac::Key> {
+    pub(super) fn hmac_key(self, secret: &[u8]) -> Option<hmac::Key> {
         let hash = match self {
             Self::HS256 => hmac::HMAC_SHA256,
             Self::HS384 => hmac::HMAC_SHA384,
@@ -50,12 +50,12 @@ enum Material {
 }
 
 impl Key {
-    pub fn of_secret(secret: Vec<u8>) -> Key {
-        Key::bare(Material::Secret(secret))
+    pub fn from_secret(secret: Vec<u8>) -> Key {
+        Key::from_material(Material::Secret(secret))
     }
 
     /// Parses the supported keys in a file of PEM public keys, PEM certificates or a JWKS.
-    pub fn all_of_file(bytes: &[u8]) -> Vec<Key> {
+    pub fn parse_key_file(bytes: &[u8]) -> Vec<Key> {
         let certified = CertificateDer::pem_slice_iter(bytes)
             .flatten()
             .filter_map(|certificate| {
@@ -69,22 +69,22 @@ impl Key {
             .flatten()
             .chain(certified);
         let keys = infos
-            .filter_map(|info| Material::of_info(&info))
-            .map(Key::bare);
-        keys.chain(Key::all_of_set(bytes)).collect()
+            .filter_map(|info| Material::from_spki(&info))
+            .map(Key::from_material);
+        keys.chain(Key::parse_jwks(bytes)).collect()
     }
 
     /// Parses the supported keys in a JWKS. Skips encryption keys, and symmetric keys because a published key
     /// is not secret.
-    pub fn all_of_set(bytes: &[u8]) -> Vec<Key> {
+    pub fn parse_jwks(bytes: &[u8]) -> Vec<Key> {
         let set: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let listed = set["keys"].as_array().into_iter().flatten();
-        listed.filter_map(Key::of_json).take(KEYS_MAX).collect()
+        listed.filter_map(Key::from_jwk).take(KEYS_MAX).collect()
     }
 
     /// Returns whether the signature is valid, or `None` if this key does not match the token's `id` and
     /// `algorithm`.
-    pub(super) fn verifies(
+    pub(super) fn verify_signature(
         &self,
         id: Option<&str>,
         algorithm: Algorithm,
@@ -103,7 +103,7 @@ impl Key {
             |curve, point| UnparsedPublicKey::new(curve, point).verify(signed, signature);
         let verified = match (&self.material, algorithm) {
             (Material::Secret(secret), _) => {
-                hmac::verify(&algorithm.keyed(secret)?, signed, signature)
+                hmac::verify(&algorithm.hmac_key(secret)?, signed, signature)
             }
             (Material::P256(point), Algorithm::ES256) => {
                 on_curve(&signature::ECDSA_P256_SHA256_FIXED, point)
@@ -129,7 +129,7 @@ impl Key {
         Some(verified.is_ok())
     }
 
-    fn bare(material: Material) -> Key {
+    fn from_material(material: Material) -> Key {
         Key {
             id: None,
             algorithm: None,
@@ -137,7 +137,7 @@ impl Key {
         }
     }
 
-    fn of_json(key: &Value) -> Option<Key> {
+    fn from_jwk(key: &Value) -> Option<Key> {
         if key.get("use").is_some_and(|purpose| purpose != "sig") {
             return None;
         }
@@ -161,7 +161,7 @@ impl Key {
 
 impl Material {
     /// Parses a DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1).
-    fn of_info(der: &[u8]) -> Option<Material> {
+    fn from_spki(der: &[u8]) -> Option<Material> {
         let info = yasna::parse_der(der, |info| {
             info.read_sequence(|info| {
                 Ok((

@@ -56,7 +56,7 @@ impl Keyring {
     pub fn load(config: &AccessConfig) -> Result<Keyring, ConfigError> {
         let (auth, mut local_keys) = (config.auth.as_ref(), Vec::new());
         if let Some(path) = auth.and_then(|auth| auth.public_key_file.as_ref()) {
-            local_keys = Key::all_of_file(&read_key_file(path)?);
+            local_keys = Key::parse_key_file(&read_key_file(path)?);
             if local_keys.is_empty() {
                 let reason = "has no BEGIN PUBLIC KEY, certificate or JWKS with a key of Ed25519, P-256, P-384, or RSA \
                               of 2048 bits or more; `openssl pkey -pubout` extracts one from a private key";
@@ -64,7 +64,7 @@ impl Keyring {
             }
         }
         if let Some(path) = auth.and_then(|auth| auth.hmac_secret_file.as_ref()) {
-            local_keys.push(Key::of_secret(read_secret(path)?));
+            local_keys.push(Key::from_secret(read_secret(path)?));
         }
         Ok(Keyring {
             local_keys,
@@ -173,7 +173,7 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
             format!("must hold {SECRET_BYTES_MIN} bytes or more"),
         ));
     }
-    match Key::all_of_file(&secret).is_empty() {
+    match Key::parse_key_file(&secret).is_empty() {
         true => Ok(secret),
         false => Err(invalid(
             KEY,
@@ -184,7 +184,7 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
 
 async fn fetch(client: &outbound::Client, url: &Endpoint) -> io::Result<Arc<[Key]>> {
     let (status, body) = client.get(url, None, FETCH_TIMEOUT).await?;
-    match (status, Key::all_of_set(&body)) {
+    match (status, Key::parse_jwks(&body)) {
         (200, keys) if keys.is_empty() => Err(io::Error::other(
             "the response has no signing key; the URL must be the jwks_uri from the provider's openid-configuration",
         )),

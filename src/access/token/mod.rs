@@ -47,11 +47,11 @@ pub enum TokenError {
     #[error("the token's signature is wrong")]
     Signature,
     #[error("the token has no exp")]
-    Endless,
+    MissingExpiry,
     #[error("the token has expired")]
     Expired,
     #[error("the token is not valid yet")]
-    Early,
+    NotYetValid,
     #[error("the token's iss does not match auth.issuer")]
     Issuer,
     #[error("the token's aud does not include auth.audience")]
@@ -74,7 +74,7 @@ pub struct Claims {
 /// grant all channels.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Claimed {
+struct GrantClaim {
     server: String,
     channel: Option<String>,
     allow: Vec<String>,
@@ -98,8 +98,8 @@ pub fn verify(token: &str, keys: &[Key], auth: &Auth, now_ms: u64) -> Result<Cla
     let id = header.get("kid").and_then(Value::as_str);
     let mut error = TokenError::UnknownKey;
     for key in keys {
-        match key.verifies(id, algorithm, signed.as_bytes(), &signature) {
-            Some(true) => return judge(&object(payload)?, auth, now_ms),
+        match key.verify_signature(id, algorithm, signed.as_bytes(), &signature) {
+            Some(true) => return validate_claims(&object(payload)?, auth, now_ms),
             Some(false) => error = TokenError::Signature,
             None => {}
         }
@@ -113,22 +113,26 @@ pub fn sign(claims: &Value, algorithm: Algorithm, secret: &[u8]) -> Option<Strin
     let signed = [&header, claims]
         .map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()))
         .join(".");
-    let signature = ring::hmac::sign(&algorithm.keyed(secret)?, signed.as_bytes());
+    let signature = ring::hmac::sign(&algorithm.hmac_key(secret)?, signed.as_bytes());
     Some(format!(
         "{signed}.{}",
         BASE64URL_NOPAD.encode(signature.as_ref())
     ))
 }
 
-fn judge(claims: &Map<String, Value>, auth: &Auth, now_ms: u64) -> Result<Claims, TokenError> {
+fn validate_claims(
+    claims: &Map<String, Value>,
+    auth: &Auth,
+    now_ms: u64,
+) -> Result<Claims, TokenError> {
     // JWT times are seconds and may be fractional. The cast saturates.
     let millis = |time: &Value| Ok((time.as_f64().ok_or(TokenError::Malformed)? * 1e3) as u64);
-    let until_ms = millis(claims.get("exp").ok_or(TokenError::Endless)?)?;
+    let until_ms = millis(claims.get("exp").ok_or(TokenError::MissingExpiry)?)?;
     if now_ms >= until_ms.saturating_add(auth.leeway_ms) {
         return Err(TokenError::Expired);
     }
     if claims.get("nbf").map_or(Ok(0), millis)? > now_ms.saturating_add(auth.leeway_ms) {
-        return Err(TokenError::Early);
+        return Err(TokenError::NotYetValid);
     }
     let claim = |name: &str| claims.get(name).unwrap_or(&Value::Null);
     if auth
@@ -160,7 +164,7 @@ fn grants(claim: &Value) -> Option<Vec<Grant>> {
         "*" => Some(None),
         text => Some(Some(parse_id(text)?.into_bytes())),
     };
-    let grant = |claimed: Claimed| {
+    let grant = |claimed: GrantClaim| {
         // Ignore unknown rights, which a later version may define.
         let is_named = |right: &Right| claimed.allow.iter().any(|name| name == right.name());
         Some(Grant {
@@ -169,7 +173,7 @@ fn grants(claim: &Value) -> Option<Vec<Grant>> {
             rights: Right::ALL.into_iter().filter(is_named).collect(),
         })
     };
-    let claimed = Option::<Vec<Claimed>>::deserialize(claim).ok()?;
+    let claimed = Option::<Vec<GrantClaim>>::deserialize(claim).ok()?;
     claimed.into_iter().flatten().map(grant).collect()
 }
 

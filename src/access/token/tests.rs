@@ -29,7 +29,7 @@ fn token(header: Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> Stri
 
 fn mac(secret: &[u8]) -> impl Fn(&[u8]) -> Vec<u8> {
     |signed| {
-        ring::hmac::sign(&Algorithm::HS256.keyed(secret).unwrap(), signed)
+        ring::hmac::sign(&Algorithm::HS256.hmac_key(secret).unwrap(), signed)
             .as_ref()
             .to_vec()
     }
@@ -59,12 +59,12 @@ fn the_examples_of_the_rfcs_were_good_in_2011() {
         { "kty": "RSA", "n": modulus, "e": "AQAB", "use": "enc" },
         { "kty": "oct", "k": secret },
     ]});
-    let mut keys = Key::all_of_set(set.to_string().as_bytes());
+    let mut keys = Key::parse_jwks(set.to_string().as_bytes());
     assert_eq!(keys.len(), 2);
-    keys.push(Key::of_secret(decode(secret).unwrap()));
+    keys.push(Key::from_secret(decode(secret).unwrap()));
     let auth = Auth {
         username_claim: "iss".to_owned(),
-        ..auth(&Algorithm::USUAL)
+        ..auth(&Algorithm::DEFAULTS)
     };
     let at = |token: &str, seconds: u64| verify(token, &keys, &auth, seconds * 1_000);
     for (header, signature) in [
@@ -111,8 +111,8 @@ fn claims_are_held_against_the_configuration() {
         ("iss", Value::Null, Some(TokenError::Issuer)),
         ("exp", json!(-1), Some(TokenError::Expired)),
         ("exp", json!("2000"), Some(TokenError::Malformed)),
-        ("exp", Value::Null, Some(TokenError::Endless)),
-        ("nbf", json!(1_011), Some(TokenError::Early)),
+        ("exp", Value::Null, Some(TokenError::MissingExpiry)),
+        ("nbf", json!(1_011), Some(TokenError::NotYetValid)),
         ("sub", json!(""), Some(TokenError::Username)),
         ("accord", misspelt, Some(TokenError::Grants)),
         (
@@ -129,7 +129,7 @@ fn claims_are_held_against_the_configuration() {
             .retain(|_, value| !value.is_null());
         let token = sign(&claims, Algorithm::HS256, SECRET).unwrap();
         assert_eq!(
-            verify(&token, &[Key::of_secret(SECRET.to_vec())], &auth, NOW_MS).err(),
+            verify(&token, &[Key::from_secret(SECRET.to_vec())], &auth, NOW_MS).err(),
             error,
             "{name}"
         );
@@ -141,9 +141,9 @@ fn a_header_chooses_neither_algorithm_nor_key() {
     let claims = json!({ "sub": "ada", "exp": 2_000 });
     let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let pem = pair.public_key_pem();
-    let mut keys = Key::all_of_file(pem.as_bytes());
-    keys.push(Key::of_secret(SECRET.to_vec()));
-    let error = |token: String| verify(&token, &keys, &auth(&Algorithm::USUAL), NOW_MS).err();
+    let mut keys = Key::parse_key_file(pem.as_bytes());
+    keys.push(Key::from_secret(SECRET.to_vec()));
+    let error = |token: String| verify(&token, &keys, &auth(&Algorithm::DEFAULTS), NOW_MS).err();
     assert_eq!(
         error(token(json!({ "alg": "EdDSA" }), &claims, |signed| pair
             .sign(signed)
@@ -199,7 +199,7 @@ fn a_certificate_gives_its_key_and_a_private_key_none() {
         &json!({ "sub": "ada", "exp": 2_000 }),
         sign,
     );
-    let keys = Key::all_of_file(made.cert.pem().replace('\n', "\r\n").as_bytes());
+    let keys = Key::parse_key_file(made.cert.pem().replace('\n', "\r\n").as_bytes());
     assert!(verify(&token, &keys, &auth(&[Algorithm::ES384]), NOW_MS).is_ok());
-    assert!(Key::all_of_file(made.signing_key.serialize_pem().as_bytes()).is_empty());
+    assert!(Key::parse_key_file(made.signing_key.serialize_pem().as_bytes()).is_empty());
 }

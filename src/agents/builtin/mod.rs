@@ -9,8 +9,8 @@ mod summary;
 use std::fmt::Write as _;
 
 use super::command;
+use super::question::AgentInput;
 use super::question::Line;
-use super::question::Question;
 use crate::config::agents::AgentConfig;
 use roll::Dice;
 
@@ -37,7 +37,7 @@ pub enum Request {
 impl Request {
     /// Parses a command. Accepts both `/roll 2d6` and `/accord roll 2d6`, where `accord` is the agent's name.
     pub fn parse(body: &str, agent: &str) -> Request {
-        let Some(mut parsed) = command::spoken(body) else {
+        let Some(mut parsed) = command::parse_command(body) else {
             return Request::Help;
         };
         if parsed.word.eq_ignore_ascii_case(agent) {
@@ -95,7 +95,7 @@ pub fn help(agents: &[AgentConfig]) -> String {
 
 /// Returns the reply to `/summary N`. It covers the newest messages before the command that fit in
 /// [`SUMMARY_BYTES_MAX`].
-pub fn summarize(question: &Question, messages: usize) -> String {
+pub fn summarize(question: &AgentInput, messages: usize) -> String {
     let asked = question.history.len().min(messages);
     let mut left = SUMMARY_BYTES_MAX;
     let fits = |line: &&Line| match left.checked_sub(line.body.len()) {
@@ -123,7 +123,7 @@ pub fn summarize(question: &Question, messages: usize) -> String {
 
 /// Returns the reply to `/roll`. The seed is the job id, which is unknown before the command is sent and is
 /// the same for every attempt.
-pub fn roll(question: &Question, dice: &Dice) -> String {
+pub fn roll(question: &AgentInput, dice: &Dice) -> String {
     dice.roll(question.job.as_bytes())
 }
 

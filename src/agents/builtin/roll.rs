@@ -54,7 +54,7 @@ impl Dice {
 
     /// Rolls the dice and formats the result. The same seed gives the same result.
     pub fn roll(&self, seed: &[u8]) -> String {
-        let mut numbers = Numbers::new(seed);
+        let mut numbers = SeededRng::new(seed);
         let thrown: Vec<u32> = (0..self.count)
             .map(|_| numbers.below(self.sides) + 1)
             .collect();
@@ -93,16 +93,16 @@ fn signed(text: &str) -> Option<i64> {
 }
 
 /// A deterministic random number generator.
-struct Numbers<'a> {
+struct SeededRng<'a> {
     seed: &'a [u8],
     block: [u8; 32],
     taken: usize,
     counter: u64,
 }
 
-impl<'a> Numbers<'a> {
-    fn new(seed: &'a [u8]) -> Numbers<'a> {
-        Numbers {
+impl<'a> SeededRng<'a> {
+    fn new(seed: &'a [u8]) -> SeededRng<'a> {
+        SeededRng {
             seed,
             block: [0; 32],
             taken: 32,
@@ -190,7 +190,7 @@ mod tests {
             sides in 2..=SIDES_MAX,
             seed in any::<[u8; 16]>(),
         ) {
-            let mut numbers = Numbers::new(&seed);
+            let mut numbers = SeededRng::new(&seed);
             for _ in 0..count {
                 prop_assert!(numbers.below(sides) < sides);
             }
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn all_faces_come_up() {
-        let mut numbers = Numbers::new(b"any");
+        let mut numbers = SeededRng::new(b"any");
         let mut seen = [0; 6];
         for _ in 0..6_000 {
             seen[numbers.below(6) as usize] += 1;

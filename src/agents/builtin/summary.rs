@@ -48,9 +48,9 @@ pub fn of(lines: &[&Line]) -> String {
     let summarised: Vec<&Line> = lines
         .iter()
         .copied()
-        .filter(|line| line.agent.is_none() && command::spoken(&line.body).is_none())
+        .filter(|line| line.agent.is_none() && command::parse_command(&line.body).is_none())
         .collect();
-    let weights = weigh(&summarised);
+    let weights = word_weights(&summarised);
     let sentences: Vec<Sentence<'_>> = summarised.iter().flat_map(|line| sentences(line)).collect();
     let taken = take(&sentences, weights);
     if taken.is_empty() {
@@ -86,7 +86,7 @@ fn heading(summarised: &[&Line]) -> String {
     format!("Summary of {} message{plural} by {by}:", summarised.len())
 }
 
-fn weigh(summarised: &[&Line]) -> BTreeMap<String, u64> {
+fn word_weights(summarised: &[&Line]) -> BTreeMap<String, u64> {
     let mut weights = BTreeMap::new();
     for line in summarised {
         for word in words(&line.body).collect::<BTreeSet<_>>() {
@@ -106,10 +106,10 @@ fn take(sentences: &[Sentence<'_>], mut weights: BTreeMap<String, u64>) -> BTree
                 let same = |other: &usize| sentences[*other].words == sentence.words;
                 !taken.iter().any(same)
             })
-            .map(|(index, sentence)| (worth(sentence, &weights), index))
+            .map(|(index, sentence)| (score(sentence, &weights), index))
             // On a tie, prefer the later sentence, which is more likely to be current.
             .max();
-        let Some((_, index)) = best.filter(|(worth, _)| *worth > 0) else {
+        let Some((_, index)) = best.filter(|(score, _)| *score > 0) else {
             break;
         };
         taken.insert(index);
@@ -122,7 +122,7 @@ fn take(sentences: &[Sentence<'_>], mut weights: BTreeMap<String, u64>) -> BTree
     taken
 }
 
-fn worth(sentence: &Sentence<'_>, weights: &BTreeMap<String, u64>) -> u64 {
+fn score(sentence: &Sentence<'_>, weights: &BTreeMap<String, u64>) -> u64 {
     if sentence.words_count < WORDS_MIN {
         return 0;
     }

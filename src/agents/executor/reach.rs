@@ -19,7 +19,7 @@ use super::UNKNOWN_AGENT;
 use super::name_of;
 use crate::agents::Agent;
 use crate::agents::away::Audience;
-use crate::agents::http::Link;
+use crate::agents::http::Connection;
 use crate::agents::question::away_notice;
 use crate::agents::retry::Failure;
 
@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const NOTIFY_AFTER_DIVISOR: u32 = 60;
 
 /// The outcome of a failed connection attempt.
-pub(super) enum Missed {
+pub(super) enum ConnectOutcome {
     /// The job waits and retries. It has been waiting since `since_ms`, in Unix milliseconds.
     Waits { since_ms: u64 },
     /// The maximum wait has expired, or waiting is disabled.
@@ -45,7 +45,7 @@ impl Shared {
         node: &Node,
         channel: &Arc<Channel>,
         job_task: &JobTask,
-    ) -> Result<Option<Link>, Missed> {
+    ) -> Result<Option<Connection>, ConnectOutcome> {
         // An attempt beyond the limit fails without calling the agent.
         let Some(agent) = agent.filter(|_| job_task.attempt <= job_task.attempts_max) else {
             return Ok(None);
@@ -65,7 +65,7 @@ impl Shared {
                 let now_ms = node.now_ms();
                 let since_ms = job_task.since_ms.unwrap_or(now_ms);
                 if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= max_wait {
-                    return Err(Missed::Over(give_up(failure, max_wait)));
+                    return Err(ConnectOutcome::Over(give_up(failure, max_wait)));
                 }
                 agent.counters.failed(failure.kind);
                 let id = Uuid::from_bytes(channel.id);
@@ -84,7 +84,7 @@ impl Shared {
                     }
                     Audience::Nobody => {}
                 }
-                Err(Missed::Waits { since_ms })
+                Err(ConnectOutcome::Waits { since_ms })
             }
         }
     }
@@ -115,7 +115,7 @@ impl Shared {
     }
 
     /// Requeues a waiting job after a backoff, unless it has been removed by then.
-    pub(super) fn wake_later(self: &Arc<Self>, job: Uuid, agent: usize, missed: u32) {
+    pub(super) fn requeue_after_backoff(self: &Arc<Self>, job: Uuid, agent: usize, missed: u32) {
         let agent = self.agents.all.get(agent);
         let policy = agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry);
         let pause = policy.pause(missed, self.random()).min(BACKOFF_MAX);
@@ -148,7 +148,7 @@ fn give_up(failure: Failure, max_wait: Duration) -> Failure {
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds / 60),
     };
-    Failure::lasting(failure.kind, format!("{}, for {time}", failure.detail))
+    Failure::permanent(failure.kind, format!("{}, for {time}", failure.detail))
 }
 
 #[cfg(test)]
@@ -162,11 +162,11 @@ mod tests {
             let refused = Failure::new(FailureKind::Connect, "no connection");
             give_up(refused, Duration::from_secs(seconds))
         };
-        let check = |seconds, detail: &str, is_passing| {
+        let check = |seconds, detail: &str, is_transient| {
             let failure = after(seconds);
             assert_eq!(
-                (failure.detail.as_str(), failure.is_passing),
-                (detail, is_passing)
+                (failure.detail.as_str(), failure.is_transient),
+                (detail, is_transient)
             );
         };
         check(0, "no connection", true);

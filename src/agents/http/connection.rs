@@ -37,7 +37,7 @@ pub enum ConnectError {
 
 /// An open connection that has not carried a request yet.
 #[derive(Debug)]
-pub struct Link {
+pub struct Connection {
     pub sender: http1::SendRequest<Full<Bytes>>,
     pub task: ConnectionTask,
 }
@@ -57,7 +57,7 @@ impl Connector {
         Connector(Arc::new(tls).into())
     }
 
-    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Link, ConnectError> {
+    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, ConnectError> {
         let address = (endpoint.host.as_str(), endpoint.port);
         let tcp = TcpStream::connect(address)
             .await
@@ -75,7 +75,7 @@ impl Connector {
 
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<Link, ConnectError> {
+) -> Result<Connection, ConnectError> {
     let (sender, connection) = http1::Builder::new()
         .max_headers(HEADERS_MAX)
         .max_buf_size(READ_BUFFER_BYTES)
@@ -86,7 +86,7 @@ async fn handshake(
         // hyper also reports this error through the request.
         let _ = connection.await;
     });
-    Ok(Link {
+    Ok(Connection {
         sender,
         task: ConnectionTask(task),
     })

@@ -35,9 +35,9 @@ use crate::config::endpoint::Endpoint;
 use crate::net::outbound;
 use crate::net::outbound::USER_AGENT;
 use connection::ConnectError;
+pub use connection::Connection;
 use connection::ConnectionTask;
 use connection::Connector;
-pub use connection::Link;
 
 mod connection;
 #[cfg(test)]
@@ -83,7 +83,11 @@ impl Client {
     }
 
     /// Opens a connection without sending a request.
-    pub async fn connect(&self, endpoint: &Endpoint, timeouts: &Timeouts) -> Result<Link, Failure> {
+    pub async fn connect(
+        &self,
+        endpoint: &Endpoint,
+        timeouts: &Timeouts,
+    ) -> Result<Connection, Failure> {
         let connecting = tokio::time::timeout(timeouts.connect, self.open(endpoint)).await;
         connecting.map_err(|_| {
             let detail = format!("no connection within {} ms", timeouts.connect.as_millis());
@@ -95,13 +99,13 @@ impl Client {
     /// open. The caller enforces `timeouts.total`.
     pub async fn post(
         &self,
-        link: Option<Link>,
+        link: Option<Connection>,
         endpoint: &Endpoint,
         timeouts: &Timeouts,
         headers: Vec<(HeaderName, HeaderValue)>,
         body: Bytes,
     ) -> Result<StreamingResponse, Failure> {
-        let Link { mut sender, task } = match link.filter(|link| !link.sender.is_closed()) {
+        let Connection { mut sender, task } = match link.filter(|link| !link.sender.is_closed()) {
             Some(link) => link,
             None => self.connect(endpoint, timeouts).await?,
         };
@@ -135,7 +139,7 @@ impl Client {
         Ok(response)
     }
 
-    async fn open(&self, endpoint: &Endpoint) -> Result<Link, Failure> {
+    async fn open(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
         self.0.connect(endpoint).await.map_err(|error| {
             let reason = match error {
                 ConnectError::Tcp(error) => error.kind().to_string(),
@@ -213,7 +217,7 @@ impl StreamingResponse {
             .and_then(retry_after_ms)
             .or_else(|| header(header::RETRY_AFTER).and_then(|value| retry_after(value, now())));
         if header(SHOULD_RETRY) == Some("false") {
-            failure.is_passing = false;
+            failure.is_transient = false;
         }
         let body = tokio::time::timeout(
             ERROR_BODY_TIMEOUT,
@@ -222,7 +226,7 @@ impl StreamingResponse {
         .await;
         if let Ok(Ok(body)) = body {
             let refusal = Refusal::read(&self.media_type(), &body);
-            failure.is_passing &= !refusal.is_broke;
+            failure.is_transient &= !refusal.is_out_of_credit;
             // The body of a 401 may echo part of the rejected key.
             failure.reason = refusal.reason.filter(|_| status != 401);
         }

@@ -131,7 +131,7 @@ async fn redirects_are_failures() {
     let text = format!("HTTP/1.1 302 Found\r\nlocation: http://{address}/\r\n\r\n");
     let found = failure(text.leak()).await;
     assert_eq!(found.kind, FailureKind::Status(302));
-    assert!(!found.is_passing);
+    assert!(!found.is_transient);
     assert!(elsewhere.accept().is_err(), "it was followed");
 }
 
@@ -139,7 +139,7 @@ async fn redirects_are_failures() {
 async fn an_answer_that_is_none_is_final() {
     let found = failure("HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(found.kind, FailureKind::Status(204));
-    assert!(!found.is_passing);
+    assert!(!found.is_transient);
 }
 
 #[tokio::test]
@@ -151,7 +151,7 @@ async fn what_a_busy_server_asks_for_is_reported() {
     let exact = failure(exact).await;
     assert_eq!(exact.retry_after, Some(Duration::from_millis(6_500)));
     let never = failure("HTTP/1.1 500 Never\r\nx-should-retry: false\r\n\r\n").await;
-    assert!(!never.is_passing);
+    assert!(!never.is_transient);
 }
 
 #[tokio::test]

@@ -61,7 +61,7 @@ pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
         // Once a stream has started, this is the only way for a server to report an error.
         let refusal = Refusal::read("application/json", json);
         return Err(Failure {
-            is_passing: !refusal.is_broke,
+            is_transient: !refusal.is_out_of_credit,
             reason: refusal.reason,
             ..garbage("the model returned an error")
         });
@@ -171,15 +171,18 @@ mod tests {
         ] {
             let failure = parse_chunk(bad.as_bytes()).unwrap_err();
             assert!(
-                failure.kind == FailureKind::Garbage && failure.is_passing,
+                failure.kind == FailureKind::Garbage && failure.is_transient,
                 "{bad}"
             );
         }
         let error = parse_chunk(br#"{"error":{"message":"overloaded","code":503}}"#).unwrap_err();
-        assert_eq!(error.in_full(), "the model returned an error: overloaded");
-        assert!(error.is_passing);
+        assert_eq!(
+            error.full_message(),
+            "the model returned an error: overloaded"
+        );
+        assert!(error.is_transient);
         let broke = parse_chunk(br#"{"error":{"code":"insufficient_quota"}}"#).unwrap_err();
-        assert!(!broke.is_passing);
+        assert!(!broke.is_transient);
     }
 
     proptest! {

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::dialect::Dialect;
+use crate::agents::question::AgentInput;
 use crate::agents::question::Line;
-use crate::agents::question::Question;
 use crate::agents::question::conversation;
+use crate::agents::question::estimate_tokens;
 use crate::agents::question::fitting;
-use crate::agents::question::tokens_of;
 use crate::config::agents::OpenAiConfig;
 
 #[derive(Debug, Serialize)]
@@ -36,14 +36,15 @@ struct ChatMessage {
 ///
 /// All chat users share the `user` role, so each message is prefixed with its author. Earlier replies of this
 /// agent have the `assistant` role.
-pub fn request(config: &OpenAiConfig, dialect: Dialect, question: &Question) -> Bytes {
+pub fn request(config: &OpenAiConfig, dialect: Dialect, question: &AgentInput) -> Bytes {
     let about = format!(
         "Your name is \"{}\". Messages begin with the name of who wrote them; yours do not.",
         question.agent
     );
     let command = with_author(&question.command);
     let prompt = config.system_prompt.as_deref();
-    let fixed = prompt.map_or(0, tokens_of) + tokens_of(&about) + tokens_of(&command);
+    let fixed =
+        prompt.map_or(0, estimate_tokens) + estimate_tokens(&about) + estimate_tokens(&command);
     let conversation = conversation(&question.history);
     let history = fitting(&conversation, fixed, &config.context);
 
@@ -144,7 +145,7 @@ mod tests {
         }
     }
 
-    fn json(config: &OpenAiConfig, dialect: Dialect, question: &Question) -> Value {
+    fn json(config: &OpenAiConfig, dialect: Dialect, question: &AgentInput) -> Value {
         serde_json::from_slice(&request(config, dialect, question)).unwrap()
     }
 
@@ -152,7 +153,7 @@ mod tests {
     fn turns(
         config: &OpenAiConfig,
         dialect: Dialect,
-        question: &Question,
+        question: &AgentInput,
     ) -> Vec<(String, String)> {
         let text = |value: &Value| value.as_str().unwrap().to_owned();
         let turns = json(config, dialect, question)["messages"].clone();

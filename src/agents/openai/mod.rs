@@ -18,10 +18,10 @@ use hyper::http::header;
 use tokio::time::Instant;
 
 use super::http::Client;
-use super::http::Link;
+use super::http::Connection;
 use super::http::StreamingResponse;
 use super::partial::Partial;
-use super::question::Question;
+use super::question::AgentInput;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::idempotency_header;
@@ -68,8 +68,8 @@ impl OpenAi {
     pub async fn call(
         &self,
         client: &Client,
-        link: Option<Link>,
-        question: &Question,
+        link: Option<Connection>,
+        question: &AgentInput,
         partial: &Partial,
     ) -> Result<(), Failure> {
         let result = match self.send(client, link, question).await {
@@ -79,7 +79,7 @@ impl OpenAi {
         // A server may echo the key that it rejects.
         result.map_err(|mut failure| {
             if let (Some(reason), Some((_, key))) = (&mut failure.reason, &self.api_key) {
-                *reason = key.hidden_in(reason);
+                *reason = key.redact(reason);
             }
             failure
         })
@@ -89,8 +89,8 @@ impl OpenAi {
     async fn send(
         &self,
         client: &Client,
-        mut link: Option<Link>,
-        question: &Question,
+        mut link: Option<Connection>,
+        question: &AgentInput,
     ) -> Result<StreamingResponse, Failure> {
         let mut dialect = *self.dialect();
         let mut body = format::request(&self.config, dialect, question);
@@ -132,8 +132,8 @@ impl OpenAi {
     async fn post(
         &self,
         client: &Client,
-        link: Option<Link>,
-        question: &Question,
+        link: Option<Connection>,
+        question: &AgentInput,
         body: Bytes,
     ) -> Result<StreamingResponse, Failure> {
         let accept = match self.config.stream {
@@ -193,7 +193,7 @@ async fn read(mut response: StreamingResponse, partial: &Partial) -> Result<(), 
             // Some servers send their last token and then leave the connection open.
             Err(failure) => {
                 let ended = reader.finish(false, partial);
-                return ended.map_err(|ended| if ended.is_passing { failure } else { ended });
+                return ended.map_err(|ended| if ended.is_transient { failure } else { ended });
             }
         };
         if reader.take(&chunk, partial)? {

@@ -76,7 +76,7 @@ impl StreamReader {
         };
         if partial.is_blank() {
             // A retry would reason for just as long and cost just as much.
-            return Err(Failure::lasting(FailureKind::Garbage, nothing));
+            return Err(Failure::permanent(FailureKind::Garbage, nothing));
         }
         partial.cut_off();
         Ok(())
@@ -127,7 +127,7 @@ mod tests {
             let cut = read(&[("Do not", "null"), ("", reason)], "", true).unwrap();
             assert_eq!(cut, "Do not … (cut off)");
             let none = read(&[(" ", "null"), ("", reason)], "", true).unwrap_err();
-            assert!(!none.is_passing);
+            assert!(!none.is_transient);
         }
     }
 }

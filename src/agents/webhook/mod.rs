@@ -17,13 +17,13 @@ use uuid::Uuid;
 
 use super::command;
 use super::http::Client;
-use super::http::Link;
+use super::http::Connection;
 use super::http::now;
 use super::partial::Partial;
+use super::question::AgentInput;
 use super::question::Line;
-use super::question::Question;
+use super::question::estimate_tokens;
 use super::question::fitting;
-use super::question::tokens_of;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::idempotency_header;
@@ -113,8 +113,8 @@ impl Webhook {
     pub async fn call(
         &self,
         client: &Client,
-        link: Option<Link>,
-        question: &Question,
+        link: Option<Connection>,
+        question: &AgentInput,
         partial: &Partial,
     ) -> Result<(), Failure> {
         let body = request(&self.config, question);
@@ -145,8 +145,8 @@ impl Webhook {
     }
 }
 
-fn request(config: &WebhookConfig, question: &Question) -> Bytes {
-    let fixed = tokens_of(&question.command.body);
+fn request(config: &WebhookConfig, question: &AgentInput) -> Bytes {
+    let fixed = estimate_tokens(&question.command.body);
     let history: Vec<&Line> = question.history.iter().collect();
     let history = fitting(&history, fixed, &config.context);
     let request = Request {
@@ -154,7 +154,8 @@ fn request(config: &WebhookConfig, question: &Question) -> Bytes {
         attempt: 1,
         agent: &question.agent,
         channel: question.channel,
-        text: command::spoken(&question.command.body).map_or("", |spoken| spoken.rest),
+        text: command::parse_command(&question.command.body)
+            .map_or("", |parse_command| parse_command.rest),
         command: to_wire(&question.command),
         history: history.iter().copied().map(to_wire).collect(),
     };

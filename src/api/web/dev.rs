@@ -10,10 +10,10 @@ use axum::http::StatusCode;
 use axum::http::header;
 use axum::response::IntoResponse as _;
 
-use super::Answer;
+use super::HandlerResult;
 use crate::access::origin;
-use crate::config::supervisor::Order;
 use crate::config::supervisor::Supervisor;
+use crate::config::supervisor::SupervisorCommand;
 use crate::config::supervisor::running_min;
 use crate::ops::app::App;
 use crate::protocol::problem::Kind;
@@ -22,7 +22,11 @@ use crate::protocol::problem::Problem;
 type NodeInPath = Result<Path<u64>, PathRejection>;
 
 /// Kills a node. If the target is this node, it may exit before the response is sent.
-pub async fn kill(State(app): State<Arc<App>>, node: NodeInPath, request: HeaderMap) -> Answer {
+pub async fn kill(
+    State(app): State<Arc<App>>,
+    node: NodeInPath,
+    request: HeaderMap,
+) -> HandlerResult {
     let (supervisor, node) = admit(&app, node, &request)?;
     let members = app.node.status().members;
     let others = members
@@ -33,12 +37,16 @@ pub async fn kill(State(app): State<Arc<App>>, node: NodeInPath, request: Header
             format!("Node {node} stays up: without it the page could not start any node again.");
         return Err(Problem::new(Kind::FORBIDDEN, detail));
     }
-    send(supervisor, Order::Kill(node))
+    send(supervisor, SupervisorCommand::Kill(node))
 }
 
-pub async fn start(State(app): State<Arc<App>>, node: NodeInPath, request: HeaderMap) -> Answer {
+pub async fn start(
+    State(app): State<Arc<App>>,
+    node: NodeInPath,
+    request: HeaderMap,
+) -> HandlerResult {
     let (supervisor, node) = admit(&app, node, &request)?;
-    send(supervisor, Order::Start(node))
+    send(supervisor, SupervisorCommand::Start(node))
 }
 
 /// Whether the request comes from this cluster's own page or from a client that is not a browser. Ignores
@@ -46,11 +54,11 @@ pub async fn start(State(app): State<Arc<App>>, node: NodeInPath, request: Heade
 /// 127.0.0.1.
 pub fn is_own_page(app: &App, request: &HeaderMap) -> bool {
     let is_known_host =
-        !app.siblings.known_to(request).is_empty() || origin::is_for_loopback(request);
+        !app.siblings.visible_to(request).is_empty() || origin::is_for_loopback(request);
     is_known_host
         && (!request.contains_key(header::ORIGIN)
-            || origin::is_same(request, app.tls.clients.is_some())
-            || app.siblings.served_page_of(request))
+            || origin::is_same_origin(request, app.tls.clients.is_some())
+            || app.siblings.is_sibling_page(request))
 }
 
 fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor, u64), Problem> {
@@ -74,7 +82,7 @@ fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor
     }
 }
 
-fn send(supervisor: Supervisor, order: Order) -> Answer {
+fn send(supervisor: Supervisor, order: SupervisorCommand) -> HandlerResult {
     // The pipe breaks only when the supervisor exits, which also stops this node.
     supervisor.send(order).map_err(|_| Problem::stopping())?;
     Ok(StatusCode::ACCEPTED.into_response())

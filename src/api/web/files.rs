@@ -50,7 +50,7 @@ impl File {
 
     /// Builds the response. File names do not change between versions, so a browser must revalidate its copy
     /// each time.
-    pub fn answer(self, request: &HeaderMap) -> Response {
+    pub fn respond(self, request: &HeaderMap) -> Response {
         let etag = format!("\"{}\"", self.hash);
         let caching = [
             (header::ETAG, etag.as_str()),

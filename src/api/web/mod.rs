@@ -26,15 +26,15 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types lit-html; connect-src 'self'";
 
-type Answer = Result<Response, Problem>;
+type HandlerResult = Result<Response, Problem>;
 
 /// Serves the page. Its policy allows connections to the other nodes, so that it can fail over.
-pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     let mut response = file(&app, app.web.page, "web/index.html", &request).await?;
     let mut policy = POLICY.to_owned();
     for origin in app
         .siblings
-        .known_to(&request)
+        .visible_to(&request)
         .iter()
         .flat_map(|node| &node.origins)
     {
@@ -47,7 +47,7 @@ pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
     Ok(response)
 }
 
-pub async fn docs(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+pub async fn docs(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     let mut response = file(&app, app.web.docs, "web/docs/index.html", &request).await?;
     let policy = HeaderValue::from_static(POLICY);
     response
@@ -57,16 +57,22 @@ pub async fn docs(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
 }
 
 /// Serves the scripts, styles and images of the page and of `/docs`.
-pub async fn asset(State(app): State<Arc<App>>, uri: Uri, request: HeaderMap) -> Answer {
-    let is_on = app.web.page || app.web.docs;
-    file(&app, is_on, uri.path().trim_start_matches('/'), &request).await
+pub async fn asset(State(app): State<Arc<App>>, uri: Uri, request: HeaderMap) -> HandlerResult {
+    let is_enabled = app.web.page || app.web.docs;
+    file(
+        &app,
+        is_enabled,
+        uri.path().trim_start_matches('/'),
+        &request,
+    )
+    .await
 }
 
-pub async fn openapi(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+pub async fn openapi(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     public_file(&app, app.web.openapi, "docs/openapi.json", &request).await
 }
 
-pub async fn client(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+pub async fn client(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     let mut response = public_file(&app, app.web.client, "clients/js/accord.js", &request).await?;
     // Deno uses this header to find a module's type declarations.
     let types = HeaderValue::from_static("./accord.d.ts");
@@ -74,13 +80,18 @@ pub async fn client(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
     Ok(response)
 }
 
-pub async fn client_types(State(app): State<Arc<App>>, request: HeaderMap) -> Answer {
+pub async fn client_types(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     public_file(&app, app.web.client, "clients/js/accord.d.ts", &request).await
 }
 
 /// Serves a file that is identical in every cluster, so any origin may load it.
-async fn public_file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer {
-    let mut response = file(app, is_on, path, request).await?;
+async fn public_file(
+    app: &App,
+    is_enabled: bool,
+    path: &str,
+    request: &HeaderMap,
+) -> HandlerResult {
+    let mut response = file(app, is_enabled, path, request).await?;
     let any = HeaderValue::from_static("*");
     response
         .headers_mut()
@@ -88,17 +99,17 @@ async fn public_file(app: &App, is_on: bool, path: &str, request: &HeaderMap) ->
     Ok(response)
 }
 
-async fn file(app: &App, is_on: bool, path: &str, request: &HeaderMap) -> Answer {
-    if !is_on {
-        return Err(switched_off());
+async fn file(app: &App, is_enabled: bool, path: &str, request: &HeaderMap) -> HandlerResult {
+    if !is_enabled {
+        return Err(route_disabled());
     }
     match File::find(path, app.web.dir.as_deref()).await {
-        Some(file) => Ok(file.answer(request)),
+        Some(file) => Ok(file.respond(request)),
         None => Err(Problem::new(Kind::UNKNOWN_PATH, "There is no such file.")),
     }
 }
 
-fn switched_off() -> Problem {
+fn route_disabled() -> Problem {
     Problem::new(
         Kind::UNKNOWN_PATH,
         "This path is disabled in the [web] section of the configuration.",

@@ -7,9 +7,9 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use serde::Serialize;
 
-use super::Answer;
+use super::HandlerResult;
 use super::dev;
-use super::switched_off;
+use super::route_disabled;
 use crate::access::credential;
 use crate::access::origin::Sibling;
 use crate::api::json_of;
@@ -38,9 +38,9 @@ pub async fn show(
     State(app): State<Arc<App>>,
     Extension(Remote(remote)): Extension<Remote>,
     request: HeaderMap,
-) -> Answer {
+) -> HandlerResult {
     if !app.web.page {
-        return Err(switched_off());
+        return Err(route_disabled());
     }
     let config = &app.access.config;
     let proxies = config.proxies.as_ref();
@@ -55,7 +55,7 @@ pub async fn show(
     Ok(json_of(&Site {
         cluster: &app.cluster,
         node: app.node.id(),
-        nodes: app.siblings.known_to(&request),
+        nodes: app.siblings.visible_to(&request),
         anonymous,
         tokens: config.has_credentials(),
         cookie: config

@@ -28,7 +28,7 @@ use super::write;
 use crate::cli::target::ConfigFile;
 use crate::config::node::NodeConfig;
 use crate::config::node::host_of;
-use crate::config::node::is_everywhere;
+use crate::config::node::is_wildcard;
 use crate::config::path;
 use crate::config::read;
 use crate::net::tls::certificates;
@@ -155,7 +155,7 @@ fn params(hosts: Vec<String>, name: &str, days: u32) -> Result<CertificateParams
 fn hosts(node: &NodeConfig, more: &[String]) -> Vec<String> {
     let own = [&node.api, &node.peer]
         .into_iter()
-        .filter(|address| !is_everywhere(address));
+        .filter(|address| !is_wildcard(address));
     let mut hosts = BTreeSet::from(["localhost", "127.0.0.1", "::1"]);
     hosts.extend(
         own.map(|address| host_of(address))

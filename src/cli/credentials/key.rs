@@ -30,7 +30,7 @@ pub enum Command {
 pub fn run(Command::New { name, allow }: Command) -> Result<(), Box<dyn Error>> {
     let name = toml::Value::from(Username::parse(name)?.as_str());
     let allow = toml::Value::try_from(allow)?;
-    let key = format!("{API_KEY_PREFIX}{}", super::random_text()?);
+    let key = format!("{API_KEY_PREFIX}{}", super::random_secret()?);
     let sha256 = HEXLOWER.encode(&Sha256::digest(&key));
     Ok(writeln!(
         std::io::stdout(),

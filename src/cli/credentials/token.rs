@@ -47,10 +47,10 @@ pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
     if !path.try_exists()? {
         super::write(
             path,
-            &format!("{}\n", super::random_text()?),
+            &format!("{}\n", super::random_secret()?),
             super::PRIVATE,
         )?;
-        logging::say(&format!(
+        logging::write_line(&format!(
             "accord: created the secret {}; copy this file to every node",
             path.display()
         ));

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::Event;
 use crate::config::node::NodeConfig;
 use crate::config::supervisor;
-use crate::config::supervisor::Order;
+use crate::config::supervisor::SupervisorCommand;
 use crate::server::READY;
 
 /// Per-node overrides. Children do not inherit them, because every node would get the same value.
@@ -51,7 +51,7 @@ impl Child {
         config_path: &Path,
         node: &NodeConfig,
         events: mpsc::Sender<Event>,
-        orders: Option<mpsc::Sender<Order>>,
+        orders: Option<mpsc::Sender<SupervisorCommand>>,
     ) -> io::Result<Child> {
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -104,19 +104,19 @@ async fn watch(
     node: u64,
     mut signalled: mpsc::Receiver<Signal>,
     events: mpsc::Sender<Event>,
-    orders: Option<mpsc::Sender<Order>>,
+    orders: Option<mpsc::Sender<SupervisorCommand>>,
 ) {
     // Keep the pipe open: the child treats EOF as the supervisor's exit.
     let _stdin = child.stdin.take();
     let out = child
         .stdout
         .take()
-        .map(|out| pass_on(node, out, &events, orders));
+        .map(|out| forward_output(node, out, &events, orders));
     // Never parse stderr as supervisor commands, because the log may quote client input.
     let err = child
         .stderr
         .take()
-        .map(|err| pass_on(node, err, &events, None));
+        .map(|err| forward_output(node, err, &events, None));
     let status = loop {
         tokio::select! {
             status = child.wait() => break status.ok(),
@@ -139,17 +139,17 @@ fn send(pid: u32, signal: Signal) {
     }
 }
 
-fn pass_on(
+fn forward_output(
     node: u64,
     stream: impl AsyncRead + Unpin + Send + 'static,
     events: &mpsc::Sender<Event>,
-    orders: Option<mpsc::Sender<Order>>,
+    orders: Option<mpsc::Sender<SupervisorCommand>>,
 ) -> tokio::task::JoinHandle<()> {
     let events = events.clone();
     tokio::spawn(async move {
         let mut lines = BufReader::new(stream).lines();
         while let Ok(Some(text)) = lines.next_line().await {
-            if let Some((orders, order)) = orders.as_ref().zip(Order::parse(&text)) {
+            if let Some((orders, order)) = orders.as_ref().zip(SupervisorCommand::parse(&text)) {
                 // Drop the command if the queue is full. The node must never block on its pipe.
                 let _ = orders.try_send(order);
                 continue;

@@ -53,7 +53,7 @@ pub enum LayoutError {
         "{dir} holds a cluster of {found} nodes, not {asked}: \
          omit --nodes, or choose another --data-dir"
     )]
-    OtherNodes {
+    NodeCountMismatch {
         dir: PathBuf,
         found: usize,
         asked: u16,
@@ -94,11 +94,13 @@ struct NodeValues {
 
 /// An exclusive lock on the data directory, released on drop.
 #[derive(Debug)]
-pub struct Hold(#[expect(dead_code, reason = "the lock lives as long as the file is open")] File);
+pub struct DirLock(
+    #[expect(dead_code, reason = "the lock lives as long as the file is open")] File,
+);
 
 /// Creates the directory if needed and locks it. Without the lock, a second supervisor could rewrite the
 /// ports of running nodes.
-pub fn hold(dir: &Path) -> Result<Hold, LayoutError> {
+pub fn lock_dir(dir: &Path) -> Result<DirLock, LayoutError> {
     let error = |source| LayoutError::Io {
         path: dir.to_owned(),
         source,
@@ -108,7 +110,7 @@ pub fn hold(dir: &Path) -> Result<Hold, LayoutError> {
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => Err(LayoutError::InUse(dir.to_owned())),
         // Some file systems do not support locks.
-        Ok(()) | Err(_) => Ok(Hold(file)),
+        Ok(()) | Err(_) => Ok(DirLock(file)),
     }
 }
 
@@ -137,9 +139,9 @@ pub fn plan(options: &Options) -> Result<Layout, LayoutError> {
         Ok(text) => {
             let found = parse(&text, &path)?.nodes.len();
             if let Some(asked) = options.nodes.filter(|asked| usize::from(*asked) != found) {
-                return Err(LayoutError::OtherNodes { dir, found, asked });
+                return Err(LayoutError::NodeCountMismatch { dir, found, asked });
             }
-            revised(text, &path, options)?
+            apply_overrides(text, &path, options)?
         }
         Err(ConfigError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             new_text(options)?
@@ -190,7 +192,7 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
              api = \"127.0.0.1:{api}\"\n\
              peer = \"127.0.0.1:{peer}\"\n\
              data_dir = \"{}\"\n",
-            beside_the_file(id.into())
+            default_data_dir(id.into())
         )
         .expect("writing to a String cannot fail");
     }
@@ -204,12 +206,16 @@ fn port(first: u16, index: u16) -> Result<u16, LayoutError> {
     first.checked_add(index).ok_or(LayoutError::Ports(first))
 }
 
-fn beside_the_file(node: u64) -> String {
+fn default_data_dir(node: u64) -> String {
     format!("${{{CONFIG_DIR}}}/node-{node}")
 }
 
 /// Returns `text` with the requested ports, and with stale data paths pointing next to the file at `path`.
-fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, LayoutError> {
+fn apply_overrides(
+    mut text: String,
+    path: &Path,
+    options: &Options,
+) -> Result<String, LayoutError> {
     let values: Values = toml::from_str(&text).map_err(|error| ConfigError::Syntax {
         origin: path.display().to_string(),
         place: config::error::Location(None),
@@ -225,8 +231,8 @@ fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, L
                 replaced.push((address.span(), format!("{host}:{}", port(first, index)?)));
             }
         }
-        if is_left_behind(node, path)? {
-            replaced.push((node.data_dir.span(), beside_the_file(node.id)));
+        if has_stale_data_dir(node, path)? {
+            replaced.push((node.data_dir.span(), default_data_dir(node.id)));
         }
     }
     // Replace from the end, so that earlier byte ranges stay valid.
@@ -239,7 +245,7 @@ fn revised(mut text: String, path: &Path, options: &Options) -> Result<String, L
 
 /// Whether the node's `data_dir` is an absolute path from before the directory was moved or copied. Older
 /// versions of `accord dev` wrote absolute paths.
-fn is_left_behind(node: &NodeValues, path: &Path) -> Result<bool, LayoutError> {
+fn has_stale_data_dir(node: &NodeValues, path: &Path) -> Result<bool, LayoutError> {
     let data_dir = node.data_dir.get_ref();
     let beside = path.with_file_name(format!("node-{}", node.id));
     if !data_dir.is_absolute() || data_dir.file_name() != beside.file_name() || *data_dir == beside
@@ -361,11 +367,11 @@ mod tests {
     #[test]
     fn one_supervisor_has_a_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let held = hold(dir.path()).unwrap();
-        let error = hold(dir.path()).unwrap_err().to_string();
+        let held = lock_dir(dir.path()).unwrap();
+        let error = lock_dir(dir.path()).unwrap_err().to_string();
         assert!(error.contains("--data-dir"), "{error}");
         drop(held);
-        hold(dir.path()).unwrap();
+        lock_dir(dir.path()).unwrap();
     }
 
     #[test]

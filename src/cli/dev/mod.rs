@@ -30,10 +30,10 @@ use tokio::time::Instant;
 use child::Child;
 use keys::Keys;
 use layout::Layout;
-use show::say;
+use show::print_line;
 
 use crate::config::path;
-use crate::config::supervisor::Order;
+use crate::config::supervisor::SupervisorCommand;
 use crate::config::supervisor::running_min;
 
 /// The capacity of the supervisor's event queue. When it is full, the children's log output blocks.
@@ -41,7 +41,7 @@ const EVENTS_MAX: usize = 1_024;
 /// The capacity of the queue for commands from the web page, far above what a person can click.
 const ORDERS_MAX: usize = 32;
 /// The time that the nodes get to shut down. Each node's own deadline is under five seconds.
-const STOP_MAX: Duration = Duration::from_secs(6);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -97,7 +97,7 @@ pub enum Event {
 
 /// Runs a cluster until a signal arrives or the user quits.
 pub async fn run(options: Options) -> Result<(), DevError> {
-    let _held = layout::hold(&options.data_dir)?;
+    let _held = layout::lock_dir(&options.data_dir)?;
     let layout = layout::plan(&options)?;
     ports::check(&layout.config.nodes)?;
     layout.save()?;
@@ -117,15 +117,15 @@ pub async fn run(options: Options) -> Result<(), DevError> {
             () = &mut terminal_closed => break Ok(()),
             event = event_queue.recv() => event,
             Some(order) = ordered.recv() => {
-                supervisor.obey(order);
+                supervisor.handle_order(order);
                 continue;
             }
         };
         match event {
             Some(Event::Key('q' | 'Q')) | None => break Ok(()),
-            Some(event) => supervisor.hear(event),
+            Some(event) => supervisor.handle_event(event),
         }
-        if supervisor.is_lost() {
+        if supervisor.is_finished() {
             break Err(DevError::AllEnded);
         }
     };
@@ -138,7 +138,7 @@ struct Supervisor {
     layout: Layout,
     nodes: Vec<Node>,
     events: mpsc::Sender<Event>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<SupervisorCommand>,
     has_keys: bool,
     welcomed: bool,
 }
@@ -148,20 +148,20 @@ struct Node {
     child: Option<Child>,
     ready: bool,
     /// Whether the supervisor has sent the node SIGTERM or SIGKILL.
-    expected_to_end: bool,
+    exit_expected: bool,
 }
 
 impl Supervisor {
     fn new(
         layout: Layout,
         events: mpsc::Sender<Event>,
-        orders: mpsc::Sender<Order>,
+        orders: mpsc::Sender<SupervisorCommand>,
         has_keys: bool,
     ) -> Supervisor {
         let nodes = layout.config.nodes.iter().map(|_| Node {
             child: None,
             ready: false,
-            expected_to_end: false,
+            exit_expected: false,
         });
         Supervisor {
             nodes: nodes.collect(),
@@ -174,7 +174,7 @@ impl Supervisor {
     }
 
     fn start_all(&mut self) -> Result<(), DevError> {
-        say(&show::starting(&self.layout));
+        print_line(&show::starting(&self.layout));
         for index in 0..self.nodes.len() {
             let node = self.layout.config.nodes[index].id;
             self.start(index)
@@ -190,16 +190,16 @@ impl Supervisor {
         self.nodes[index] = Node {
             child: Some(child),
             ready: false,
-            expected_to_end: false,
+            exit_expected: false,
         };
         Ok(())
     }
 
-    fn hear(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Line { node, text } => say(&format!("node {node} | {text}")),
+            Event::Line { node, text } => print_line(&format!("node {node} | {text}")),
             Event::Ready { node } => self.ready(node),
-            Event::Ended { node, status } => self.ended(node, status),
+            Event::Ended { node, status } => self.handle_exit(node, status),
             Event::Key(key) => self.key(key),
         }
     }
@@ -210,14 +210,14 @@ impl Supervisor {
         };
         self.nodes[index].ready = true;
         let url = show::url(&self.layout, &self.layout.config.nodes[index]);
-        say(&format!("accord | node {node} is ready at {url}"));
+        print_line(&format!("accord | node {node} is ready at {url}"));
         if !self.welcomed && self.nodes.iter().all(|node| node.ready) {
             self.welcomed = true;
-            say(&show::welcome(&self.layout, self.has_keys));
+            print_line(&show::welcome(&self.layout, self.has_keys));
         }
     }
 
-    fn ended(&mut self, node: u64, status: Option<ExitStatus>) {
+    fn handle_exit(&mut self, node: u64, status: Option<ExitStatus>) {
         let Some(index) = self.index(node) else {
             return;
         };
@@ -229,9 +229,9 @@ impl Supervisor {
             true => format!("; press {node} to start it again"),
             false => String::new(),
         };
-        match was.expected_to_end {
-            true => say(&format!("accord | node {node} is down ({how}){again}")),
-            false => say(&format!(
+        match was.exit_expected {
+            true => print_line(&format!("accord | node {node} is down ({how}){again}")),
+            false => print_line(&format!(
                 "accord | node {node} exited unexpectedly ({how}){again}"
             )),
         }
@@ -250,8 +250,8 @@ impl Supervisor {
         self.kill_or_start(index);
     }
 
-    fn obey(&mut self, order: Order) {
-        let (Order::Kill(node) | Order::Start(node)) = order;
+    fn handle_order(&mut self, order: SupervisorCommand) {
+        let (SupervisorCommand::Kill(node) | SupervisorCommand::Start(node)) = order;
         let Some(index) = self.index(node) else {
             return;
         };
@@ -259,28 +259,30 @@ impl Supervisor {
         let running = self
             .nodes
             .iter()
-            .filter(|node| node.child.is_some() && !node.expected_to_end);
+            .filter(|node| node.child.is_some() && !node.exit_expected);
         let has_spare =
             running.count() > running_min(self.nodes.len(), self.layout.config.access.is_open());
         match (order, self.nodes[index].child.is_some()) {
-            (Order::Kill(_), true) if !has_spare => say(&format!(
+            (SupervisorCommand::Kill(_), true) if !has_spare => print_line(&format!(
                 "accord | node {node} stays up: the web page needs it"
             )),
-            (Order::Kill(_), true) | (Order::Start(_), false) => self.kill_or_start(index),
-            (Order::Kill(_), false) | (Order::Start(_), true) => {}
+            (SupervisorCommand::Kill(_), true) | (SupervisorCommand::Start(_), false) => {
+                self.kill_or_start(index)
+            }
+            (SupervisorCommand::Kill(_), false) | (SupervisorCommand::Start(_), true) => {}
         }
     }
 
     fn kill_or_start(&mut self, index: usize) {
         let node = self.layout.config.nodes[index].id;
         if let Some(child) = &self.nodes[index].child {
-            say(&format!("accord | killing node {node} (SIGKILL)"));
+            print_line(&format!("accord | killing node {node} (SIGKILL)"));
             child.kill();
-            self.nodes[index].expected_to_end = true;
+            self.nodes[index].exit_expected = true;
         } else {
-            say(&format!("accord | starting node {node}"));
+            print_line(&format!("accord | starting node {node}"));
             if let Err(error) = self.start(index) {
-                say(&format!(
+                print_line(&format!(
                     "accord | node {node} could not be started: {error}"
                 ));
             }
@@ -288,31 +290,31 @@ impl Supervisor {
     }
 
     /// Whether all nodes have exited and there is no terminal to restart them from.
-    fn is_lost(&self) -> bool {
+    fn is_finished(&self) -> bool {
         !self.has_keys && self.nodes.iter().all(|node| node.child.is_none())
     }
 
     async fn stop(&mut self, event_queue: &mut mpsc::Receiver<Event>) {
-        say("accord | stopping");
+        print_line("accord | stopping");
         for node in &mut self.nodes {
             if let Some(child) = &node.child {
                 child.terminate();
-                node.expected_to_end = true;
+                node.exit_expected = true;
             }
         }
         // Ignore key presses during shutdown, but keep forwarding the nodes' events.
         self.has_keys = false;
-        let end = Instant::now() + STOP_MAX;
-        while !self.is_lost() {
+        let end = Instant::now() + SHUTDOWN_TIMEOUT;
+        while !self.is_finished() {
             match tokio::time::timeout_at(end, event_queue.recv()).await {
                 Ok(Some(Event::Key(_))) => {}
-                Ok(Some(event)) => self.hear(event),
+                Ok(Some(event)) => self.handle_event(event),
                 Ok(None) | Err(_) => break,
             }
         }
         for (node, config) in self.nodes.iter().zip(&self.layout.config.nodes) {
             if let Some(child) = &node.child {
-                say(&format!(
+                print_line(&format!(
                     "accord | node {} did not stop; killing it",
                     config.id
                 ));

@@ -10,7 +10,7 @@ use crate::cli::probe::Probe;
 use crate::config::node::NodeConfig;
 
 /// Prints a line to standard output, ignoring write errors.
-pub fn say(text: &str) {
+pub fn print_line(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{text}");
     let _ = out.flush();
@@ -119,10 +119,10 @@ pub async fn state(layout: Layout, pids: Vec<Option<u32>>) {
     let probe = Probe::new(&layout.config);
     for (node, pid) in layout.config.nodes.iter().zip(pids) {
         let line = match pid {
-            Some(pid) => format!("pid {pid}, {}", of_node(&probe, node).await),
+            Some(pid) => format!("pid {pid}, {}", node_status(&probe, node).await),
             None => "down".to_owned(),
         };
-        say(&format!(
+        print_line(&format!(
             "accord | node {} at {}: {line}",
             node.id,
             url(&layout, node)
@@ -130,7 +130,7 @@ pub async fn state(layout: Layout, pids: Vec<Option<u32>>) {
     }
 }
 
-async fn of_node(probe: &Probe, node: &NodeConfig) -> String {
+async fn node_status(probe: &Probe, node: &NodeConfig) -> String {
     let ready = match probe.get(node, "/readyz").await {
         Ok((200, _)) => "ready",
         _ => "not ready",

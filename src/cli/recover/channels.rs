@@ -45,7 +45,7 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
     let (config, own) = target.load()?;
     let tls = Tls::load(&config.tls, &own)?;
     let probe = Probe::new(&config);
-    data_owner::assume(&own.data_dir)?;
+    data_owner::switch_to_owner(&own.data_dir)?;
     if !check_data_dir(&own.data_dir, &config.cluster, own.id)? {
         return Err(RecoverError::Nothing(own.data_dir).into());
     }
@@ -73,7 +73,7 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
 
 async fn start(config: &Config, own: &NodeConfig, tls: &Tls) -> Result<Node, Box<dyn Error>> {
     let listen = address::for_peers(config, own).await?;
-    let options = config.node_options(own, listen, &config.memory(own), tls.between_nodes());
+    let options = config.node_options(own, listen, &config.memory(own), tls.peer_encryption());
     match Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor)).await {
         Err(error @ StartError::Storage(OpenError::Locked { .. })) => {
             Err(format!("{error}. Stop node {}, and only this node, first", own.id).into())

@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let others: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
     let others: Vec<u64> = others.into_iter().filter(|other| *other != node).collect();
     let probe = Probe::new(&config);
-    data_owner::assume(&own.data_dir)?;
+    data_owner::switch_to_owner(&own.data_dir)?;
     ensure_cluster_is_down(&probe, &config.nodes, node)?;
     let copy = Recoverable::open(RecoverOptions {
         cluster: config.cluster.clone(),

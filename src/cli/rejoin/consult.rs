@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use accord_raft::Holding;
+use accord_raft::StoredChannel;
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -89,7 +89,7 @@ pub async fn check_coverage(
     probe: &Probe,
     others: &[&NodeConfig],
     cluster: &str,
-    holdings: Vec<Holding>,
+    holdings: Vec<StoredChannel>,
 ) -> Coverage {
     let mut missing = holdings;
     let (mut silent, mut empty) = (Vec::new(), 0);
@@ -136,8 +136,8 @@ async fn has_data(probe: &Probe, node: &NodeConfig, cluster: &str) -> Option<boo
 async fn find_missing(
     probe: &Probe,
     node: &NodeConfig,
-    wanted: &[Holding],
-) -> Option<Vec<Holding>> {
+    wanted: &[StoredChannel],
+) -> Option<Vec<StoredChannel>> {
     let mut lacking = Vec::new();
     for holding in wanted {
         let path = format!("/api/cluster/channels/{}", holding.channel);
@@ -154,7 +154,7 @@ async fn find_missing(
     Some(lacking)
 }
 
-fn list_names(missing: &[Holding]) -> String {
+fn list_names(missing: &[StoredChannel]) -> String {
     let names: Vec<_> = missing
         .iter()
         .take(NAMED_MAX)

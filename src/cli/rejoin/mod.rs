@@ -2,11 +2,11 @@
 
 pub mod consult;
 
-use accord_raft::Holding;
 use accord_raft::OldData;
 use accord_raft::OpenError;
 use accord_raft::RejoinOptions;
 use accord_raft::StartError;
+use accord_raft::StoredChannel;
 use accord_raft::holdings;
 use accord_raft::rejoin;
 
@@ -62,7 +62,7 @@ fn read_holdings(
     options: &Options,
     config: &Config,
     own: &NodeConfig,
-) -> Result<Option<Vec<Holding>>, StartError> {
+) -> Result<Option<Vec<StoredChannel>>, StartError> {
     // A store that is only moved aside can be restored, so checking a sample is enough.
     let sample_max = if options.delete {
         usize::MAX
@@ -140,7 +140,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
         return Err(RejoinError::Alone { node }.into());
     }
     let probe = Probe::new(&config);
-    data_owner::assume(&own.data_dir)?;
+    data_owner::switch_to_owner(&own.data_dir)?;
     consult(options, &config, &own, &probe)?;
     let rejoined = rejoin(&RejoinOptions {
         cluster: config.cluster.clone(),

@@ -24,7 +24,7 @@ use accord_raft::Memory;
 
 /// The most memory that buffers and caches are sized for by default. Larger buffers do not improve service,
 /// and hold more in-flight work that a crash would lose.
-const USUAL_MAX: usize = 1 << 30;
+const DEFAULT_BYTES_MAX: usize = 1 << 30;
 /// The memory used by an idle socket, including kernel memory.
 const SOCKET_BYTES: usize = 10_000;
 
@@ -33,35 +33,35 @@ const JOIN_BYTES: usize = 300;
 
 /// The memory limit of each component, in bytes unless noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shares {
+pub struct MemoryLimits {
     pub store: Memory,
     pub block_cache: usize,
     /// The limit on the tails of channels that have sockets.
     pub tails: usize,
     /// The limit on responses that clients have not read yet.
-    pub answers: usize,
+    pub responses: usize,
     /// The maximum number of sockets.
     pub sockets: usize,
     /// The maximum number of joined channels across all multiplexed sockets.
     pub joins: usize,
 }
 
-impl Shares {
+impl MemoryLimits {
     /// Returns the default limits when `nodes_here` nodes share this container or machine.
-    pub fn usual(nodes_here: usize) -> Shares {
+    pub fn usual(nodes_here: usize) -> MemoryLimits {
         let bytes = usize::try_from(limit::of_process()).unwrap_or(usize::MAX) / nodes_here.max(1);
-        Shares {
-            sockets: Shares::of(bytes).sockets,
-            joins: Shares::of(bytes).joins,
-            ..Shares::of(bytes.min(USUAL_MAX))
+        MemoryLimits {
+            sockets: MemoryLimits::of(bytes).sockets,
+            joins: MemoryLimits::of(bytes).joins,
+            ..MemoryLimits::of(bytes.min(DEFAULT_BYTES_MAX))
         }
     }
 
     /// Returns the limits for a node with `bytes` of memory.
-    pub fn of(bytes: usize) -> Shares {
+    pub fn of(bytes: usize) -> MemoryLimits {
         let unit = bytes / 32;
         let usual = Memory::default();
-        Shares {
+        MemoryLimits {
             store: Memory {
                 commands: 4 * unit,
                 parts: 4 * unit,
@@ -73,7 +73,7 @@ impl Shares {
             },
             block_cache: 2 * unit,
             tails: 2 * unit,
-            answers: 2 * unit,
+            responses: 2 * unit,
             sockets: 4 * unit / SOCKET_BYTES,
             joins: 2 * unit / JOIN_BYTES,
         }
@@ -86,16 +86,16 @@ mod tests {
 
     #[test]
     fn a_gigabyte_is_what_the_table_says() {
-        let shares = Shares::of(1 << 30);
+        let shares = MemoryLimits::of(1 << 30);
         assert_eq!(shares.store, Memory::default());
-        let mebibytes = [shares.block_cache, shares.tails, shares.answers].map(|it| it >> 20);
+        let mebibytes = [shares.block_cache, shares.tails, shares.responses].map(|it| it >> 20);
         assert_eq!(mebibytes, [64, 64, 64]);
     }
 
     #[test]
     fn all_of_it_fits() {
         for bytes in [64 << 20, 256 << 20, 1 << 30, 1 << 40] {
-            let shares = Shares::of(bytes);
+            let shares = MemoryLimits::of(bytes);
             let Memory {
                 commands,
                 parts,
@@ -107,7 +107,7 @@ mod tests {
             } = shares.store;
             let store = commands + parts + recent + 4 * writes + write_buffers;
             let sockets = shares.sockets * SOCKET_BYTES;
-            let all = store + shares.block_cache + shares.tails + shares.answers + sockets;
+            let all = store + shares.block_cache + shares.tails + shares.responses + sockets;
             assert!(all <= bytes / 8 * 7, "{all} of {bytes}");
         }
     }

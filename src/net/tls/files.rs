@@ -42,7 +42,7 @@ pub enum TlsError {
         "other nodes would reject the certificate {0}: {1}. It must be issued by a CA in ca_file, allow \
          server and client authentication, and match the host of this node's `peer`"
     )]
-    Stranger(PathBuf, rustls::Error),
+    Untrusted(PathBuf, rustls::Error),
 }
 
 #[derive(Debug)]
@@ -112,14 +112,14 @@ impl Files {
             .map_err(no_roots)?;
         // Verify this node's own certificate now. Open links are not verified again, so a bad certificate
         // would otherwise go unnoticed until a peer restarts.
-        let stranger = |error| TlsError::Stranger(self.cert.clone(), error);
+        let untrusted = |error| TlsError::Untrusted(self.cert.clone(), error);
         of_clients
             .verify_client_cert(&chain[0], &chain[1..], UnixTime::now())
-            .map_err(stranger)?;
+            .map_err(untrusted)?;
         if let Some(host) = host {
             of_servers
                 .verify_server_cert(&chain[0], &chain[1..], host, &[], UnixTime::now())
-                .map_err(stranger)?;
+                .map_err(untrusted)?;
         }
         let versions = &[&rustls::version::TLS13];
         let server = ServerConfig::builder_with_protocol_versions(versions)

@@ -19,13 +19,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::config::node::NodeConfig;
-use crate::config::node::is_everywhere;
+use crate::config::node::is_wildcard;
 use crate::config::tls::TlsConfig;
 use files::Files;
 use files::Loaded;
 pub use files::TlsError;
 pub use files::certificates;
-use peer::Mutual;
+use peer::MutualTls;
 
 /// A client connection, plain or encrypted.
 pub type Stream = accord_raft::Stream<TlsStream<TcpStream>>;
@@ -37,7 +37,7 @@ const EXPIRY_WARNING_S: i64 = 7 * 86_400;
 
 pub struct Tls {
     pub clients: Option<Arc<Port>>,
-    peers: Option<Arc<Mutual>>,
+    peers: Option<Arc<MutualTls>>,
 }
 
 /// The reloadable certificate of one port.
@@ -77,15 +77,15 @@ impl Tls {
             )?);
         }
         if let Some(peer) = config.peer.clone() {
-            let host = peer::name_of(&own.peer)
+            let host = peer::server_name(&own.peer)
                 .ok()
-                .filter(|_| !is_everywhere(&own.peer));
+                .filter(|_| !is_wildcard(&own.peer));
             let files = Files {
                 cert: peer.cert_file,
                 key: peer.key_file,
                 mutual: Some((peer.ca_file, host)),
             };
-            tls.peers = Some(Arc::new(Mutual {
+            tls.peers = Some(Arc::new(MutualTls {
                 port: Port::load("peer", files)?,
                 allows_plain: peer.allow_plain,
             }));
@@ -93,7 +93,7 @@ impl Tls {
         Ok(tls)
     }
 
-    pub fn between_nodes(&self) -> Option<Arc<dyn Encryption>> {
+    pub fn peer_encryption(&self) -> Option<Arc<dyn Encryption>> {
         self.peers.clone().map(|peers| peers as _)
     }
 

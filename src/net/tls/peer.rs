@@ -15,15 +15,16 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::Port;
 use crate::config::node::host_of;
 
-const SPEAKS_NONE: &str = "the peer does not use TLS; set tls.peer.allow_plain until all nodes do";
+const PEER_WITHOUT_TLS: &str =
+    "the peer does not use TLS; set tls.peer.allow_plain until all nodes do";
 
 #[derive(Debug)]
-pub struct Mutual {
+pub struct MutualTls {
     pub port: Arc<Port>,
     pub allows_plain: bool,
 }
 
-impl Encryption for Mutual {
+impl Encryption for MutualTls {
     fn dial<'a>(
         &'a self,
         addr: &'a str,
@@ -36,7 +37,7 @@ impl Encryption for Mutual {
                 .client
                 .expect("the peer port has a client configuration");
             match TlsConnector::from(client)
-                .connect(name_of(addr)?, tcp)
+                .connect(server_name(addr)?, tcp)
                 .await
             {
                 Ok(tls) => Ok(Some(Stream::Encrypted(Box::new(tls) as _))),
@@ -45,7 +46,9 @@ impl Encryption for Mutual {
                 Err(error) if error.kind() == ErrorKind::InvalidData => Err(error),
                 // A node without TLS closes the connection when it receives a handshake.
                 Err(_) if self.allows_plain => Ok(None),
-                Err(error) => Err(io::Error::other(format!("{error}; perhaps {SPEAKS_NONE}"))),
+                Err(error) => Err(io::Error::other(format!(
+                    "{error}; perhaps {PEER_WITHOUT_TLS}"
+                ))),
             }
         })
     }
@@ -55,13 +58,13 @@ impl Encryption for Mutual {
             match self.port.accept(tcp).await? {
                 Stream::Encrypted(tls) => Ok(Stream::Encrypted(tls as _)),
                 Stream::Plain(tcp) if self.allows_plain => Ok(Stream::Plain(tcp)),
-                Stream::Plain(_) => Err(io::Error::new(ErrorKind::InvalidData, SPEAKS_NONE)),
+                Stream::Plain(_) => Err(io::Error::new(ErrorKind::InvalidData, PEER_WITHOUT_TLS)),
             }
         })
     }
 }
 
 /// Returns the server name that the certificate at `host:port` must match.
-pub fn name_of(address: &str) -> io::Result<ServerName<'static>> {
+pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)
 }

@@ -39,15 +39,15 @@ pub enum ListenError {
         "{written} is not an address of this machine. Set {key}_listen = \"0.0.0.0:{port}\" to listen \
          on all interfaces and keep advertising that address"
     )]
-    Elsewhere {
+    NotLocal {
         written: String,
         key: &'static str,
         port: u16,
     },
-    #[error("cannot listen on {address} for {whom}: {source}")]
+    #[error("cannot listen on {address} for {audience}: {source}")]
     Listen {
         address: SocketAddr,
-        whom: &'static str,
+        audience: &'static str,
         source: io::Error,
     },
 }
@@ -55,9 +55,9 @@ pub enum ListenError {
 /// The configuration of the client port or the peer port.
 struct Port<'a> {
     key: &'static str,
-    whom: &'static str,
+    audience: &'static str,
     /// The advertised address.
-    found_at: &'a str,
+    advertised: &'a str,
     listen: Option<&'a str>,
 }
 
@@ -71,12 +71,12 @@ pub async fn for_clients(
 ) -> Result<Vec<TcpListener>, ListenError> {
     let port = Port {
         key: "api",
-        whom: "clients",
-        found_at: &own.api,
+        audience: "clients",
+        advertised: &own.api,
         listen: own.api_listen.as_deref(),
     };
     let addresses = port.addresses().await?;
-    if port.is_shut_in(&addresses) && is_spread(config, own).await {
+    if port.resolves_only_to_loopback(&addresses) && has_remote_peers(config, own).await {
         // Only warn: the operator may want just a local proxy to connect.
         tracing::warn!(
             "api = \"{}\" resolves to {} on this machine, so remote clients cannot connect; set \
@@ -99,15 +99,16 @@ pub async fn for_clients(
 pub async fn for_peers(config: &Config, own: &NodeConfig) -> Result<SocketAddr, ListenError> {
     let port = Port {
         key: "peer",
-        whom: "the other nodes",
-        found_at: &own.peer,
+        audience: "the other nodes",
+        advertised: &own.peer,
         listen: own.peer_listen.as_deref(),
     };
     let addresses = port.addresses().await?;
     let mut address = addresses[0];
-    let is_unsure = port.is_named() && addresses.len() > 1 || port.is_shut_in(&addresses);
-    if is_unsure && is_spread(config, own).await {
-        address.set_ip(every_address());
+    let is_unsure =
+        port.is_named() && addresses.len() > 1 || port.resolves_only_to_loopback(&addresses);
+    if is_unsure && has_remote_peers(config, own).await {
+        address.set_ip(wildcard_address());
         let here: Vec<_> = addresses.iter().map(|here| here.ip().to_string()).collect();
         tracing::info!(
             "peer = \"{}\" resolves to {} on this machine, but may resolve differently on peers: listening on \
@@ -126,7 +127,7 @@ impl Port<'_> {
         let key = self.key;
         let (address, written) = match self.listen {
             Some(listen) => (listen, format!("{key}_listen = \"{listen}\"")),
-            None => (self.found_at, format!("{key} = \"{}\"", self.found_at)),
+            None => (self.advertised, format!("{key} = \"{}\"", self.advertised)),
         };
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         let port = port.parse().unwrap_or_default();
@@ -142,14 +143,14 @@ impl Port<'_> {
             }
         };
         let mut here = Vec::new();
-        for address in found.filter(|address| is_here(*address)) {
+        for address in found.filter(|address| is_local(*address)) {
             // A hosts file may list an address twice.
             if !here.contains(&address) {
                 here.push(address);
             }
         }
         match here.is_empty() {
-            true => Err(ListenError::Elsewhere { written, key, port }),
+            true => Err(ListenError::NotLocal { written, key, port }),
             false => Ok(here),
         }
     }
@@ -157,31 +158,34 @@ impl Port<'_> {
     /// Whether the listen address is derived from a host name. `localhost` does not count, because it is
     /// deliberately local.
     fn is_named(&self) -> bool {
-        let host = self.found_at.rsplit_once(':').map_or("", |(host, _)| host);
+        let host = self
+            .advertised
+            .rsplit_once(':')
+            .map_or("", |(host, _)| host);
         let is_address =
-            self.found_at.parse::<SocketAddr>().is_ok() || host.parse::<IpAddr>().is_ok();
+            self.advertised.parse::<SocketAddr>().is_ok() || host.parse::<IpAddr>().is_ok();
         self.listen.is_none() && !is_address && host.split('.').next() != Some("localhost")
     }
 
     /// Whether the advertised host name resolves only to loopback addresses on this machine.
-    fn is_shut_in(&self, addresses: &[SocketAddr]) -> bool {
+    fn resolves_only_to_loopback(&self, addresses: &[SocketAddr]) -> bool {
         self.is_named() && addresses.iter().all(|address| address.ip().is_loopback())
     }
 
     fn error(&self, address: SocketAddr, source: io::Error) -> ListenError {
         ListenError::Listen {
             address,
-            whom: self.whom,
+            audience: self.audience,
             source,
         }
     }
 }
 
 /// Whether any peer is on another machine. A peer whose name does not resolve counts as remote.
-async fn is_spread(config: &Config, own: &NodeConfig) -> bool {
+async fn has_remote_peers(config: &Config, own: &NodeConfig) -> bool {
     for node in config.nodes.iter().filter(|node| node.id != own.id) {
         let found = lookup_host(&node.peer).await;
-        if !found.is_ok_and(|mut found| found.any(is_here)) {
+        if !found.is_ok_and(|mut found| found.any(is_local)) {
             return true;
         }
     }
@@ -190,7 +194,7 @@ async fn is_spread(config: &Config, own: &NodeConfig) -> bool {
 
 /// Whether the IP address is local, tested by binding to it. The port is ignored, and a permission error
 /// counts as local.
-fn is_here(mut address: SocketAddr) -> bool {
+fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);
     match UdpSocket::bind(address) {
         Ok(_) => true,
@@ -200,9 +204,9 @@ fn is_here(mut address: SocketAddr) -> bool {
 
 /// Returns the wildcard address: `::` if IPv6 is available, since it also accepts IPv4, and otherwise
 /// `0.0.0.0`.
-fn every_address() -> IpAddr {
+fn wildcard_address() -> IpAddr {
     let every = Ipv6Addr::UNSPECIFIED;
-    match is_here((every, 0).into()) {
+    match is_local((every, 0).into()) {
         true => every.into(),
         false => Ipv4Addr::UNSPECIFIED.into(),
     }

@@ -51,7 +51,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 const ACCEPT_QUEUE: u32 = 4_096;
 /// The idle timeout while all connection slots are taken. An idle connection is closed after one to two times
 /// this duration.
-const REST_IN_A_CROWD: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(1);
 /// The maximum size of the request line and headers. This also limits paths and query strings.
 const REQUEST_HEAD_BYTES_MAX: usize = 16 << 10;
 /// The delay after a failed accept. The usual cause is running out of file descriptors, so an immediate retry
@@ -68,44 +68,44 @@ const NOT_TLS: &[u8] =
 /// Accepts connections until the node leaves [`Phase::Running`]. Open connections are still served after
 /// that.
 pub async fn serve(listeners: Vec<TcpListener>, app: Arc<App>, router: Router) {
-    let places = Places {
+    let slots = ConnectionSlots {
         free: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         wanted: watch::Sender::new(()),
     };
     let accepting = listeners
         .iter()
-        .map(|listener| accept(listener, &places, &app, &router));
+        .map(|listener| accept(listener, &slots, &app, &router));
     join_all(accepting).await;
 }
 
 /// The slots for non-WebSocket connections.
-struct Places {
+struct ConnectionSlots {
     free: Arc<Semaphore>,
     /// Notified periodically while all slots are taken, so that idle connections close.
     wanted: watch::Sender<()>,
 }
 
-impl Places {
+impl ConnectionSlots {
     async fn take(&self) -> OwnedSemaphorePermit {
         loop {
-            let place = self.free.clone().acquire_owned();
-            if let Ok(place) = tokio::time::timeout(REST_IN_A_CROWD, place).await {
-                return place.expect("the semaphore is never closed");
+            let slot = self.free.clone().acquire_owned();
+            if let Ok(slot) = tokio::time::timeout(IDLE_TIMEOUT_WHEN_FULL, slot).await {
+                return slot.expect("the semaphore is never closed");
             }
             self.wanted.send_replace(());
         }
     }
 }
 
-async fn accept(listener: &TcpListener, places: &Places, app: &Arc<App>, router: &Router) {
+async fn accept(listener: &TcpListener, slots: &ConnectionSlots, app: &Arc<App>, router: &Router) {
     let mut phase = app.phase.clone();
     let mut stopping = pin!(phase.wait_for(|phase| *phase != Phase::Running));
     loop {
         let accepted = async {
-            let place = places.take().await;
-            (place, listener.accept().await)
+            let slot = slots.take().await;
+            (slot, listener.accept().await)
         };
-        let (place, accepted) = tokio::select! {
+        let (slot, accepted) = tokio::select! {
             biased;
             _ = &mut stopping => return,
             accepted = accepted => accepted,
@@ -118,16 +118,16 @@ async fn accept(listener: &TcpListener, places: &Places, app: &Arc<App>, router:
                     continue;
                 };
                 let (app, router) = (app.clone(), router.clone());
-                let mut wanted = places.wanted.subscribe();
+                let mut wanted = slots.wanted.subscribe();
                 tokio::spawn(async move {
                     if let Some(stream) = handshake(tcp, &app, &mut wanted).await {
                         let _open = app.open.enter();
                         serve_connection(stream, remote, &app, router, wanted).await;
                     }
-                    drop((place, counted));
+                    drop((slot, counted));
                 });
             }
-            Err(error) if belongs_to_the_connection(&error) => {}
+            Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections");
                 #[expect(
@@ -144,7 +144,7 @@ async fn accept(listener: &TcpListener, places: &Places, app: &Arc<App>, router:
 async fn handshake(
     tcp: TcpStream,
     app: &App,
-    place_wanted: &mut watch::Receiver<()>,
+    slot_wanted: &mut watch::Receiver<()>,
 ) -> Option<Stream> {
     // Disable Nagle's algorithm, which would only delay small, complete frames. If this fails, the
     // connection is already closing.
@@ -177,7 +177,7 @@ async fn handshake(
             Ok(Err(error)) => error,
             Err(late) => late.into(),
         },
-        _ = place_wanted.changed() => return None,
+        _ = slot_wanted.changed() => return None,
     };
     app.counters.http_rejected_tls.one();
     tracing::debug!(%error, "TLS handshake with a client failed");
@@ -189,13 +189,13 @@ async fn serve_connection(
     remote: Remote,
     app: &App,
     router: Router,
-    mut place_wanted: watch::Receiver<()>,
+    mut slot_wanted: watch::Receiver<()>,
 ) {
     let client = Arc::new(Client::default());
     let guarded: Accepted = StallGuard::new(stream, client.clone(), STALL_MAX);
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: Request<Incoming>| {
-        slash::tidy(request.uri_mut());
+        slash::trim_trailing_slashes(request.uri_mut());
         request.extensions_mut().insert(client.clone());
         request.extensions_mut().insert(remote);
         router.call(request)
@@ -216,8 +216,8 @@ async fn serve_connection(
     };
     let unused = async {
         // The sender is dropped when the accept loop ends.
-        while place_wanted.changed().await.is_ok() {
-            if client.rests() {
+        while slot_wanted.changed().await.is_ok() {
+            if client.check_idle() {
                 return;
             }
         }
@@ -232,17 +232,17 @@ async fn serve_connection(
         }
     };
     if let Err(error) = served {
-        count(app, &error, client.has_spoken());
+        count(app, &error, client.has_sent_bytes());
     }
 }
 
-fn count(app: &App, error: &hyper::Error, has_spoken: bool) {
+fn count(app: &App, error: &hyper::Error, has_sent_bytes: bool) {
     let counters = &app.counters;
     if error.is_parse() {
         counters.http_rejected_malformed.one();
     } else if error.is_timeout() {
         // An idle keep-alive timeout is not a rejected request.
-        if has_spoken {
+        if has_sent_bytes {
             counters.http_rejected_slow.one();
         }
     } else if error.is_incomplete_message() {
@@ -252,7 +252,7 @@ fn count(app: &App, error: &hyper::Error, has_spoken: bool) {
 }
 
 /// Whether an accept error affects only that connection, not the listener.
-fn belongs_to_the_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionRefused

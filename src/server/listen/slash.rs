@@ -3,7 +3,7 @@
 use axum::http::Uri;
 
 /// Removes trailing slashes from the path.
-pub fn tidy(uri: &mut Uri) {
+pub fn trim_trailing_slashes(uri: &mut Uri) {
     let path = uri.path().trim_end_matches('/');
     if path.len() == uri.path().len() || path.is_empty() {
         return;
@@ -33,7 +33,7 @@ mod tests {
             ("*", "*"),
         ] {
             let mut uri = target.parse().unwrap();
-            tidy(&mut uri);
+            trim_trailing_slashes(&mut uri);
             assert_eq!(uri, found);
         }
     }

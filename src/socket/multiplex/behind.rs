@@ -13,7 +13,7 @@ const PAGES_MAX: usize = 4;
 /// The channels that are catching up, in round-robin order.
 #[derive(Default)]
 pub struct Behind {
-    moving: VecDeque<(Uuid, CatchUp)>,
+    active: VecDeque<(Uuid, CatchUp)>,
     /// The channels whose last read returned no messages. They retry one at a time, in parallel with the
     /// rest.
     stalled: VecDeque<(Uuid, CatchUp)>,
@@ -23,17 +23,17 @@ impl Behind {
     pub fn push(&mut self, channel: Uuid, catch_up: CatchUp, is_stalled: bool) {
         match is_stalled {
             true => self.stalled.push_back((channel, catch_up)),
-            false => self.moving.push_back((channel, catch_up)),
+            false => self.active.push_back((channel, catch_up)),
         }
     }
 
     pub fn reading(&mut self) -> impl Iterator<Item = &mut (Uuid, CatchUp)> {
-        let moving = self.moving.iter_mut().take(PAGES_MAX);
-        self.stalled.front_mut().into_iter().chain(moving)
+        let active = self.active.iter_mut().take(PAGES_MAX);
+        self.stalled.front_mut().into_iter().chain(active)
     }
 
     pub fn remove(&mut self, channel: Uuid) -> Option<CatchUp> {
-        [&mut self.moving, &mut self.stalled]
+        [&mut self.active, &mut self.stalled]
             .into_iter()
             .find_map(|queue| {
                 let (_, catch_up) =

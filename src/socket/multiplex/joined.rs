@@ -17,11 +17,11 @@ use uuid::Uuid;
 use super::behind::Behind;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
-use crate::delivery::Reading;
+use crate::delivery::ReadResult;
 use crate::delivery::Subscription;
+use crate::delivery::consume_page;
 use crate::delivery::encode::Framing;
 use crate::delivery::encode::named;
-use crate::delivery::follow;
 use crate::delivery::websocket::FLUSH_BYTES_MAX;
 use crate::ops::app::App;
 use crate::ops::subscribe::Subscribed;
@@ -49,7 +49,7 @@ struct Entry {
     subscription: Subscription,
     may_write: bool,
     is_behind: bool,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl Joined {
@@ -79,7 +79,7 @@ impl Joined {
         &mut self,
         sender: &Sender,
         subscribed: Subscribed,
-        place: OwnedSemaphorePermit,
+        slot: OwnedSemaphorePermit,
         out: &mut Out,
     ) -> Result<(), Problem> {
         let Subscribed {
@@ -89,7 +89,7 @@ impl Joined {
         } = subscribed;
         let (id, scope) = (subscription.id(), scope_of(subscription.channel()));
         // Check again, because the rights may have changed while the join was in flight.
-        let may_write = sender.permit.channel_judge(&sender.app.access)(scope);
+        let may_write = sender.permit.channel_checker(&sender.app.access)(scope);
         let may_write = may_write.map_err(|refusal| sender.refuse("join", scope, refusal))?;
         subscription.seat(Arc::clone(&self.outlet));
         // Enable events before listing the users, so that no presence change is missed.
@@ -109,7 +109,7 @@ impl Joined {
                 subscription,
                 may_write,
                 is_behind: false,
-                _place: place,
+                _slot: slot,
             },
         );
         Ok(())
@@ -127,7 +127,7 @@ impl Joined {
 
     /// Rechecks the rights for each channel, and removes those that the client may no longer read.
     pub fn review(&mut self, sender: &Sender, out: &mut Out) {
-        let judge = sender.permit.channel_judge(&sender.app.access);
+        let judge = sender.permit.channel_checker(&sender.app.access);
         let mut refused = Vec::new();
         for entry in &mut self.channels {
             let scope = scope_of(entry.subscription.channel());
@@ -164,7 +164,7 @@ impl Joined {
             if let Some(index) = index(&self.channels, *channel).filter(|_| !catch_up.is_reading())
             {
                 let subscription = &self.channels[index].subscription;
-                catch_up.ask(&app.history, subscription.channel(), subscription.cursor());
+                catch_up.request_page(&app.history, subscription.channel(), subscription.cursor());
             }
         }
         bytes >= FLUSH_BYTES_MAX
@@ -181,7 +181,7 @@ impl Joined {
     }
 
     /// Queues a page of history. The channel then becomes live or moves to the back of the catch-up queue.
-    pub fn take_page(&mut self, app: &App, channel: Uuid, page: Page, out: &mut Out) {
+    pub fn apply_page(&mut self, app: &App, channel: Uuid, page: Page, out: &mut Out) {
         let reading = self.behind.remove(channel);
         let (Some(mut catch_up), Some(index)) = (reading, index(&self.channels, channel)) else {
             return;
@@ -189,7 +189,7 @@ impl Joined {
         let entry = &mut self.channels[index];
         let frames = page
             .map_err(|error| Problem::of_read(error, Subject::Channel))
-            .and_then(|page| follow(&mut entry.subscription, &page).map_err(Problem::from));
+            .and_then(|page| consume_page(&mut entry.subscription, &page).map_err(Problem::from));
         let frames = match frames {
             Ok(frames) => frames,
             Err(problem) => return self.remove(channel, Some(&problem), out),
@@ -226,14 +226,14 @@ impl Joined {
         subscription.reclaim();
         let before = out.len();
         match subscription.read(FLUSH_BYTES_MAX, out) {
-            Reading::Behind => {
+            ReadResult::Behind => {
                 *is_behind = true;
                 return self.behind.push(channel, CatchUp::default(), false);
             }
-            Reading::Advanced(to) if to < subscription.head() => {
+            ReadResult::Advanced(to) if to < subscription.head() => {
                 self.outlet.cursors(|cursors| cursors.set_due(channel))
             }
-            Reading::Advanced(_) | Reading::CaughtUp => {}
+            ReadResult::Advanced(_) | ReadResult::CaughtUp => {}
         }
         app.counters.messages_out.add((out.len() - before) as u64);
         // Lending is safe, because the session writes `out` before it delegates the outlet again.

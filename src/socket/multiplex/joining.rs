@@ -24,8 +24,8 @@ use uuid::Uuid;
 use super::too_many_sends;
 use crate::access::Caller;
 use crate::access::Refusal;
-use crate::access::rates::Act;
-use crate::access::rates::Counted;
+use crate::access::rates::ConnectionGuard;
+use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::ops::app::App;
@@ -42,8 +42,8 @@ use crate::socket::sender::Sender;
 static RUNNING: Semaphore = Semaphore::const_new(1_024);
 /// The time after which a join releases its concurrency permit. Such a join is probably waiting for a leader,
 /// and continues without blocking other joins.
-const TURN_MAX: Duration = Duration::from_millis(500);
-const JOIN_MAX: Duration = Duration::from_secs(15);
+const PERMIT_HOLD_MAX: Duration = Duration::from_millis(500);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The memory limit for the deferred frames of one socket.
 const DEFERRED_BYTES_MAX: usize = 2 << 20;
 /// With rate limits enabled, this many channels count as one more connection of the socket's user and
@@ -52,12 +52,12 @@ const CHANNELS_PER_CONNECTION: usize = 50;
 
 /// The join tasks of one socket, and the frames that wait for them.
 pub struct Joining {
-    tasks: JoinSet<Attempt>,
+    tasks: JoinSet<FinishedJoin>,
     /// The frames that arrived for each channel while its join was in flight.
     deferred: BTreeMap<Uuid, Vec<Deferred>>,
     deferred_bytes: usize,
     /// The extra connections charged to this socket, based on its peak number of channels.
-    connections: Vec<Vec<Counted>>,
+    connections: Vec<Vec<ConnectionGuard>>,
 }
 
 struct Deferred {
@@ -76,10 +76,10 @@ pub struct Join {
 }
 
 /// A finished join and its result.
-pub struct Attempt {
+pub struct FinishedJoin {
     pub join: Join,
     pub outcome: Result<Subscribed, Failure>,
-    pub place: OwnedSemaphorePermit,
+    pub slot: OwnedSemaphorePermit,
 }
 
 pub enum Failure {
@@ -116,12 +116,14 @@ impl Joining {
         let app = Arc::clone(&sender.app);
         let caller = sender.permit.caller().clone();
         let refused = |refusal| sender.refuse("join", join.scope(), refusal);
-        caller.count(&app.access, Act::Join).map_err(refused)?;
+        caller
+            .count(&app.access, LimitedAction::Join)
+            .map_err(refused)?;
         if channels / CHANNELS_PER_CONNECTION > self.connections.len() {
             self.connections
                 .push(caller.open_stream(&app.access).map_err(refused)?);
         }
-        let place = Arc::clone(&app.joins).try_acquire_owned().map_err(|_| {
+        let slot = Arc::clone(&app.joins).try_acquire_owned().map_err(|_| {
             let detail =
                 "This node has reached its memory limit for joined channels. Try another node.";
             Problem::new(Kind::OVERLOADED, detail)
@@ -130,11 +132,12 @@ impl Joining {
         self.deferred.insert(join.channel, Vec::new());
         self.tasks.spawn(async move {
             let turn = RUNNING.acquire().await;
-            let outcome = Box::pin(in_time(turn, join.run(&app, &caller, &username))).await;
-            Attempt {
+            let outcome =
+                Box::pin(run_with_timeout(turn, join.run(&app, &caller, &username))).await;
+            FinishedJoin {
                 join,
                 outcome,
-                place,
+                slot,
             }
         });
         Ok(())
@@ -160,7 +163,7 @@ impl Joining {
             memory_of(text_bytes + nonce.map_or(0, str::len)),
             app.node.commands(),
         );
-        let fits = self.deferred_bytes < DEFERRED_BYTES_MAX && !commands.is_tight();
+        let fits = self.deferred_bytes < DEFERRED_BYTES_MAX && !commands.is_nearly_full();
         let memory = fits.then(|| commands.try_hold(bytes)).flatten();
         let detail =
             "Too many writes are waiting; nothing was done. Try again when the channel is joined.";
@@ -180,7 +183,7 @@ impl Joining {
     }
 
     /// Polls for the next finished join. The caller must then call [`Joining::end`].
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Option<Attempt> {
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Option<FinishedJoin> {
         match self.tasks.poll_join_next(context) {
             Poll::Ready(Some(Ok(attempt))) => Some(attempt),
             // Propagate the panic to close the socket. The client would otherwise wait forever.
@@ -234,17 +237,17 @@ impl Join {
     }
 }
 
-async fn in_time<T>(
+async fn run_with_timeout<T>(
     turn: impl Sized,
     join: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let mut join = pin!(join);
-    if let Ok(outcome) = timeout(TURN_MAX, &mut join).await {
+    if let Ok(outcome) = timeout(PERMIT_HOLD_MAX, &mut join).await {
         return outcome;
     }
     drop(turn);
     let late = |_| Failure::Other(Problem::of_read(ReadError::NoLeader, Subject::Channel));
-    timeout(JOIN_MAX, join).await.map_err(late)?
+    timeout(JOIN_TIMEOUT, join).await.map_err(late)?
 }
 
 #[cfg(test)]
@@ -255,9 +258,11 @@ mod tests {
     async fn a_join_that_hangs_gives_up_its_turn_and_then_fails() {
         let turns = Arc::new(Semaphore::new(1));
         let turn = Arc::clone(&turns).acquire_owned().await;
-        let hanging = tokio::spawn(in_time::<()>(turn, std::future::pending()));
+        let hanging = tokio::spawn(run_with_timeout::<()>(turn, std::future::pending()));
         let _next = turns.acquire().await;
         assert!(!hanging.is_finished());
-        assert!(matches!(hanging.await, Ok(Err(Failure::Other(problem))) if problem.passes()));
+        assert!(
+            matches!(hanging.await, Ok(Err(Failure::Other(problem))) if problem.is_transient())
+        );
     }
 }

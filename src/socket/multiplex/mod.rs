@@ -38,15 +38,15 @@ use crate::protocol::request::Parsed;
 use crate::protocol::request::Request;
 use joined::Joined;
 use joined::Page;
-use joining::Attempt;
 use joining::Failure;
+use joining::FinishedJoin;
 use joining::Join;
 use joining::Joining;
 
 /// The maximum number of channels per socket. This limit is part of the protocol.
 const CHANNELS_MAX: usize = 1_000;
 /// The maximum number of joins completed per loop iteration. Each response can list a hundred users.
-const TURN_JOINS_MAX: usize = 16;
+const JOINS_PER_ITERATION_MAX: usize = 16;
 /// The socket stops reading when its unacknowledged sends reach this count or `UNACKED_BYTES_MAX` of text.
 /// Both limits are several times the default for one channel.
 const UNACKED_MAX: usize = 10_000;
@@ -61,10 +61,10 @@ pub struct Multiplex {
 }
 
 pub enum Change {
-    Answer(Uuid, Receipt),
-    Join(Box<Attempt>),
+    SendResult(Uuid, Receipt),
+    Join(Box<FinishedJoin>),
     Page(Uuid, Page),
-    News,
+    Wakeup,
 }
 
 impl Multiplex {
@@ -76,7 +76,7 @@ impl Multiplex {
         }
     }
 
-    fn carry_out(
+    fn execute_request(
         &mut self,
         sender: &mut Sender,
         channel: Uuid,
@@ -140,14 +140,14 @@ impl Multiplex {
         }
     }
 
-    fn end_join(&mut self, sender: &mut Sender, attempt: Attempt, out: &mut Out) {
-        let Attempt {
+    fn end_join(&mut self, sender: &mut Sender, attempt: FinishedJoin, out: &mut Out) {
+        let FinishedJoin {
             join,
             outcome,
-            place,
+            slot,
         } = attempt;
         let added = match outcome {
-            Ok(subscribed) => self.joined.add(sender, subscribed, place, out),
+            Ok(subscribed) => self.joined.add(sender, subscribed, slot, out),
             Err(Failure::Refused(refusal)) => Err(sender.refuse("join", join.scope(), refusal)),
             Err(Failure::Other(problem)) => Err(problem),
         };
@@ -157,12 +157,12 @@ impl Multiplex {
         }
         for frame in self.joining.end(join.channel) {
             // These rejections do not count against the client, which could not know the result of the join.
-            self.answer(sender, frame, out);
+            self.respond(sender, frame, out);
         }
     }
 
     /// Executes a frame or queues an error. Returns true if the frame was rejected with a client error.
-    fn answer(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) -> bool {
+    fn respond(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) -> bool {
         let Parsed {
             mut nonce,
             channel,
@@ -170,7 +170,7 @@ impl Multiplex {
         } = frame;
         let done = match (request, channel) {
             (Ok(request), Some(channel)) => {
-                self.carry_out(sender, channel, &mut nonce, request, out)
+                self.execute_request(sender, channel, &mut nonce, request, out)
             }
             (Ok(_), None) => Err(FrameError::BadId("channel").into()),
             (Err(error), _) => Err(error.into()),
@@ -187,8 +187,8 @@ impl Multiplex {
         })
     }
 
-    fn take_ready(&mut self, sender: &mut Sender, out: &mut Out) {
-        for _ in 0..TURN_JOINS_MAX {
+    fn drain_ready(&mut self, sender: &mut Sender, out: &mut Out) {
+        for _ in 0..JOINS_PER_ITERATION_MAX {
             match self.joining.poll(&mut Context::from_waker(Waker::noop())) {
                 Some(attempt) => self.end_join(sender, attempt, out),
                 None => break,
@@ -196,7 +196,7 @@ impl Multiplex {
         }
         self.unacked.retain_mut(|(channel, unacked)| {
             while let Some(receipt) = unacked.try_next() {
-                out.push(named(&sender.answer(*channel, receipt, true), *channel));
+                out.push(named(&sender.respond(*channel, receipt, true), *channel));
             }
             !unacked.is_empty()
         });
@@ -215,12 +215,12 @@ impl Multiplex {
         }
         for (channel, unacked) in &mut self.unacked {
             if let Poll::Ready(receipt) = unacked.poll_next(context) {
-                return Poll::Ready(Change::Answer(*channel, receipt));
+                return Poll::Ready(Change::SendResult(*channel, receipt));
             }
         }
         pin!(self.joined.outlet.news())
             .poll(context)
-            .map(|()| Change::News)
+            .map(|()| Change::Wakeup)
     }
 }
 
@@ -240,20 +240,20 @@ impl Channels for Multiplex {
         *out = Out::new();
     }
 
-    fn is_answered(&self) -> bool {
+    fn has_no_pending_sends(&self) -> bool {
         self.unacked.is_empty()
     }
 
-    fn may_send(&self, app: &App) -> bool {
+    fn can_read_frame(&self, app: &App) -> bool {
         let sum = |of: fn(&Unacked<Pending>) -> usize| {
             self.unacked.iter().map(|(_, it)| of(it)).sum::<usize>()
         };
         let fits = sum(Unacked::len) < UNACKED_MAX && sum(Unacked::bytes) < UNACKED_BYTES_MAX;
-        self.is_answered() || fits && !app.node.commands().is_tight()
+        self.has_no_pending_sends() || fits && !app.node.commands().is_nearly_full()
     }
 
     fn delegate(&self) {
-        if self.is_answered() {
+        if self.has_no_pending_sends() {
             self.joined.outlet.delegate();
         }
     }
@@ -262,18 +262,18 @@ impl Channels for Multiplex {
         poll_fn(|context| self.poll_change(context))
     }
 
-    fn take_back(&mut self) -> bool {
-        self.joined.outlet.take_back()
+    fn undelegate(&mut self) -> bool {
+        self.joined.outlet.undelegate()
     }
 
     fn apply(&mut self, sender: &mut Sender, change: Change, out: &mut Out) -> Result<(), Close> {
         match change {
-            Change::Answer(channel, receipt) => {
-                out.push(named(&sender.answer(channel, receipt, true), channel))
+            Change::SendResult(channel, receipt) => {
+                out.push(named(&sender.respond(channel, receipt, true), channel))
             }
             Change::Join(attempt) => self.end_join(sender, *attempt, out),
-            Change::Page(channel, page) => self.joined.take_page(&sender.app, channel, page, out),
-            Change::News => {}
+            Change::Page(channel, page) => self.joined.apply_page(&sender.app, channel, page, out),
+            Change::Wakeup => {}
         }
         Ok(())
     }
@@ -291,7 +291,7 @@ impl Channels for Multiplex {
     }
 
     fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
-        if self.answer(sender, frame, out) {
+        if self.respond(sender, frame, out) {
             sender.count_idle_frame();
         }
     }
@@ -310,13 +310,13 @@ impl Channels for Multiplex {
     fn drain(&mut self, sender: &mut Sender, out: &mut Out) {
         // Reading may have exhausted the task's cooperative budget, and Tokio would then report ready
         // futures as pending.
-        unconstrained(async { self.take_ready(sender, out) }).now_or_never();
+        unconstrained(async { self.drain_ready(sender, out) }).now_or_never();
     }
 }
 
 fn too_many_sends(app: &App) -> Problem {
-    let most = app.limits.socket_unacked_max;
+    let limit = app.limits.socket_unacked_max;
     let detail =
-        format!("{most} frames for this channel are awaiting a response; nothing was done.");
+        format!("{limit} frames for this channel are awaiting a response; nothing was done.");
     Problem::new(Kind::TOO_MANY_SENDS, detail)
 }

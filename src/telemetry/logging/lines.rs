@@ -71,16 +71,16 @@ impl Lines {
 
     /// Waits up to `within` for all queued lines to be written or lost.
     pub fn flush(&self, within: Duration) {
-        let is_under_way = |state: &mut Backlog| state.is_writing || !state.waiting.is_empty();
+        let is_pending = |state: &mut Backlog| state.is_writing || !state.waiting.is_empty();
         let waited = self
             .changed
-            .wait_timeout_while(self.state(), within, is_under_way);
+            .wait_timeout_while(self.state(), within, is_pending);
         drop(waited);
     }
 
     /// Runs the writer loop forever. `write` returns the number of bytes that it wrote. When writing recovers
     /// after a loss, the loop calls `on_gap` with the total number of lost lines.
-    pub fn write_by(&self, mut write: impl FnMut(&[u8]) -> usize, on_gap: impl Fn(u64)) {
+    pub fn run_writer(&self, mut write: impl FnMut(&[u8]) -> usize, on_gap: impl Fn(u64)) {
         let mut is_torn = false;
         loop {
             let batch = self.next();
@@ -166,7 +166,7 @@ mod tests {
         let writing = Arc::clone(&lines);
         thread::spawn(move || {
             let report_gap = |lost| writing.push(format!("{lost} lost\n").as_bytes());
-            writing.write_by(|bytes| write(&out, bytes), report_gap);
+            writing.run_writer(|bytes| write(&out, bytes), report_gap);
         });
         lines
     }
@@ -238,7 +238,7 @@ mod tests {
                 sender.send(bytes[..written].to_vec()).unwrap();
                 written
             };
-            writing.write_by(write, |_| {});
+            writing.run_writer(write, |_| {});
         });
         let mut log = Vec::new();
         for line in ["one\ntwo\n", "three\n", "four\n", "five\n", "six\n"] {
@@ -259,9 +259,9 @@ mod tests {
         let writing = Arc::clone(&lines);
         thread::spawn(move || {
             let write = |bytes: &[u8]| sender.send(bytes.to_vec()).map_or(0, |()| bytes.len());
-            let fails = || writing.write_by(write, |_| panic!("planted"));
+            let fails = || writing.run_writer(write, |_| panic!("planted"));
             assert!(catch_unwind(AssertUnwindSafe(fails)).is_err());
-            writing.write_by(write, |_| {});
+            writing.run_writer(write, |_| {});
         });
         for line in [b"one\n", b"two\n", b"six\n"] {
             lines.push(line);

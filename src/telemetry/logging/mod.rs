@@ -124,7 +124,7 @@ fn is_colour_refused() -> bool {
 }
 
 /// Writes a line verbatim, after all queued log lines.
-pub fn say(text: &str) {
+pub fn write_line(text: &str) {
     let line = format!("{text}\n");
     if tracing::dispatcher::has_been_set() {
         LINES.push(line.as_bytes());
@@ -160,7 +160,7 @@ fn write() {
     let report_gap =
         |lost| tracing::warn!(lost, "log lines have been lost since the process started");
     // The panic hook has logged the panic, and the writer itself still works.
-    while panic::catch_unwind(|| LINES.write_by(write, report_gap)).is_err() {}
+    while panic::catch_unwind(|| LINES.run_writer(write, report_gap)).is_err() {}
 }
 
 fn on_panic(panic: &PanicHookInfo<'_>) {

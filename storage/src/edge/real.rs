@@ -19,7 +19,7 @@ use crate::watchdog;
 use crate::writer;
 
 /// Wakes the writer when a write is queued.
-pub type Arrived = std::sync::Condvar;
+pub type WriterSignal = std::sync::Condvar;
 
 /// The exclusive lock on the directory.
 pub struct Lock(File);
@@ -134,7 +134,7 @@ pub fn write_through(
     answer: &mpsc::Receiver<Result<(), Error>>,
 ) -> Result<(), Error> {
     core.queue.push(op).map_err(|(error, _)| error)?;
-    core.queue.ring();
+    core.queue.wake_writer();
     answer.recv().unwrap_or(Err(Error::Closed))
 }
 

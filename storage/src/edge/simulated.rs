@@ -9,14 +9,14 @@ use crate::core::Core;
 use crate::engine::Batch;
 use crate::error::{Error, OpenError};
 use crate::label::Label;
-use crate::queue::{Op, Taken};
+use crate::queue::{DequeuedBatch, Op};
 use crate::sim;
 use crate::space::Space;
 use crate::store::Store;
 use crate::writer;
 
 /// Wakes the writer when a write is queued.
-pub type Arrived = tokio::sync::Notify;
+pub type WriterSignal = tokio::sync::Notify;
 
 /// A placeholder: a simulated disk needs no lock.
 pub struct Lock;
@@ -78,7 +78,7 @@ async fn run(core: &Core) {
     writer::finish(core);
 }
 
-fn batch_of(core: &Core, taken: &Taken, scratch: &mut Vec<u8>) -> Batch {
+fn batch_of(core: &Core, taken: &DequeuedBatch, scratch: &mut Vec<u8>) -> Batch {
     let mut batch = Batch::default();
     for step in taken.ops.iter().flat_map(|op| &op.steps) {
         core.engine.add(&mut batch, step, scratch);

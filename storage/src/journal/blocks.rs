@@ -6,10 +6,10 @@
 /// The alignment for direct I/O: the largest supported disk block size.
 pub const BLOCK_BYTES: usize = 4 << 10;
 /// The maximum buffer capacity retained after a large record.
-const KEPT_MAX: usize = (2 << 20) + BLOCK_BYTES;
+const RETAINED_BYTES_MAX: usize = (2 << 20) + BLOCK_BYTES;
 
 #[derive(Default)]
-pub struct Blocks {
+pub struct AlignedBuffer {
     memory: Vec<u8>,
     /// The offset in `memory` of the first aligned block.
     begin: usize,
@@ -17,7 +17,7 @@ pub struct Blocks {
     length: usize,
 }
 
-impl Blocks {
+impl AlignedBuffer {
     /// Returns the number of buffered bytes.
     pub fn length(&self) -> usize {
         self.length
@@ -43,7 +43,7 @@ impl Blocks {
         let full = self.length / BLOCK_BYTES * BLOCK_BYTES;
         let rest = self.begin + full..self.begin + self.length;
         self.length -= full;
-        if self.memory.len() > KEPT_MAX {
+        if self.memory.len() > RETAINED_BYTES_MAX {
             let rest = self.memory[rest].to_vec();
             *self = Self::default();
             self.push(&rest);
@@ -78,10 +78,10 @@ mod tests {
             writes in prop::collection::vec((0..9_000_usize, 0..3_usize), 1..20),
             large in prop::option::of(0..20_usize),
         ) {
-            let (mut blocks, mut file, mut pushed) = (Blocks::default(), Vec::new(), Vec::new());
+            let (mut blocks, mut file, mut pushed) = (AlignedBuffer::default(), Vec::new(), Vec::new());
             let mut begin = 0;
             for (number, (bytes, more)) in writes.into_iter().enumerate() {
-                let bytes = if large == Some(number) { KEPT_MAX + bytes } else { bytes };
+                let bytes = if large == Some(number) { RETAINED_BYTES_MAX + bytes } else { bytes };
                 let piece = vec![number as u8 + 1; bytes];
                 blocks.push(&piece);
                 pushed.extend(piece);
@@ -91,7 +91,7 @@ mod tests {
                 file.truncate(begin);
                 file.extend(written);
                 begin += blocks.drop_full();
-                prop_assert!(blocks.length() < BLOCK_BYTES && blocks.memory.len() <= KEPT_MAX);
+                prop_assert!(blocks.length() < BLOCK_BYTES && blocks.memory.len() <= RETAINED_BYTES_MAX);
                 prop_assert!(file.starts_with(&pushed));
                 prop_assert!(file[pushed.len()..].iter().all(|byte| *byte == 0));
             }

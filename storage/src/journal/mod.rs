@@ -26,9 +26,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_getfl, fcntl_setfl, statx};
 
 use crate::edge;
-use blocks::{BLOCK_BYTES, Blocks};
+use blocks::{AlignedBuffer, BLOCK_BYTES};
 use record::Record;
-pub use replay::Found;
+pub use replay::RecoveredJournal;
 
 /// The file name extension of journal segments.
 pub const EXTENSION: &str = "log";
@@ -41,7 +41,7 @@ const GROWTH_BYTES_MAX: u64 = 256 << 10;
 const FILES_MIN: u64 = 8;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The maximum number of buffered bytes. A larger buffer is written out without waiting for an fsync.
-const HELD_BYTES_MAX: usize = 1 << 20;
+const BUFFERED_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of spare segments kept for reuse: as many as fill up between two flushes.
 const SPARES_MAX: usize = 4;
 
@@ -52,26 +52,26 @@ pub struct Journal {
     /// Locked while a record is written or fsynced.
     writer: Mutex<Writer>,
     /// Locked only briefly.
-    pool: Mutex<FilePool>,
+    pool: Mutex<SegmentPool>,
 }
 
 struct Writer {
     /// `None` until the first append, so that a store that fails validation gets no new file.
-    current: Option<Current>,
+    current: Option<ActiveSegment>,
     last: u64,
     /// The sequence number of the last record written to the file.
     written: u64,
     durable: u64,
-    /// The value of `last` at the previous call to [`Journal::write_rest`].
+    /// The value of `last` at the previous call to [`Journal::write_idle_buffer`].
     seen: u64,
 }
 
 /// The active segment, which receives appends.
-struct Current {
-    name: Name,
+struct ActiveSegment {
+    name: SegmentName,
     file: File,
     /// The write buffer, starting with the partial block of the previous write.
-    blocks: Blocks,
+    blocks: AlignedBuffer,
     /// The file offset of the buffer's first block.
     begin: u64,
     /// The file length. Every block below it has been written at least once.
@@ -80,38 +80,38 @@ struct Current {
 
 /// The sealed and spare segments.
 #[derive(Default)]
-struct FilePool {
+struct SegmentPool {
     next_number: u64,
-    full: Vec<Full>,
-    spares: Vec<(Name, File)>,
+    full: Vec<SealedSegment>,
+    spares: Vec<(SegmentName, File)>,
 }
 
 /// A sealed segment, which receives no more appends.
-struct Full {
-    name: Name,
+struct SealedSegment {
+    name: SegmentName,
     last: u64,
     bytes: u64,
 }
 
 /// The file name of a segment. A recycled segment gets a new name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Name {
+pub struct SegmentName {
     /// A counter that increases with every new or recycled segment.
     pub number: u64,
     /// A random salt for the header checksums. See [`record`].
     pub key: u64,
 }
 
-impl Name {
+impl SegmentName {
     fn path(&self, dir: &Path) -> PathBuf {
         dir.join(format!("{:010}-{:016x}.{EXTENSION}", self.number, self.key))
     }
 
     /// Parses a segment's file name. Returns `None` for any other file.
-    fn parse(path: &Path) -> Option<Name> {
+    fn parse(path: &Path) -> Option<SegmentName> {
         let stem = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?;
         let (number, key) = stem.strip_suffix('.')?.split_once('-')?;
-        let name = Name {
+        let name = SegmentName {
             number: number.parse().ok()?,
             key: u64::from_str_radix(key, 16).ok()?,
         };
@@ -123,18 +123,18 @@ impl Journal {
     /// Opens the journal in `dir` for appending after the records in `found`. New records go to a new
     /// segment. `bytes_max` only determines the segment size: the caller must flush to keep the journal near
     /// that limit.
-    pub fn begin(dir: &Path, found: &Found, bytes_max: u64) -> io::Result<Self> {
+    pub fn begin(dir: &Path, found: &RecoveredJournal, bytes_max: u64) -> io::Result<Self> {
         let numbers = found.files.iter().map(|(name, _)| name.number);
-        let mut pool = FilePool {
+        let mut pool = SegmentPool {
             next_number: numbers.max().map_or(1, |number| number + 1),
-            ..FilePool::default()
+            ..SegmentPool::default()
         };
         for (name, last) in &found.files {
             // Fsync the recovered segment. Otherwise a power failure could leave a gap before the new
             // records.
             let file = File::open(name.path(dir))?;
             file.sync_all()?;
-            pool.full.push(Full {
+            pool.full.push(SealedSegment {
                 name: *name,
                 last: *last,
                 bytes: file.metadata()?.len(),
@@ -162,16 +162,16 @@ impl Journal {
     /// Appends a record. It is durable after the next [`sync`](Self::sync).
     pub fn append(&self, payload: &[u8]) -> io::Result<()> {
         let mut writer = self.writer();
-        let is_full = |current: &Current| current.end() >= self.file_bytes;
+        let is_full = |current: &ActiveSegment| current.end() >= self.file_bytes;
         if writer.current.as_ref().is_none_or(is_full) {
-            self.turn_over(&mut writer)?;
+            self.rotate(&mut writer)?;
         }
         writer.append(payload)
     }
 
     /// Writes out the buffer, without an fsync, if any record has been buffered since before the previous
     /// call. Call this periodically.
-    pub fn write_rest(&self) -> io::Result<()> {
+    pub fn write_idle_buffer(&self) -> io::Result<()> {
         // If the lock is taken, the writer thread is active. Try again on the next call.
         let Ok(mut writer) = self.writer.try_lock() else {
             return Ok(());
@@ -189,7 +189,7 @@ impl Journal {
     }
 
     /// Seals the active segment and rotates to a spare or new one.
-    fn turn_over(&self, writer: &mut Writer) -> io::Result<()> {
+    fn rotate(&self, writer: &mut Writer) -> io::Result<()> {
         writer.sync()?;
         let spare = self.pool().spares.pop();
         let (name, file) = match spare {
@@ -201,16 +201,16 @@ impl Journal {
                 (name, file)
             }
         };
-        pass_cache(&file);
-        let next = Current {
+        enable_direct_io(&file);
+        let next = ActiveSegment {
             name,
-            blocks: Blocks::default(),
+            blocks: AlignedBuffer::default(),
             begin: 0,
             length: file.metadata()?.len(),
             file,
         };
         if let Some(current) = writer.current.replace(next) {
-            self.pool().full.push(Full {
+            self.pool().full.push(SealedSegment {
                 name: current.name,
                 last: writer.last,
                 bytes: current.end(),
@@ -221,7 +221,7 @@ impl Journal {
 
     /// Recycles or deletes the sealed segments whose records are all flushed. `persisted` is the sequence
     /// number of the last flushed record.
-    pub fn release(&self, persisted: u64) -> io::Result<()> {
+    pub fn recycle(&self, persisted: u64) -> io::Result<()> {
         let mut free = Vec::new();
         self.pool().full.retain(|full| {
             let is_needed = full.last > persisted;
@@ -248,12 +248,12 @@ impl Journal {
     }
 
     /// Returns whether any sealed segment exists.
-    pub fn has_full_files(&self) -> bool {
+    pub fn has_sealed_segments(&self) -> bool {
         !self.pool().full.is_empty()
     }
 
     /// Returns the total size of the sealed segments that are not yet recycled.
-    pub fn full_bytes(&self) -> u64 {
+    pub fn sealed_bytes(&self) -> u64 {
         self.pool().full.iter().map(|full| full.bytes).sum()
     }
 
@@ -262,26 +262,26 @@ impl Journal {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn pool(&self) -> MutexGuard<'_, FilePool> {
+    fn pool(&self) -> MutexGuard<'_, SegmentPool> {
         // Poisoning is harmless: no critical section can leave a partial update.
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl FilePool {
+impl SegmentPool {
     /// Generates a unique segment name.
-    fn name(&mut self) -> io::Result<Name> {
+    fn name(&mut self) -> io::Result<SegmentName> {
         let mut key = [0; 8];
         edge::fill_random(&mut key).map_err(io::Error::other)?;
         self.next_number += 1;
-        Ok(Name {
+        Ok(SegmentName {
             number: self.next_number - 1,
             key: u64::from_be_bytes(key),
         })
     }
 }
 
-impl Current {
+impl ActiveSegment {
     /// Returns the file offset of the next record.
     fn end(&self) -> u64 {
         self.begin + self.blocks.length() as u64
@@ -300,7 +300,7 @@ impl Writer {
         current.blocks.push(&record.header(current.name.key));
         current.blocks.push(payload);
         self.last += 1;
-        match current.blocks.length() > HELD_BYTES_MAX {
+        match current.blocks.length() > BUFFERED_BYTES_MAX {
             true => self.write_out(),
             false => Ok(()),
         }
@@ -338,7 +338,7 @@ impl Writer {
 
 /// Enables direct I/O on `file` if the file system supports it at our block size. The journal is read only at
 /// startup, so the page cache is of no use, and bypassing it makes an fsync cheaper.
-fn pass_cache(file: &File) {
+fn enable_direct_io(file: &File) {
     let Ok(found) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) else {
         return;
     };
@@ -364,7 +364,7 @@ mod tests {
     const BYTES_MAX: u64 = FILES_MIN * GROWTH_BYTES_MIN;
 
     fn begin(dir: &Path, persisted: u64) -> (Journal, Vec<Vec<u8>>) {
-        let found = Found::look(dir, persisted).unwrap();
+        let found = RecoveredJournal::scan(dir, persisted).unwrap();
         let mut payloads = Vec::new();
         let replayed = found.replay(persisted, |payload| {
             payloads.push(payload.to_vec());
@@ -387,9 +387,9 @@ mod tests {
             journal.append(&payload).unwrap();
         }
         journal.sync().unwrap();
-        assert!(journal.has_full_files() && journal.full_bytes() > 300_000);
-        journal.release(39).unwrap();
-        assert!(!journal.has_full_files());
+        assert!(journal.has_sealed_segments() && journal.sealed_bytes() > 300_000);
+        journal.recycle(39).unwrap();
+        assert!(!journal.has_sealed_segments());
         let before = files(dir.path());
         assert_eq!(before, SPARES_MAX + 1);
         for _ in 0..20 {
@@ -413,7 +413,7 @@ mod tests {
         }
         journal.sync().unwrap();
         drop(journal);
-        let found = Found::look(dir.path(), 0).unwrap();
+        let found = RecoveredJournal::scan(dir.path(), 0).unwrap();
         let file = found.newest().unwrap();
         let mut bytes = fs::read(&file).unwrap();
         bytes[record::HEADER_BYTES + 150] ^= 1;
@@ -460,12 +460,12 @@ mod tests {
             };
             record.encode(key, &mut forged);
         }
-        while !journal.has_full_files() {
+        while !journal.has_sealed_segments() {
             journal.append(&forged).unwrap();
         }
         let last = journal.last();
         journal.sync().unwrap();
-        journal.release(last).unwrap();
+        journal.recycle(last).unwrap();
         drop(journal);
         assert_eq!(begin(dir.path(), last).0.last(), last);
     }
@@ -512,13 +512,13 @@ mod tests {
                         kept = journal.last();
                     }
                     JournalAction::Idle => {
-                        journal.write_rest().unwrap();
-                        journal.write_rest().unwrap();
+                        journal.write_idle_buffer().unwrap();
+                        journal.write_idle_buffer().unwrap();
                         kept = journal.last();
                     }
                     JournalAction::Release(lacking) => {
                         persisted = journal.last().saturating_sub(lacking).max(persisted);
-                        journal.release(persisted).unwrap();
+                        journal.recycle(persisted).unwrap();
                     }
                     JournalAction::Reopen => {
                         drop(journal);

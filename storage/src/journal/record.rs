@@ -89,7 +89,7 @@ pub fn decode(key: u64, bytes: &[u8]) -> Option<Record<'_>> {
 
 /// Scans `bytes` for valid headers and returns their highest `durable` value, or 0 if there are none. Applied
 /// to the bytes after an unreadable record, this can prove that the record had been fsynced.
-pub fn claimed(key: u64, bytes: &[u8]) -> u64 {
+pub fn max_durable(key: u64, bytes: &[u8]) -> u64 {
     let may_begin = |window: &[u8]| {
         // A cheap plausibility check that rejects almost all non-header bytes.
         let number = u64::from_be_bytes(part(window, 12));
@@ -104,7 +104,7 @@ pub fn claimed(key: u64, bytes: &[u8]) -> u64 {
 }
 
 /// Iterates over the valid, consecutively numbered records at the start of `bytes`, each with its byte range.
-pub fn walk(key: u64, bytes: &[u8]) -> impl Iterator<Item = (Range<usize>, Record<'_>)> {
+pub fn iter_records(key: u64, bytes: &[u8]) -> impl Iterator<Item = (Range<usize>, Record<'_>)> {
     let mut at = 0;
     let mut expected = None;
     std::iter::from_fn(move || {
@@ -188,7 +188,7 @@ mod tests {
                 payload: b"",
             };
             record.encode(KEY, &mut bytes);
-            claimed(KEY, &bytes)
+            max_durable(KEY, &bytes)
         };
         assert_eq!(claimed_of(1 << 40), (1 << 40) - 1);
         assert_eq!(claimed_of(u64::from_be_bytes(*b" counts ")), 0);
@@ -200,13 +200,13 @@ mod tests {
             let mut bytes = file_of(&payloads);
             let end = bytes.len();
             bytes.extend(left);
-            let found: Vec<_> = walk(KEY, &bytes).collect();
+            let found: Vec<_> = iter_records(KEY, &bytes).collect();
             prop_assert_eq!(found.len(), payloads.len());
             for ((_, record), payload) in found.iter().zip(&payloads) {
                 prop_assert_eq!(record.payload, &payload[..]);
             }
             prop_assert_eq!(found.last().map(|(range, _)| range.end), Some(end));
-            prop_assert_eq!(walk(KEY + 1, &bytes).count(), 0);
+            prop_assert_eq!(iter_records(KEY + 1, &bytes).count(), 0);
         }
 
         /// After any bit flip, the earlier records are still read, and a later record reveals the loss.
@@ -216,21 +216,21 @@ mod tests {
         ) {
             let mut bytes = file_of(&payloads);
             let bit = bit.index(bytes.len() * 8);
-            let whole: Vec<_> = walk(KEY, &bytes).map(|(range, _)| range).collect();
+            let whole: Vec<_> = iter_records(KEY, &bytes).map(|(range, _)| range).collect();
             let hit = whole.iter().position(|range| range.contains(&(bit / 8))).expect("all of it is records");
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let found = walk(KEY, &bytes).count();
+            let found = iter_records(KEY, &bytes).count();
             prop_assert_eq!(found, hit);
             let begin = whole[hit].start;
             // Unless the last record was hit, a later record shows that the corrupt one was fsynced.
-            let claimed = claimed(KEY, &bytes[begin..]);
-            prop_assert_eq!(claimed > hit as u64, hit + 1 < payloads.len());
+            let max_durable = max_durable(KEY, &bytes[begin..]);
+            prop_assert_eq!(max_durable > hit as u64, hit + 1 < payloads.len());
         }
 
         #[test]
         fn no_bytes_make_it_panic(bytes: Vec<u8>) {
-            prop_assert!(walk(KEY, &bytes).count() <= bytes.len());
-            prop_assert_eq!(claimed(KEY, &bytes), 0);
+            prop_assert!(iter_records(KEY, &bytes).count() <= bytes.len());
+            prop_assert_eq!(max_durable(KEY, &bytes), 0);
         }
     }
 }

@@ -10,42 +10,42 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::Name;
+use super::SegmentName;
 use super::record;
 use crate::error::OpenError;
 
 /// The result of scanning one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Span {
-    file: Name,
+struct SegmentScan {
+    file: SegmentName,
     /// The first and last sequence numbers, or `None` if the segment has no valid record.
     numbers: Option<(u64, u64)>,
     /// The highest `durable` value in any header after the last valid record, or 0.
-    claimed: u64,
+    max_durable: u64,
 }
 
-impl Span {
+impl SegmentScan {
     fn last(&self) -> u64 {
         self.numbers.map_or(0, |(_, last)| last)
     }
 }
 
 /// The journal segments found at startup.
-pub struct Found {
+pub struct RecoveredJournal {
     dir: PathBuf,
     /// Each segment with the sequence number of its last record (0 if it is empty), in record order.
-    pub files: Vec<(Name, u64)>,
+    pub files: Vec<(SegmentName, u64)>,
     /// The sequence number of the last record in either the journal or the SST files.
     pub last: u64,
 }
 
-impl Found {
+impl RecoveredJournal {
     /// Scans and validates all segments in `dir`. `persisted` is the sequence number of the last flushed
     /// record.
     ///
     /// # Errors
     /// Returns [`OpenError::Damaged`] if required records are missing.
-    pub fn look(dir: &Path, persisted: u64) -> Result<Found, OpenError> {
+    pub fn scan(dir: &Path, persisted: u64) -> Result<RecoveredJournal, OpenError> {
         let io = |path: PathBuf| move |source| OpenError::Io { path, source };
         let files = list(dir).map_err(io(dir.to_path_buf()))?;
         let looked = files.into_iter().map(|file| {
@@ -53,14 +53,15 @@ impl Found {
             let bytes = fs::read(&path).map_err(io(path))?;
             Ok(span(file, &bytes))
         });
-        let mut spans: Vec<Span> = looked.collect::<Result<_, OpenError>>()?;
+        let mut spans: Vec<SegmentScan> = looked.collect::<Result<_, OpenError>>()?;
         spans.sort_by_key(|span| span.numbers);
-        let last = chain(&spans, persisted).map_err(|(file, detail)| OpenError::Damaged {
-            file: file.path(dir),
-            detail,
-        })?;
+        let last =
+            check_continuity(&spans, persisted).map_err(|(file, detail)| OpenError::Damaged {
+                file: file.path(dir),
+                detail,
+            })?;
         let ends = spans.iter().map(|span| (span.file, span.last()));
-        Ok(Found {
+        Ok(RecoveredJournal {
             dir: dir.to_path_buf(),
             files: ends.collect(),
             last,
@@ -89,7 +90,7 @@ impl Found {
             }
             let path = file.path(&self.dir);
             let bytes = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-            for (_, record) in record::walk(file.key, &bytes) {
+            for (_, record) in record::iter_records(file.key, &bytes) {
                 if record.number == replayed + 1 {
                     take(record.payload)?;
                     replayed = record.number;
@@ -108,32 +109,32 @@ impl Found {
 }
 
 /// Lists the journal segments in `dir`.
-fn list(dir: &Path) -> io::Result<Vec<Name>> {
+fn list(dir: &Path) -> io::Result<Vec<SegmentName>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
-        files.extend(Name::parse(&entry?.path()));
+        files.extend(SegmentName::parse(&entry?.path()));
     }
     Ok(files)
 }
 
-fn span(file: Name, bytes: &[u8]) -> Span {
+fn span(file: SegmentName, bytes: &[u8]) -> SegmentScan {
     let mut numbers = None;
     let mut end = 0;
-    for (range, record) in record::walk(file.key, bytes) {
+    for (range, record) in record::iter_records(file.key, bytes) {
         let first = numbers.map_or(record.number, |(first, _)| first);
         numbers = Some((first, record.number));
         end = range.end;
     }
-    Span {
+    SegmentScan {
         file,
         numbers,
-        claimed: record::claimed(file.key, &bytes[end..]),
+        max_durable: record::max_durable(file.key, &bytes[end..]),
     }
 }
 
 /// Checks that no record after `persisted` is missing or duplicated, and returns the last sequence number.
 /// `spans` must be sorted by sequence number.
-fn chain(spans: &[Span], persisted: u64) -> Result<u64, (Name, String)> {
+fn check_continuity(spans: &[SegmentScan], persisted: u64) -> Result<u64, (SegmentName, String)> {
     let mut last = persisted;
     let mut before = None;
     for span in spans {
@@ -156,7 +157,7 @@ fn chain(spans: &[Span], persisted: u64) -> Result<u64, (Name, String)> {
         last = last.max(ends);
         before = Some(span.file);
     }
-    match spans.iter().find(|span| span.claimed > last) {
+    match spans.iter().find(|span| span.max_durable > last) {
         None => Ok(last),
         Some(span) => {
             let detail = format!(
@@ -173,39 +174,48 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn span(number: u64, numbers: Option<(u64, u64)>, claimed: u64) -> Span {
-        Span {
-            file: Name { number, key: 0 },
+    fn span(number: u64, numbers: Option<(u64, u64)>, max_durable: u64) -> SegmentScan {
+        SegmentScan {
+            file: SegmentName { number, key: 0 },
             numbers,
-            claimed,
+            max_durable,
         }
     }
 
     #[test]
     fn a_gap_is_damage_unless_the_tables_have_what_is_missing() {
         let spans = [span(3, Some((5, 9)), 0), span(1, Some((12, 20)), 0)];
-        let (file, detail) = chain(&spans, 4).unwrap_err();
+        let (file, detail) = check_continuity(&spans, 4).unwrap_err();
         assert_eq!(file.number, 3);
         assert!(detail.contains("writes 10 to 11 are missing"), "{detail}");
-        assert_eq!(chain(&spans, 11), Ok(20));
-        assert_eq!(chain(&spans, 40), Ok(40));
+        assert_eq!(check_continuity(&spans, 11), Ok(20));
+        assert_eq!(check_continuity(&spans, 40), Ok(40));
         let twice = [span(3, Some((5, 9)), 0), span(1, Some((9, 20)), 0)];
-        assert!(chain(&twice, 4).unwrap_err().1.contains("write 9 is"));
-        assert_eq!(chain(&twice, 9), Ok(20), "the tables have one of them");
-        let (file, _) = chain(&spans, 3).unwrap_err();
+        assert!(
+            check_continuity(&twice, 4)
+                .unwrap_err()
+                .1
+                .contains("write 9 is")
+        );
+        assert_eq!(
+            check_continuity(&twice, 9),
+            Ok(20),
+            "the tables have one of them"
+        );
+        let (file, _) = check_continuity(&spans, 3).unwrap_err();
         assert_eq!(file.number, 3, "the beginning is missing");
     }
 
     #[test]
     fn an_unreadable_record_is_damage_once_it_was_on_the_disk() {
         // Write 10 was never acknowledged: the records after it were appended before it was fsynced.
-        assert_eq!(chain(&[span(3, Some((5, 9)), 0)], 4), Ok(9));
-        let (file, detail) = chain(&[span(3, Some((5, 9)), 10)], 4).unwrap_err();
+        assert_eq!(check_continuity(&[span(3, Some((5, 9)), 0)], 4), Ok(9));
+        let (file, detail) = check_continuity(&[span(3, Some((5, 9)), 10)], 4).unwrap_err();
         assert_eq!(file.number, 3);
         assert!(detail.contains("write 10 cannot be read"), "{detail}");
-        assert_eq!(chain(&[span(3, Some((5, 9)), 10)], 10), Ok(10));
+        assert_eq!(check_continuity(&[span(3, Some((5, 9)), 10)], 10), Ok(10));
         // Only that later header is readable in the segment.
-        assert!(chain(&[span(3, None, 10)], 9).is_err());
+        assert!(check_continuity(&[span(3, None, 10)], 9).is_err());
     }
 
     proptest! {
@@ -223,10 +233,10 @@ mod tests {
                 next += size;
             }
             let end = next - 1;
-            prop_assert_eq!(chain(&spans, persisted), Ok(end.max(persisted)));
+            prop_assert_eq!(check_continuity(&spans, persisted), Ok(end.max(persisted)));
             let lost = spans.remove(lost.index(spans.len()));
             let (_, last_lost) = lost.numbers.expect("all have records");
-            match chain(&spans, persisted) {
+            match check_continuity(&spans, persisted) {
                 // The acknowledged mark detects records missing at the end.
                 Ok(found) => prop_assert!(last_lost <= persisted || found < last_lost),
                 Err(_) => prop_assert!(last_lost > persisted),

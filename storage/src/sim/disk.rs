@@ -109,7 +109,7 @@ pub enum Loss {
 }
 
 /// A point-in-time copy of a disk.
-pub struct Copied {
+pub struct DiskBackup {
     maps: Arc<Maps>,
     sequence: u64,
     mark: Option<u64>,
@@ -128,7 +128,7 @@ struct DiskState {
     unsynced: Vec<Batch>,
     /// The batch being written. It is not visible yet, but may survive a crash.
     begun: Option<Batch>,
-    use_number: u64,
+    fencing_token: u64,
     /// The number of changes ever applied to `durable` and to `visible`, respectively.
     durable_sequence: u64,
     visible_sequence: u64,
@@ -141,7 +141,7 @@ struct DiskState {
     /// The number of batches lost in crashes.
     lost: u64,
     /// Whether fsyncs report success without making anything durable.
-    lies: bool,
+    ignores_fsyncs: bool,
     space: Space,
 }
 
@@ -160,15 +160,15 @@ impl Disk {
     }
 
     /// Makes all later fsyncs report success without making anything durable.
-    pub fn lie(&self) {
-        self.lock().lies = true;
+    pub fn ignore_fsyncs(&self) {
+        self.lock().ignores_fsyncs = true;
     }
 
     /// Simulates a power failure or a process crash, and returns the number of batches lost. The next store
     /// that opens the disk sees the surviving data.
     pub fn crash(&self, loss: Loss) -> u64 {
         let mut state = self.lock();
-        state.use_number += 1;
+        state.fencing_token += 1;
         let mut written = std::mem::take(&mut state.unsynced);
         written.extend(state.begun.take());
         let all = written.len();
@@ -204,9 +204,9 @@ impl Disk {
     }
 
     /// Takes a backup of all written data, including unsynced batches.
-    pub fn copy(&self) -> Copied {
+    pub fn copy(&self) -> DiskBackup {
         let state = self.lock();
-        Copied {
+        DiskBackup {
             maps: state.visible.clone(),
             sequence: state.visible_sequence,
             mark: state.mark,
@@ -214,9 +214,9 @@ impl Disk {
     }
 
     /// Restores the disk from a backup. No store may have the disk open.
-    pub fn put_back(&self, copied: &Copied) {
+    pub fn restore_backup(&self, copied: &DiskBackup) {
         let mut state = self.lock();
-        state.use_number += 1;
+        state.fencing_token += 1;
         state.begun = None;
         state.unsynced.clear();
         state.durable = copied.maps.clone();
@@ -259,29 +259,29 @@ impl Disk {
     /// page cache becomes durable, because the real store fsyncs its journal segments during recovery.
     pub(crate) fn begin_use(&self) -> u64 {
         let mut state = self.lock();
-        state.use_number += 1;
+        state.fencing_token += 1;
         state.begun = None;
         state.unsynced.clear();
         state.durable = state.visible.clone();
         state.durable_sequence = state.visible_sequence;
         state.version += 1;
-        state.use_number
+        state.fencing_token
     }
 
     pub(crate) fn visible(&self) -> Arc<Maps> {
         self.lock().visible.clone()
     }
 
-    pub(crate) fn begin_write(&self, use_number: u64, batch: Batch) {
+    pub(crate) fn begin_write(&self, fencing_token: u64, batch: Batch) {
         let mut state = self.lock();
-        if state.use_number == use_number {
+        if state.fencing_token == fencing_token {
             state.begun = Some(batch);
         }
     }
 
-    pub(crate) fn write(&self, use_number: u64, batch: Batch, sync: bool) -> Result<(), String> {
+    pub(crate) fn write(&self, fencing_token: u64, batch: Batch, sync: bool) -> Result<(), String> {
         let mut state = self.lock();
-        if state.use_number != use_number {
+        if state.fencing_token != fencing_token {
             return Err("this disk is in use by a later process".into());
         }
         state.begun = None;
@@ -290,7 +290,7 @@ impl Disk {
         if !batch.is_empty() {
             state.unsynced.push(batch);
         }
-        if sync && !state.lies && !state.unsynced.is_empty() {
+        if sync && !state.ignores_fsyncs && !state.unsynced.is_empty() {
             let unsynced = std::mem::take(&mut state.unsynced);
             let durable = Arc::make_mut(&mut state.durable);
             for batch in &unsynced {

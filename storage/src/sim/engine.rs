@@ -53,7 +53,7 @@ impl Batch {
 pub struct Engine {
     disk: Disk,
     /// A fencing token that stops an engine from before a crash from writing to the disk.
-    use_number: u64,
+    fencing_token: u64,
     dir: PathBuf,
 }
 
@@ -65,24 +65,24 @@ impl Engine {
             dir: dir.to_path_buf(),
             detail: "no simulated disk is mounted there".into(),
         })?;
-        let use_number = disk.begin_use();
+        let fencing_token = disk.begin_use();
         let dir = dir.to_path_buf();
         Ok(Self {
             disk,
-            use_number,
+            fencing_token,
             dir,
         })
     }
 
-    pub fn opened_at(&self) -> &Path {
+    pub fn last_segment_path(&self) -> &Path {
         &self.dir
     }
 
-    pub fn settle(&self) -> Result<(), String> {
+    pub fn finish_recovery(&self) -> Result<(), String> {
         Ok(())
     }
 
-    pub fn tidy(&self) -> Result<(), String> {
+    pub fn run_maintenance(&self) -> Result<(), String> {
         Ok(())
     }
 
@@ -161,13 +161,13 @@ impl Engine {
 
     /// Marks `batch` as being written, so that it may survive a crash from now on.
     pub fn begin(&self, batch: Batch) {
-        self.disk.begin_write(self.use_number, batch);
+        self.disk.begin_write(self.fencing_token, batch);
     }
 
     /// Writes `batch` and makes it visible immediately.
     pub fn log(&self, batch: &mut Batch, sync: bool) -> Result<(), String> {
         self.disk
-            .write(self.use_number, std::mem::take(batch), sync)
+            .write(self.fencing_token, std::mem::take(batch), sync)
     }
 
     /// Does nothing, because the batch is already visible.

@@ -12,7 +12,7 @@ pub struct Mark(Disk);
 
 /// The result of reading the mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
+pub enum MarkState {
     Missing,
     #[expect(dead_code, reason = "a simulated mark is never damaged")]
     Unreadable,
@@ -20,8 +20,10 @@ pub enum Found {
     Upto(u64),
 }
 
-pub fn find(dir: &Path) -> io::Result<Found> {
-    Ok(disk(dir)?.mark().map_or(Found::Missing, Found::Upto))
+pub fn find(dir: &Path) -> io::Result<MarkState> {
+    Ok(disk(dir)?
+        .mark()
+        .map_or(MarkState::Missing, MarkState::Upto))
 }
 
 /// Creates the mark of a new store, with sequence number 0.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub use accord_runtime::sim::random;
 pub(crate) use disk::Maps;
-pub use disk::{Copied, Disk, Fsync, Loss};
+pub use disk::{Disk, DiskBackup, Fsync, Loss};
 pub use durable::DurableGroup;
 
 thread_local! {

@@ -71,7 +71,7 @@ fn child_that_appends_until_it_is_killed() {
                 Box::new(|_| ()),
             );
         }
-        if store.pressure() {
+        if store.should_throttle() {
             drain(&groups[0]);
         }
     }

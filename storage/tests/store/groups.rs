@@ -83,12 +83,12 @@ fn a_group_is_bootstrapped_once_and_as_a_whole() {
     };
     let group = store.group(GROUP).unwrap();
     let long = vec![put(Table::State, &[b'k'; KEY_BYTES_MAX + 1], b"")];
-    let refused = wait(|done| group.found(vote, first(), long, done));
+    let refused = wait(|done| group.bootstrap(vote, first(), long, done));
     assert!(matches!(refused, Err(Error::Misuse(_))));
     assert!(group.is_pristine(), "nothing of it is left");
-    wait(|done| group.found(vote, first(), rows(), done)).unwrap();
+    wait(|done| group.bootstrap(vote, first(), rows(), done)).unwrap();
     check(&group);
-    let again = wait(|done| group.found(vote, first(), rows(), done));
+    let again = wait(|done| group.bootstrap(vote, first(), rows(), done));
     assert!(matches!(again, Err(Error::Misuse(_))));
     wait(|done| group.append(vec![entry(1, 1, b"x")], done)).unwrap();
     wait(|done| group.truncate_after(Some(id(0, 0)), done)).unwrap();
@@ -98,7 +98,7 @@ fn a_group_is_bootstrapped_once_and_as_a_whole() {
     let store = open(dir.path());
     let voted = store.group(GroupId(8)).unwrap();
     wait(|done| voted.save_vote(vote, done)).unwrap();
-    let late = wait(|done| voted.found(vote, first(), rows(), done));
+    let late = wait(|done| voted.bootstrap(vote, first(), rows(), done));
     assert!(matches!(late, Err(Error::Misuse(_))));
 }
 
@@ -427,7 +427,7 @@ fn drained_waits_for_what_came_before() {
     drain(&group);
     assert_eq!(group.applied(), Some(id(1, 49)));
     block_on(store.ready());
-    assert!(!store.pressure());
+    assert!(!store.should_throttle());
     let stats = store.stats();
     assert_eq!(
         (stats.entries, stats.queue_length, stats.queue_bytes),

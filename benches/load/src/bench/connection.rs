@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::fd::AsFd as _;
 
 use accord_os::transfers::Transfer;
-use accord_os::transfers::Transferred;
+use accord_os::transfers::TransferResult;
 use rustix::io::Errno;
 
 use super::checks::Arrival;
@@ -236,7 +236,7 @@ impl Connection {
         &mut self,
         plan: &Plan,
         tally: &mut Tally,
-        received: Transferred,
+        received: TransferResult,
         buffer: &[u8],
         now_ns: u64,
     ) -> bool {

@@ -9,7 +9,7 @@ use std::iter;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use accord_os::transfers::AT_ONCE_MAX;
+use accord_os::transfers::BATCH_MAX;
 use accord_os::transfers::transfer_all;
 use rustix::event::Timespec;
 use rustix::event::epoll;
@@ -80,7 +80,7 @@ impl Worker {
             due: due.collect(),
             blocked: vec![false; connections.len()],
             tally: Tally::new(plan.seating.workload.crews.len()),
-            buffers: vec![0; AT_ONCE_MAX * BUFFER_BYTES],
+            buffers: vec![0; BATCH_MAX * BUFFER_BYTES],
             body: vec![b'.'; plan.seating.workload.body_bytes],
             armed_ns: 0,
             plan,
@@ -131,7 +131,7 @@ impl Worker {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
-            for some in events.chunks(AT_ONCE_MAX) {
+            for some in events.chunks(BATCH_MAX) {
                 self.read_ready(some, started)?;
             }
             events.clear();

@@ -11,7 +11,7 @@
 //! Correctness does not depend on which node acts: the state machine delivers each message once and allows
 //! one attempt per job at a time.
 
-pub(crate) mod attend;
+pub(crate) mod process;
 pub(crate) mod read;
 pub(crate) mod run;
 pub(crate) mod timers;

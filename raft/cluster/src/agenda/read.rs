@@ -7,8 +7,8 @@ use accord_machine::channel::Stage;
 use accord_machine::names::AgentName;
 use uuid::Uuid;
 
-use super::wire::Found;
-use super::wire::What;
+use super::wire::AgendaQuery;
+use super::wire::QueryResult;
 use crate::api::Job;
 use crate::api::JobState;
 use crate::api::Page;
@@ -31,31 +31,34 @@ const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 ///
 /// # Errors
 /// `Storage` if rows or entries cannot be read.
-pub(crate) fn find(replica: &Replica, what: &What) -> Result<Found, ReadError> {
+pub(crate) fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult, ReadError> {
     match what {
-        What::Jobs { kind, after, limit } => {
+        AgendaQuery::Jobs { kind, after, limit } => {
             let is_wanted =
                 |row: &JobRow| kind.is_none_or(|kind| kind == state_of(row).kind().into());
             let found = page_of_jobs(replica, is_wanted, after.unwrap_or(0), *limit as usize);
-            found.map(Found::Jobs)
+            found.map(QueryResult::Jobs)
         }
-        What::Job { id } => {
+        AgendaQuery::Job { id } => {
             let found = channel::job(&replica.rows, id).map_err(storage_error)?;
             let found = found.map(|(seq, row)| job(replica, seq, row)).transpose()?;
-            Ok(Found::Jobs(Page {
+            Ok(QueryResult::Jobs(Page {
                 items: found.into_iter().collect(),
                 next: None,
             }))
         }
-        What::Scheduled { after, limit } => page_of_scheduled(replica, *after, *limit as usize),
-        What::ScheduledOne { id } => {
+        AgendaQuery::Scheduled { after, limit } => {
+            page_of_scheduled(replica, *after, *limit as usize)
+        }
+        AgendaQuery::ScheduledOne { id } => {
             let found = channel::scheduled(&replica.rows, id).map_err(storage_error)?;
             let found = found.map(|row| scheduled(*id, row));
-            Ok(Found::Scheduled(found.into_iter().collect(), None))
+            Ok(QueryResult::Scheduled(found.into_iter().collect(), None))
         }
-        What::Recall { keyed } => {
-            let answer = channel::recall(&replica.rows, *keyed).map_err(storage_error)?;
-            Ok(Found::Recalled(answer))
+        AgendaQuery::Recall { keyed } => {
+            let answer =
+                channel::find_stored_response(&replica.rows, *keyed).map_err(storage_error)?;
+            Ok(QueryResult::Recalled(answer))
         }
     }
 }
@@ -86,7 +89,7 @@ fn page_of_scheduled(
     replica: &Replica,
     after: Option<(u64, [u8; 16])>,
     limit: usize,
-) -> Result<Found, ReadError> {
+) -> Result<QueryResult, ReadError> {
     let limit = limit.clamp(1, ITEMS_MAX);
     let rows = channel::scheduled_after(&replica.rows, after, limit + 1).map_err(storage_error)?;
     let mut items: Vec<Scheduled> = Vec::new();
@@ -97,12 +100,12 @@ fn page_of_scheduled(
                 deliver_at_ms: last.deliver_at_ms,
                 id: last.id,
             });
-            return Ok(Found::Scheduled(items, next));
+            return Ok(QueryResult::Scheduled(items, next));
         }
         bytes += row.body.len();
         items.push(scheduled(id, row));
     }
-    Ok(Found::Scheduled(items, None))
+    Ok(QueryResult::Scheduled(items, None))
 }
 
 /// Builds a job from its row, reading the command text from the channel's history.

@@ -10,9 +10,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::attend;
-use super::timers::News;
-use super::timetable::Attended;
+use super::process;
+use super::timers::Notification;
+use super::timetable::ProcessResult;
 use super::timetable::Timetable;
 use crate::api::Consistency;
 use crate::context::Context;
@@ -20,11 +20,11 @@ use crate::groups::Groups;
 
 /// The maximum number of groups processed concurrently: twice the limit on concurrent opens, so that as many
 /// groups can wait for a commit.
-const AT_ONCE_MAX: usize = 128;
+const CONCURRENCY_MAX: usize = 128;
 /// The number of index rows per read.
 const PAGE_ROWS: usize = 1_024;
 /// The interval between checks for a quorum at startup.
-const QUORUM_AGAIN: Duration = Duration::from_millis(50);
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum sleep. The wall clock may jump, and the next part of the index must be read in time.
 const SLEEP_MAX: Duration = PING_EVERY.saturating_mul(3);
 
@@ -37,27 +37,27 @@ pub(crate) async fn run(groups: Arc<Groups>) {
         () = wait_for_quorum(&groups) => {}
     }
     let mut table = Timetable::default();
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        let news = timers.take_news();
+        let news = timers.take_notifications();
         let now_ms = ctx.clocks.now_ms();
-        table.at(now_ms);
+        table.set_time(now_ms);
         for (group, news) in news {
             match news {
-                News::Due(due_ms) => table.changed(group, due_ms),
-                News::Leads => table.leads(group),
-                News::Left => table.left(group, now_ms),
+                Notification::Due(due_ms) => table.changed(group, due_ms),
+                Notification::BecameLeader => table.became_leader(group),
+                Notification::JobDropped => table.job_dropped(group, now_ms),
             }
         }
-        let read_all = read_on(ctx, &mut table, now_ms).await;
+        let read_all = read_index_page(ctx, &mut table, now_ms).await;
         // A draining node starts no new work, which would interfere with the nodes that take over.
         while !ctx.is_draining()
-            && under_way.len() < AT_ONCE_MAX
+            && in_flight.len() < CONCURRENCY_MAX
             && let Some((group, is_late)) = table.take(now_ms)
         {
-            under_way.push(begin(&groups, group, is_late));
+            in_flight.push(spawn_processing(&groups, group, is_late));
         }
-        let is_full = under_way.len() >= AT_ONCE_MAX || ctx.is_draining();
+        let is_full = in_flight.len() >= CONCURRENCY_MAX || ctx.is_draining();
         let latest = ctx.next_beat(SLEEP_MAX);
         let next = match table.next_ms() {
             _ if !read_all => Instant::now(),
@@ -69,10 +69,10 @@ pub(crate) async fn run(groups: Arc<Groups>) {
         };
         tokio::select! {
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            Some((group, what)) = under_way.next(), if !under_way.is_empty() => {
+            Some((group, what)) = in_flight.next(), if !in_flight.is_empty() => {
                 let now_ms = ctx.clocks.now_ms();
-                table.at(now_ms);
-                table.attended(group, what, now_ms);
+                table.set_time(now_ms);
+                table.finish_processing(group, what, now_ms);
             }
             () = timers.arrived() => {}
             () = tokio::time::sleep_until(next) => {}
@@ -89,21 +89,25 @@ async fn wait_for_quorum(groups: &Groups) {
         .await
         .is_err()
     {
-        pause(QUORUM_AGAIN).await;
+        pause(QUORUM_POLL_INTERVAL).await;
     }
 }
 
 /// Processes a group in its own task, so that waiting for its leader does not block other groups.
-async fn begin(groups: &Arc<Groups>, group: GroupId, is_late: bool) -> (GroupId, Attended) {
+async fn spawn_processing(
+    groups: &Arc<Groups>,
+    group: GroupId,
+    is_late: bool,
+) -> (GroupId, ProcessResult) {
     let groups = Arc::clone(groups);
-    let attending = tokio::spawn(async move { attend::attend(&groups, group, is_late).await });
-    (group, attending.await.unwrap_or(Attended::Failed))
+    let attending = tokio::spawn(async move { process::process(&groups, group, is_late).await });
+    (group, attending.await.unwrap_or(ProcessResult::Failed))
 }
 
 /// Reads the next page of the index if the timetable needs it. Returns false if another page should be read
 /// immediately.
-async fn read_on(ctx: &Context, table: &mut Timetable, now_ms: u64) -> bool {
-    let Some((after, until_ms)) = table.wants(now_ms) else {
+async fn read_index_page(ctx: &Context, table: &mut Timetable, now_ms: u64) -> bool {
+    let Some((after, until_ms)) = table.next_index_range(now_ms) else {
         return true;
     };
     let store = ctx.store.clone();

@@ -23,26 +23,26 @@ use crate::api::Job;
 pub(crate) struct Timers {
     executor: Arc<dyn Executor>,
     /// The latest pending notification of each group. Bounded by the number of open groups.
-    news: Mutex<BTreeMap<GroupId, News>>,
+    notifications: Mutex<BTreeMap<GroupId, Notification>>,
     arrived: Notify,
     /// The live jobs dispatched to the executor, for each channel that this node leads.
-    handed: Mutex<BTreeMap<GroupId, Handed>>,
+    dispatched: Mutex<BTreeMap<GroupId, DispatchedJobs>>,
     /// The number of scheduled messages that this node has delivered. `late_ms` is their total delay.
     deliveries: AtomicU64,
     late_ms: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum Notification {
     /// The group's agenda changed. Carries the earliest due time.
     Due(Option<u64>),
     /// This node became the group's leader.
-    Leads,
+    BecameLeader,
     /// The executor dropped one of the group's jobs.
-    Left,
+    JobDropped,
 }
 
-struct Handed {
+struct DispatchedJobs {
     channel: Uuid,
     jobs: BTreeSet<Uuid>,
 }
@@ -51,48 +51,52 @@ impl Timers {
     pub(crate) fn new(executor: Arc<dyn Executor>) -> Self {
         Timers {
             executor,
-            news: Mutex::default(),
+            notifications: Mutex::default(),
             arrived: Notify::new(),
-            handed: Mutex::default(),
+            dispatched: Mutex::default(),
             deliveries: AtomicU64::new(0),
             late_ms: AtomicU64::new(0),
         }
     }
 
     /// Reports that a group's agenda changed, with its earliest due time.
-    pub(crate) fn note(&self, group: GroupId, due_ms: Option<u64>) {
+    pub(crate) fn set_due(&self, group: GroupId, due_ms: Option<u64>) {
         if due_ms.is_none() {
             // All of the group's jobs have ended.
-            self.lost(group);
+            self.release_jobs(group);
         }
-        lock(&self.news).insert(group, News::Due(due_ms));
+        lock(&self.notifications).insert(group, Notification::Due(due_ms));
         self.arrived.notify_one();
     }
 
     /// Reports that this node became the group's leader.
-    pub(crate) fn look(&self, group: GroupId) {
-        let mut news = lock(&self.news);
-        let known = news.entry(group).or_insert(News::Leads);
-        if *known == News::Left {
-            *known = News::Leads;
+    pub(crate) fn became_leader(&self, group: GroupId) {
+        let mut notifications = lock(&self.notifications);
+        let known = notifications
+            .entry(group)
+            .or_insert(Notification::BecameLeader);
+        if *known == Notification::JobDropped {
+            *known = Notification::BecameLeader;
         }
-        drop(news);
+        drop(notifications);
         self.arrived.notify_one();
     }
 
     /// Reports that the executor dropped a job of the group after accepting it.
     pub(crate) fn left(&self, group: GroupId) {
         // Keep any pending notification: it causes the job to be offered sooner.
-        lock(&self.news).entry(group).or_insert(News::Left);
+        lock(&self.notifications)
+            .entry(group)
+            .or_insert(Notification::JobDropped);
         self.arrived.notify_one();
     }
 
     /// Releases all of a group's dispatched jobs, because this node is no longer responsible for them.
-    pub(crate) fn lost(&self, group: GroupId) {
-        let handed = lock(&self.handed).remove(&group);
-        if let Some(handed) = handed {
-            for job in handed.jobs {
-                self.executor.ended(handed.channel, job);
+    pub(crate) fn release_jobs(&self, group: GroupId) {
+        let dispatched = lock(&self.dispatched).remove(&group);
+        if let Some(dispatched) = dispatched {
+            for job in dispatched.jobs {
+                self.executor.ended(dispatched.channel, job);
             }
         }
     }
@@ -101,11 +105,11 @@ impl Timers {
     pub(crate) fn cancelled(&self, group: GroupId, jobs: &[[u8; 16]]) {
         for job in jobs {
             let job = Uuid::from_bytes(*job);
-            let mut all = lock(&self.handed);
-            let Some(handed) = all.get_mut(&group) else {
+            let mut all = lock(&self.dispatched);
+            let Some(dispatched) = all.get_mut(&group) else {
                 return;
             };
-            let (channel, was_handed) = (handed.channel, handed.jobs.remove(&job));
+            let (channel, was_handed) = (dispatched.channel, dispatched.jobs.remove(&job));
             drop(all);
             if was_handed {
                 self.executor.ended(channel, job);
@@ -114,28 +118,28 @@ impl Timers {
     }
 
     /// Dispatches a job to the executor. Returns whether the executor accepted it.
-    pub(super) fn hand(&self, group: GroupId, channel: &Arc<Channel>, job: Job) -> bool {
+    pub(super) fn dispatch_job(&self, group: GroupId, channel: &Arc<Channel>, job: Job) -> bool {
         {
-            let mut all = lock(&self.handed);
-            let handed = all.entry(group).or_insert_with(|| Handed {
+            let mut all = lock(&self.dispatched);
+            let dispatched = all.entry(group).or_insert_with(|| DispatchedJobs {
                 channel: Uuid::from_bytes(channel.id),
                 jobs: BTreeSet::new(),
             });
-            handed.jobs.insert(job.id);
+            dispatched.jobs.insert(job.id);
         }
         self.executor.due(channel, job)
     }
 
     /// Releases a group's dispatched jobs that are not in `live`.
-    pub(super) fn keep_live(&self, group: GroupId, live: &BTreeSet<Uuid>) {
-        let mut all = lock(&self.handed);
-        let Some(handed) = all.get_mut(&group) else {
+    pub(super) fn release_ended_jobs(&self, group: GroupId, live: &BTreeSet<Uuid>) {
+        let mut all = lock(&self.dispatched);
+        let Some(dispatched) = all.get_mut(&group) else {
             return;
         };
-        let channel = handed.channel;
-        let ended: Vec<Uuid> = handed.jobs.difference(live).copied().collect();
-        handed.jobs.retain(|job| live.contains(job));
-        if handed.jobs.is_empty() {
+        let channel = dispatched.channel;
+        let ended: Vec<Uuid> = dispatched.jobs.difference(live).copied().collect();
+        dispatched.jobs.retain(|job| live.contains(job));
+        if dispatched.jobs.is_empty() {
             all.remove(&group);
         }
         drop(all);
@@ -162,8 +166,8 @@ impl Timers {
         self.arrived.notified().await;
     }
 
-    pub(super) fn take_news(&self) -> BTreeMap<GroupId, News> {
-        std::mem::take(&mut *lock(&self.news))
+    pub(super) fn take_notifications(&self) -> BTreeMap<GroupId, Notification> {
+        std::mem::take(&mut *lock(&self.notifications))
     }
 }
 
@@ -221,22 +225,22 @@ mod tests {
         let timers = Timers::new(Arc::clone(&recorder) as Arc<dyn Executor>);
         let (group, channel) = (GroupId(7), channel());
         for id in [1, 2, 3, 4] {
-            timers.hand(group, &channel, job(id));
+            timers.dispatch_job(group, &channel, job(id));
         }
         recorder.0.lock().unwrap().clear();
         timers.cancelled(group, &[*Uuid::from_u128(1).as_bytes(), [9; 16]]);
         timers.cancelled(group, &[*Uuid::from_u128(1).as_bytes()]);
         // Two is done, whichever node has settled it.
         let live = [3, 4].map(Uuid::from_u128).into();
-        timers.keep_live(group, &live);
-        timers.keep_live(group, &live);
-        timers.note(group, Some(0));
-        timers.lost(group);
-        timers.lost(group);
+        timers.release_ended_jobs(group, &live);
+        timers.release_ended_jobs(group, &live);
+        timers.set_due(group, Some(0));
+        timers.release_jobs(group);
+        timers.release_jobs(group);
         // The last one is done, and nothing is left to do.
-        timers.hand(group, &channel, job(5));
-        timers.note(group, None);
-        timers.note(group, None);
+        timers.dispatch_job(group, &channel, job(5));
+        timers.set_due(group, None);
+        timers.set_due(group, None);
         let ended = |id| ("ended", Uuid::from_u128(id));
         let expected = [
             ended(1),
@@ -252,19 +256,19 @@ mod tests {
     #[test]
     fn the_latest_report_of_a_group_counts() {
         let timers = Timers::new(Arc::new(Recorder::default()));
-        timers.note(GroupId(1), Some(5));
-        timers.look(GroupId(1));
-        timers.look(GroupId(2));
-        timers.note(GroupId(2), None);
+        timers.set_due(GroupId(1), Some(5));
+        timers.became_leader(GroupId(1));
+        timers.became_leader(GroupId(2));
+        timers.set_due(GroupId(2), None);
         timers.left(GroupId(2));
         timers.left(GroupId(3));
-        timers.look(GroupId(3));
+        timers.became_leader(GroupId(3));
         timers.left(GroupId(4));
-        let news = timers.take_news();
-        assert_eq!(news[&GroupId(1)], News::Due(Some(5)));
-        assert_eq!(news[&GroupId(2)], News::Due(None));
-        assert_eq!(news[&GroupId(3)], News::Leads);
-        assert_eq!(news[&GroupId(4)], News::Left);
-        assert!(timers.take_news().is_empty());
+        let notifications = timers.take_notifications();
+        assert_eq!(notifications[&GroupId(1)], Notification::Due(Some(5)));
+        assert_eq!(notifications[&GroupId(2)], Notification::Due(None));
+        assert_eq!(notifications[&GroupId(3)], Notification::BecameLeader);
+        assert_eq!(notifications[&GroupId(4)], Notification::JobDropped);
+        assert!(timers.take_notifications().is_empty());
     }
 }

@@ -26,20 +26,20 @@ const LATE_MS: u64 = 1_500;
 const PAUSE_MIN_MS: u64 = 500;
 const PAUSE_MAX_MS: u64 = 30_000;
 /// If the clock jumps back by more than this, all checks are rescheduled.
-const SET_BACK_MS: u64 = 1_000;
+const BACKWARD_JUMP_MS: u64 = 1_000;
 /// The delay before offering a job again that the executor rejected or dropped.
-const OFFER_MS: u64 = 5_000;
+const REOFFER_DELAY_MS: u64 = 5_000;
 /// The delay before rechecking a job that the executor holds or that another node is responsible for. It is
 /// long because each check opens the channel, which may hibernate while its job waits for a slot.
-const KEPT_MS: u64 = 60_000;
+const HELD_JOB_RECHECK_MS: u64 = 60_000;
 
 /// The result of processing a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attended {
+pub(super) enum ProcessResult {
     /// All due work is done, which a notification will confirm. The next check is at `next_ms` at the latest.
     Served { next_ms: Option<u64> },
     /// The executor accepted all due jobs. Other work is due at `next_ms`.
-    InCare { next_ms: Option<u64> },
+    Accepted { next_ms: Option<u64> },
     /// The executor had no capacity for some due jobs. Other work is due at `next_ms`.
     Refused { next_ms: Option<u64> },
     /// Another live node is responsible for the group.
@@ -53,17 +53,17 @@ struct Entry {
     /// `None` if no work is due before the horizon any more. This occurs only while the group is being
     /// processed.
     due_ms: Option<u64>,
-    look_ms: u64,
+    check_ms: u64,
     /// The number of checks since the last notification.
-    looks: u32,
+    checks: u32,
     /// The last time that the group was processed as overdue.
     late_ms: Option<u64>,
     /// The group is being processed.
-    out: bool,
+    is_processing: bool,
     /// A notification arrived during processing.
     stale: bool,
     /// The executor dropped a job during processing.
-    left: bool,
+    job_dropped: bool,
 }
 
 /// The groups with work due soon, ordered by the time of their next check.
@@ -71,7 +71,7 @@ struct Entry {
 pub(super) struct Timetable {
     entries: BTreeMap<GroupId, Entry>,
     /// The next check of each group that is not being processed.
-    looks: BTreeSet<(u64, GroupId)>,
+    checks: BTreeSet<(u64, GroupId)>,
     /// The last index position that was read.
     horizon: Option<(u64, GroupId)>,
     /// The latest time seen, used to detect that the clock jumped back.
@@ -81,7 +81,7 @@ pub(super) struct Timetable {
 impl Timetable {
     /// Returns the index range to read next, as an exclusive start position and an end time. Returns `None`
     /// if the horizon is far enough ahead or the timetable is full.
-    pub(super) fn wants(&self, now_ms: u64) -> Option<(Option<(u64, GroupId)>, u64)> {
+    pub(super) fn next_index_range(&self, now_ms: u64) -> Option<(Option<(u64, GroupId)>, u64)> {
         let until_ms = now_ms.saturating_add(AHEAD_MS);
         let is_read = self
             .horizon
@@ -112,7 +112,7 @@ impl Timetable {
         // A due time beyond the horizon is read from the index later.
         let near = due_ms.filter(|due_ms| self.horizon.is_none_or(|end| (*due_ms, group) <= end));
         match self.entries.get_mut(&group) {
-            Some(entry) if entry.out => (entry.due_ms, entry.stale) = (near, true),
+            Some(entry) if entry.is_processing => (entry.due_ms, entry.stale) = (near, true),
             _ => {
                 self.remove(group);
                 if let Some(due_ms) = near {
@@ -123,9 +123,9 @@ impl Timetable {
     }
 
     /// Resets a group's backoff, because this node became its leader and is now responsible for its due work.
-    pub(super) fn leads(&mut self, group: GroupId) {
+    pub(super) fn became_leader(&mut self, group: GroupId) {
         if let Some(entry) = self.entries.get_mut(&group) {
-            match entry.out {
+            match entry.is_processing {
                 true => entry.stale = true,
                 false => {
                     let due_ms = entry.due_ms;
@@ -136,30 +136,34 @@ impl Timetable {
     }
 
     /// Schedules an earlier check of a group, because the executor dropped one of its jobs.
-    pub(super) fn left(&mut self, group: GroupId, now_ms: u64) {
+    pub(super) fn job_dropped(&mut self, group: GroupId, now_ms: u64) {
         let Some(entry) = self.entries.get_mut(&group) else {
             return;
         };
-        if entry.out {
-            entry.left = true;
+        if entry.is_processing {
+            entry.job_dropped = true;
             return;
         }
-        let look_ms = entry.look_ms.min(now_ms.saturating_add(OFFER_MS));
-        self.looks.remove(&(entry.look_ms, group));
-        self.looks.insert((look_ms, group));
-        entry.look_ms = look_ms;
+        let check_ms = entry.check_ms.min(now_ms.saturating_add(REOFFER_DELAY_MS));
+        self.checks.remove(&(entry.check_ms, group));
+        self.checks.insert((check_ms, group));
+        entry.check_ms = check_ms;
     }
 
     /// Sets the current time. Call this before any other method. If the clock jumped back, every check is
     /// rescheduled to its group's due time.
-    pub(super) fn at(&mut self, now_ms: u64) {
-        if now_ms.saturating_add(SET_BACK_MS) < self.latest_ms {
+    pub(super) fn set_time(&mut self, now_ms: u64) {
+        if now_ms.saturating_add(BACKWARD_JUMP_MS) < self.latest_ms {
             self.latest_ms = now_ms;
-            self.looks.clear();
-            for (group, entry) in self.entries.iter_mut().filter(|(_, entry)| !entry.out) {
-                entry.look_ms = entry.due_ms.unwrap_or(entry.look_ms);
+            self.checks.clear();
+            for (group, entry) in self
+                .entries
+                .iter_mut()
+                .filter(|(_, entry)| !entry.is_processing)
+            {
+                entry.check_ms = entry.due_ms.unwrap_or(entry.check_ms);
                 entry.late_ms = None;
-                self.looks.insert((entry.look_ms, *group));
+                self.checks.insert((entry.check_ms, *group));
             }
         }
         self.latest_ms = self.latest_ms.max(now_ms);
@@ -167,88 +171,94 @@ impl Timetable {
 
     /// Returns the time of the next check.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.looks.first().map(|(look_ms, _)| *look_ms)
+        self.checks.first().map(|(check_ms, _)| *check_ms)
     }
 
     /// Returns the next group to process, and whether its work is overdue.
     pub(super) fn take(&mut self, now_ms: u64) -> Option<(GroupId, bool)> {
-        let (look_ms, group) = self.looks.first().copied()?;
-        if look_ms > now_ms {
+        let (check_ms, group) = self.checks.first().copied()?;
+        if check_ms > now_ms {
             return None;
         }
-        self.looks.pop_first();
+        self.checks.pop_first();
         let entry = self.entries.get_mut(&group)?;
         let late_ms = entry.due_ms.map(|due_ms| due_ms.saturating_add(LATE_MS));
         // Processing an overdue group opens it, although it may be hibernating because the executor holds
-        // its jobs. So that happens at most every `KEPT_MS`. The checks in between only test whether the
+        // its jobs. So that happens at most every `HELD_JOB_RECHECK_MS`. The checks in between only test whether the
         // responsible node is up.
-        let again_ms = entry.late_ms.map(|last_ms| last_ms.saturating_add(KEPT_MS));
-        let is_late = entry.looks > 0
+        let again_ms = entry
+            .late_ms
+            .map(|last_ms| last_ms.saturating_add(HELD_JOB_RECHECK_MS));
+        let is_late = entry.checks > 0
             && late_ms.is_some_and(|late_ms| now_ms >= late_ms)
             && again_ms.is_none_or(|again_ms| now_ms >= again_ms);
         if is_late {
             entry.late_ms = Some(now_ms);
         }
-        entry.out = true;
-        entry.looks = entry.looks.saturating_add(1);
+        entry.is_processing = true;
+        entry.checks = entry.checks.saturating_add(1);
         Some((group, is_late))
     }
 
     /// Records the result of processing a group, and schedules its next check.
-    pub(super) fn attended(&mut self, group: GroupId, what: Attended, now_ms: u64) {
-        let Some(entry) = self.entries.get_mut(&group).filter(|entry| entry.out) else {
+    pub(super) fn finish_processing(&mut self, group: GroupId, what: ProcessResult, now_ms: u64) {
+        let Some(entry) = self
+            .entries
+            .get_mut(&group)
+            .filter(|entry| entry.is_processing)
+        else {
             return;
         };
-        entry.out = false;
-        let left = std::mem::take(&mut entry.left);
+        entry.is_processing = false;
+        let job_dropped = std::mem::take(&mut entry.job_dropped);
         let Some(due_ms) = entry.due_ms else {
             self.entries.remove(&group);
             return;
         };
-        if what == Attended::Failed {
+        if what == ProcessResult::Failed {
             entry.late_ms = None;
         }
         if std::mem::take(&mut entry.stale) {
-            (entry.looks, entry.late_ms) = (0, None);
-            entry.look_ms = due_ms;
+            (entry.checks, entry.late_ms) = (0, None);
+            entry.check_ms = due_ms;
         } else {
-            let doublings = entry.looks.saturating_sub(1).min(16);
+            let doublings = entry.checks.saturating_sub(1).min(16);
             let pause_ms = (PAUSE_MIN_MS << doublings).min(PAUSE_MAX_MS);
             let (pause_ms, next_ms) = match what {
-                Attended::Served { next_ms } => (pause_ms, next_ms),
-                Attended::InCare { next_ms } => (KEPT_MS, next_ms),
-                Attended::Refused { next_ms } => (OFFER_MS, next_ms),
-                Attended::Elsewhere => (pause_ms.max(LATE_MS), None),
-                Attended::Failed => (pause_ms, None),
+                ProcessResult::Served { next_ms } => (pause_ms, next_ms),
+                ProcessResult::Accepted { next_ms } => (HELD_JOB_RECHECK_MS, next_ms),
+                ProcessResult::Refused { next_ms } => (REOFFER_DELAY_MS, next_ms),
+                ProcessResult::Elsewhere => (pause_ms.max(LATE_MS), None),
+                ProcessResult::Failed => (pause_ms, None),
             };
-            let pause_ms = if left {
-                pause_ms.min(OFFER_MS)
+            let pause_ms = if job_dropped {
+                pause_ms.min(REOFFER_DELAY_MS)
             } else {
                 pause_ms
             };
-            let look_ms = now_ms.saturating_add(pause_ms);
-            entry.look_ms = next_ms.map_or(look_ms, |next_ms| look_ms.min(next_ms.max(now_ms)));
+            let check_ms = now_ms.saturating_add(pause_ms);
+            entry.check_ms = next_ms.map_or(check_ms, |next_ms| check_ms.min(next_ms.max(now_ms)));
         }
-        self.looks.insert((entry.look_ms, group));
+        self.checks.insert((entry.check_ms, group));
     }
 
     fn insert(&mut self, group: GroupId, due_ms: u64) {
         let entry = Entry {
             due_ms: Some(due_ms),
-            look_ms: due_ms,
-            looks: 0,
+            check_ms: due_ms,
+            checks: 0,
             late_ms: None,
-            out: false,
+            is_processing: false,
             stale: false,
-            left: false,
+            job_dropped: false,
         };
-        self.looks.insert((due_ms, group));
+        self.checks.insert((due_ms, group));
         self.entries.insert(group, entry);
     }
 
     fn remove(&mut self, group: GroupId) {
         if let Some(entry) = self.entries.remove(&group) {
-            self.looks.remove(&(entry.look_ms, group));
+            self.checks.remove(&(entry.check_ms, group));
         }
     }
 }
@@ -273,10 +283,10 @@ mod tests {
         assert_eq!(table.next_ms(), Some(100));
         assert_eq!(table.take(100), Some((GROUP, false)));
         assert_eq!(table.take(9_000), None, "it is out");
-        table.attended(GROUP, Attended::Failed, 200);
+        table.finish_processing(GROUP, ProcessResult::Failed, 200);
         assert_eq!(table.next_ms(), Some(200 + PAUSE_MIN_MS));
         assert_eq!(table.take(5_000), Some((GROUP, true)), "it is late now");
-        table.attended(GROUP, Attended::Served { next_ms: None }, 5_001);
+        table.finish_processing(GROUP, ProcessResult::Served { next_ms: None }, 5_001);
         table.changed(GROUP, None);
         assert_eq!(table.next_ms(), None);
     }
@@ -286,9 +296,9 @@ mod tests {
         let mut table = Timetable::default();
         read(&mut table, &[(100, GROUP)], 10_000);
         assert_eq!(table.take(100), Some((GROUP, false)));
-        table.attended(GROUP, Attended::Elsewhere, 100);
+        table.finish_processing(GROUP, ProcessResult::Elsewhere, 100);
         assert_eq!(table.next_ms(), Some(100 + LATE_MS));
-        table.leads(GROUP);
+        table.became_leader(GROUP);
         assert_eq!(
             table.take(101),
             Some((GROUP, false)),
@@ -301,24 +311,27 @@ mod tests {
         let mut table = Timetable::default();
         read(&mut table, &[(100, GROUP)], 10_000);
         table.take(100);
-        table.attended(GROUP, Attended::Elsewhere, 100);
-        let (mut late, mut looks) = (Vec::new(), 0);
+        table.finish_processing(GROUP, ProcessResult::Elsewhere, 100);
+        let (mut late, mut checks) = (Vec::new(), 0);
         let mut now_ms = 100;
         while now_ms < 200_000 {
             now_ms = table.next_ms().unwrap();
             let (_, is_late) = table.take(now_ms).unwrap();
-            table.attended(GROUP, Attended::Elsewhere, now_ms);
+            table.finish_processing(GROUP, ProcessResult::Elsewhere, now_ms);
             late.extend(is_late.then_some(now_ms));
-            looks += 1;
+            checks += 1;
         }
         assert_eq!(late[0], 100 + LATE_MS);
         assert!(
-            late.len() >= 2 && looks > 2 * late.len(),
-            "{late:?} of {looks}"
+            late.len() >= 2 && checks > 2 * late.len(),
+            "{late:?} of {checks}"
         );
-        assert!(late.windows(2).all(|two| two[1] - two[0] >= KEPT_MS));
-        table.take(now_ms + KEPT_MS);
-        table.attended(GROUP, Attended::Failed, now_ms + KEPT_MS);
+        assert!(
+            late.windows(2)
+                .all(|two| two[1] - two[0] >= HELD_JOB_RECHECK_MS)
+        );
+        table.take(now_ms + HELD_JOB_RECHECK_MS);
+        table.finish_processing(GROUP, ProcessResult::Failed, now_ms + HELD_JOB_RECHECK_MS);
         let soon_ms = table.next_ms().unwrap();
         assert_eq!(table.take(soon_ms), Some((GROUP, true)), "it did not work");
     }
@@ -329,27 +342,27 @@ mod tests {
         read(&mut table, &[(100, GROUP)], 10_000);
         table.take(100);
         let next_ms = Some(900);
-        table.attended(GROUP, Attended::InCare { next_ms }, 200);
+        table.finish_processing(GROUP, ProcessResult::Accepted { next_ms }, 200);
         assert_eq!(table.next_ms(), Some(900));
         table.take(900);
-        table.attended(GROUP, Attended::InCare { next_ms: None }, 950);
-        assert_eq!(table.next_ms(), Some(950 + KEPT_MS));
-        table.left(GROUP, 2_000);
-        assert_eq!(table.next_ms(), Some(2_000 + OFFER_MS));
-        table.left(GROUP, 3_000);
-        assert_eq!(table.next_ms(), Some(2_000 + OFFER_MS), "no later");
+        table.finish_processing(GROUP, ProcessResult::Accepted { next_ms: None }, 950);
+        assert_eq!(table.next_ms(), Some(950 + HELD_JOB_RECHECK_MS));
+        table.job_dropped(GROUP, 2_000);
+        assert_eq!(table.next_ms(), Some(2_000 + REOFFER_DELAY_MS));
+        table.job_dropped(GROUP, 3_000);
+        assert_eq!(table.next_ms(), Some(2_000 + REOFFER_DELAY_MS), "no later");
         table.take(7_000);
-        table.attended(GROUP, Attended::Refused { next_ms: None }, 7_001);
-        assert_eq!(table.next_ms(), Some(7_001 + OFFER_MS));
+        table.finish_processing(GROUP, ProcessResult::Refused { next_ms: None }, 7_001);
+        assert_eq!(table.next_ms(), Some(7_001 + REOFFER_DELAY_MS));
         table.take(13_000);
-        table.left(GROUP, 13_000);
-        table.attended(GROUP, Attended::InCare { next_ms: None }, 13_001);
+        table.job_dropped(GROUP, 13_000);
+        table.finish_processing(GROUP, ProcessResult::Accepted { next_ms: None }, 13_001);
         assert_eq!(
             table.next_ms(),
-            Some(13_001 + OFFER_MS),
+            Some(13_001 + REOFFER_DELAY_MS),
             "it was left meanwhile"
         );
-        table.left(GroupId(8), 13_001);
+        table.job_dropped(GroupId(8), 13_001);
     }
 
     #[test]
@@ -358,42 +371,45 @@ mod tests {
         read(&mut table, &[(100, GROUP)], 10_000);
         table.take(100);
         table.changed(GROUP, Some(300));
-        table.attended(GROUP, Attended::Served { next_ms: None }, 200);
+        table.finish_processing(GROUP, ProcessResult::Served { next_ms: None }, 200);
         assert_eq!(table.next_ms(), Some(300));
         table.take(300);
         table.changed(GROUP, Some(99_000));
-        table.attended(GROUP, Attended::Served { next_ms: None }, 301);
+        table.finish_processing(GROUP, ProcessResult::Served { next_ms: None }, 301);
         assert_eq!(table.next_ms(), None, "that is beyond the horizon");
     }
 
     #[test]
     fn the_index_is_read_in_pages_and_no_further_than_needed() {
         let mut table = Timetable::default();
-        assert_eq!(table.wants(50), Some((None, 50 + AHEAD_MS)));
+        assert_eq!(table.next_index_range(50), Some((None, 50 + AHEAD_MS)));
         table.read(&[(7, GROUP)], 50 + AHEAD_MS, false);
-        assert_eq!(table.wants(50), Some((Some((7, GROUP)), 50 + AHEAD_MS)));
+        assert_eq!(
+            table.next_index_range(50),
+            Some((Some((7, GROUP)), 50 + AHEAD_MS))
+        );
         table.read(&[], 50 + AHEAD_MS, true);
-        assert_eq!(table.wants(50), None);
-        assert_eq!(table.wants(50 + AHEAD_MS - NEAR_MS), None);
-        assert!(table.wants(51 + AHEAD_MS - NEAR_MS).is_some());
+        assert_eq!(table.next_index_range(50), None);
+        assert_eq!(table.next_index_range(50 + AHEAD_MS - NEAR_MS), None);
+        assert!(table.next_index_range(51 + AHEAD_MS - NEAR_MS).is_some());
         // The clock has gone back.
-        assert_eq!(table.wants(10), None);
+        assert_eq!(table.next_index_range(10), None);
     }
 
     #[test]
     fn a_clock_that_is_set_back_delays_nothing_but_by_itself() {
         let mut table = Timetable::default();
-        table.at(90_000);
+        table.set_time(90_000);
         read(&mut table, &[(100, GROUP)], 100_000);
         table.take(90_000);
-        table.attended(GROUP, Attended::Failed, 90_000);
-        table.at(89_900);
+        table.finish_processing(GROUP, ProcessResult::Failed, 90_000);
+        table.set_time(89_900);
         assert_eq!(
             table.next_ms(),
             Some(90_000 + PAUSE_MIN_MS),
             "that is no jump"
         );
-        table.at(2_000);
+        table.set_time(2_000);
         assert_eq!(table.take(2_000), Some((GROUP, true)));
     }
 
@@ -430,7 +446,7 @@ mod tests {
             let mut index: BTreeMap<u64, u64> = BTreeMap::new();
             let mut now_ms = 1_000;
             let read = |table: &mut Timetable, index: &BTreeMap<u64, u64>, now_ms| {
-                while let Some((after, until_ms)) = table.wants(now_ms) {
+                while let Some((after, until_ms)) = table.next_index_range(now_ms) {
                     let mut rows: Vec<_> = index.iter().map(|(group, due_ms)| (*due_ms, GroupId(*group))).collect();
                     rows.sort_unstable();
                     rows.retain(|row| Some(*row) > after && row.0 <= until_ms);
@@ -439,15 +455,15 @@ mod tests {
                     table.read(&rows, until_ms, all);
                 }
             };
-            let attend = |table: &mut Timetable, index: &mut BTreeMap<u64, u64>, now_ms: u64, fails| {
+            let process = |table: &mut Timetable, index: &mut BTreeMap<u64, u64>, now_ms: u64, fails| {
                 let (group, _) = table.take(now_ms)?;
                 let due_ms = index.get(&group.0).copied();
                 if fails {
-                    table.attended(group, Attended::Failed, now_ms);
+                    table.finish_processing(group, ProcessResult::Failed, now_ms);
                 } else {
                     index.remove(&group.0);
                     table.changed(group, None);
-                    table.attended(group, Attended::Served { next_ms: None }, now_ms);
+                    table.finish_processing(group, ProcessResult::Served { next_ms: None }, now_ms);
                 }
                 Some(due_ms)
             };
@@ -464,7 +480,7 @@ mod tests {
                     }
                     TimetableEvent::Pass { ms } => now_ms += ms,
                     TimetableEvent::Attend { fails } => {
-                        if let Some(due_ms) = attend(&mut table, &mut index, now_ms, fails) {
+                        if let Some(due_ms) = process(&mut table, &mut index, now_ms, fails) {
                             prop_assert!(due_ms.is_some_and(|due_ms| due_ms <= now_ms), "{due_ms:?}");
                         }
                     }
@@ -472,7 +488,7 @@ mod tests {
             }
             now_ms += PAUSE_MAX_MS;
             read(&mut table, &index, now_ms);
-            while attend(&mut table, &mut index, now_ms, false).is_some() {}
+            while process(&mut table, &mut index, now_ms, false).is_some() {}
             prop_assert!(index.values().all(|due_ms| *due_ms > now_ms), "{index:?}");
         }
     }

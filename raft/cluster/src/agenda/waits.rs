@@ -4,26 +4,26 @@
 //! ahead and was corrected later, the job would be delayed by the clock's error. No executor delays a job by
 //! more than [`RETRY_MS_MAX`], so a job with a longer wait is treated as due.
 
-use accord_machine::channel::Outlook;
+use accord_machine::channel::AgendaSummary;
 
 use crate::api::RETRY_MS_MAX;
 
 /// The maximum tolerated clock skew between two nodes.
-const APART_MS_MAX: u64 = 60_000;
+const SKEW_MS_MAX: u64 = 60_000;
 
 /// Whether an attempt is due, or is scheduled implausibly far in the future.
 pub(super) fn is_over(due_ms: u64, now_ms: u64) -> bool {
-    due_ms.saturating_sub(now_ms) > RETRY_MS_MAX + APART_MS_MAX || due_ms <= now_ms
+    due_ms.saturating_sub(now_ms) > RETRY_MS_MAX + SKEW_MS_MAX || due_ms <= now_ms
 }
 
 /// Returns a group's next due time, treating jobs with an implausible due time as due now.
 ///
 /// This correction applies when the group's agenda changes or the group opens. For an unused group, the
 /// on-disk index keeps the uncorrected time.
-pub(crate) fn due(outlook: &Outlook, now_ms: u64) -> Option<u64> {
-    match outlook.jobs_due_ms {
-        Some(due_ms) if is_over(due_ms, now_ms) => outlook.due_ms.min(Some(now_ms)),
-        Some(_) | None => outlook.due_ms,
+pub(crate) fn due(agenda_summary: &AgendaSummary, now_ms: u64) -> Option<u64> {
+    match agenda_summary.jobs_due_ms {
+        Some(due_ms) if is_over(due_ms, now_ms) => agenda_summary.due_ms.min(Some(now_ms)),
+        Some(_) | None => agenda_summary.due_ms,
     }
 }
 
@@ -46,19 +46,21 @@ mod tests {
     #[test]
     fn messages_may_be_scheduled_for_any_time() {
         let far = NOW_MS + 100 * RETRY_MS_MAX;
-        let outlook = |due_ms, jobs_due_ms| Outlook {
+        let agenda_summary = |due_ms, jobs_due_ms| AgendaSummary {
             due_ms,
             jobs_due_ms,
-            ..Outlook::default()
+            ..AgendaSummary::default()
         };
-        let check = |outlook: Outlook, expected| assert_eq!(due(&outlook, NOW_MS), expected);
-        check(outlook(None, None), None);
-        check(outlook(Some(far), None), Some(far));
-        check(outlook(Some(far), Some(far)), Some(NOW_MS));
-        check(outlook(Some(0), Some(0)), Some(0));
-        check(outlook(Some(NOW_MS + 5), Some(far)), Some(NOW_MS));
+        let check = |agenda_summary: AgendaSummary, expected| {
+            assert_eq!(due(&agenda_summary, NOW_MS), expected)
+        };
+        check(agenda_summary(None, None), None);
+        check(agenda_summary(Some(far), None), Some(far));
+        check(agenda_summary(Some(far), Some(far)), Some(NOW_MS));
+        check(agenda_summary(Some(0), Some(0)), Some(0));
+        check(agenda_summary(Some(NOW_MS + 5), Some(far)), Some(NOW_MS));
         check(
-            outlook(Some(NOW_MS + 5), Some(NOW_MS + 5)),
+            agenda_summary(Some(NOW_MS + 5), Some(NOW_MS + 5)),
             Some(NOW_MS + 5),
         );
     }

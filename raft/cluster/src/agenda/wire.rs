@@ -1,9 +1,9 @@
 //! The wire format in which a node without a replica reads jobs and scheduled messages from a peer.
 
 use accord_machine::Response;
-use accord_machine::channel::Keyed;
-use accord_machine::decode_outcomes;
-use accord_machine::encode_outcomes;
+use accord_machine::channel::KeyedRequest;
+use accord_machine::decode_responses;
+use accord_machine::encode_responses;
 use accord_machine::names::AgentName;
 use accord_transport::codec;
 use accord_transport::codec::Malformed;
@@ -23,7 +23,7 @@ use crate::api::ScheduledCursor;
 use crate::messages::WireError;
 
 /// The decoding limit for a response: one page, plus a generous allowance for names.
-const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 
 /// A request to read a channel's agenda.
@@ -31,11 +31,11 @@ const REQUEST_BYTES_MAX: usize = 1_024;
 pub(crate) struct Request {
     pub(crate) group: u64,
     linearizable: bool,
-    pub(crate) what: What,
+    pub(crate) what: AgendaQuery,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum What {
+pub(crate) enum AgendaQuery {
     Jobs {
         kind: Option<Kind>,
         after: Option<u64>,
@@ -53,7 +53,7 @@ pub(crate) enum What {
     },
     /// Looks up the stored result of the command with this idempotency key.
     Recall {
-        keyed: Keyed,
+        keyed: KeyedRequest,
     },
 }
 
@@ -70,14 +70,14 @@ pub(crate) enum Kind {
 
 /// The result of an agenda query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum QueryResult {
     Jobs(Page<Job>),
     Scheduled(Vec<Scheduled>, Option<ScheduledCursor>),
     Recalled(Option<Response>),
 }
 
 #[derive(Encode, Decode)]
-enum AgendaAnswer {
+enum AgendaResponse {
     Jobs {
         jobs: Vec<WireJob>,
         next: Option<u64>,
@@ -89,7 +89,7 @@ enum AgendaAnswer {
     Error(WireError),
     /// Zero or one outcome, in the peer encoding.
     Recalled {
-        outcomes: Vec<u8>,
+        responses: Vec<u8>,
     },
 }
 
@@ -129,7 +129,7 @@ struct WireScheduled {
 }
 
 impl Request {
-    pub(crate) fn new(group: u64, consistency: Consistency, what: What) -> Self {
+    pub(crate) fn new(group: u64, consistency: Consistency, what: AgendaQuery) -> Self {
         Request {
             group,
             linearizable: consistency == Consistency::Linearizable,
@@ -153,46 +153,46 @@ impl Request {
     }
 }
 
-pub(crate) fn encode_answer(result: Result<Found, ReadError>) -> Bytes {
+pub(crate) fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
     let answer = match result {
-        Ok(Found::Jobs(page)) => AgendaAnswer::Jobs {
+        Ok(QueryResult::Jobs(page)) => AgendaResponse::Jobs {
             jobs: page.items.into_iter().map(wire_job).collect(),
             next: page.next,
         },
-        Ok(Found::Scheduled(messages, next)) => AgendaAnswer::Scheduled {
+        Ok(QueryResult::Scheduled(messages, next)) => AgendaResponse::Scheduled {
             messages: messages.into_iter().map(wire_scheduled).collect(),
             next: next.map(|next| (next.deliver_at_ms, next.id.into_bytes())),
         },
-        Ok(Found::Recalled(outcome)) => AgendaAnswer::Recalled {
-            outcomes: encode_outcomes(outcome.as_slice()).into(),
+        Ok(QueryResult::Recalled(outcome)) => AgendaResponse::Recalled {
+            responses: encode_responses(outcome.as_slice()).into(),
         },
-        Err(error) => AgendaAnswer::Error(error.into()),
+        Err(error) => AgendaResponse::Error(error.into()),
     };
     codec::encode(&answer).into()
 }
 
 /// # Errors
 /// The error that the peer returned, or `NoLeader` if the response is malformed.
-pub(crate) fn decode_answer(body: &[u8]) -> Result<Found, ReadError> {
-    let answer = codec::decode::<AgendaAnswer, ANSWER_BYTES_MAX>(body);
+pub(crate) fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
+    let answer = codec::decode::<AgendaResponse, RESPONSE_BYTES_MAX>(body);
     match answer.map_err(|_| ReadError::NoLeader)? {
-        AgendaAnswer::Jobs { jobs, next } => {
+        AgendaResponse::Jobs { jobs, next } => {
             let items: Option<Vec<_>> = jobs.into_iter().map(job).collect();
             let items = items.ok_or(ReadError::NoLeader)?;
-            Ok(Found::Jobs(Page { items, next }))
+            Ok(QueryResult::Jobs(Page { items, next }))
         }
-        AgendaAnswer::Scheduled { messages, next } => Ok(Found::Scheduled(
+        AgendaResponse::Scheduled { messages, next } => Ok(QueryResult::Scheduled(
             messages.into_iter().map(scheduled).collect(),
             next.map(|(deliver_at_ms, id)| ScheduledCursor {
                 deliver_at_ms,
                 id: Uuid::from_bytes(id),
             }),
         )),
-        AgendaAnswer::Recalled { outcomes } => {
-            let outcomes = decode_outcomes(&outcomes).map_err(|_| ReadError::NoLeader)?;
-            Ok(Found::Recalled(outcomes.into_iter().next()))
+        AgendaResponse::Recalled { responses } => {
+            let responses = decode_responses(&responses).map_err(|_| ReadError::NoLeader)?;
+            Ok(QueryResult::Recalled(responses.into_iter().next()))
         }
-        AgendaAnswer::Error(error) => Err(error.into()),
+        AgendaResponse::Error(error) => Err(error.into()),
     }
 }
 
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn requests_and_answers_survive_the_wire() {
-        let what = What::Jobs {
+        let what = AgendaQuery::Jobs {
             kind: Some(JobKind::Waiting.into()),
             after: Some(7),
             limit: 5,
@@ -333,24 +333,27 @@ mod tests {
             next: Some(2),
         };
         for found in [
-            Found::Jobs(page),
-            Found::Scheduled(vec![message], Some(cursor)),
-            Found::Recalled(None),
-            Found::Recalled(Some(Response::of::<Post<'_>>(&Err(
+            QueryResult::Jobs(page),
+            QueryResult::Scheduled(vec![message], Some(cursor)),
+            QueryResult::Recalled(None),
+            QueryResult::Recalled(Some(Response::of::<Post<'_>>(&Err(
                 PostRejection::KeyReused,
             )))),
         ] {
-            assert_eq!(decode_answer(&encode_answer(Ok(found.clone()))), Ok(found));
+            assert_eq!(
+                decode_response(&encode_response(Ok(found.clone()))),
+                Ok(found)
+            );
         }
-        let busy = encode_answer(Err(ReadError::Busy));
-        assert_eq!(decode_answer(&busy), Err(ReadError::Busy));
+        let busy = encode_response(Err(ReadError::Busy));
+        assert_eq!(decode_response(&busy), Err(ReadError::Busy));
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = Request::decode(&bytes);
-            let _ = decode_answer(&bytes);
+            let _ = decode_response(&bytes);
         }
     }
 }

@@ -14,14 +14,14 @@ use crate::api::ExecuteError;
 /// Marks a message as an agent command, whose job is created in the same commit. The node detects commands,
 /// because the state machine has no configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct AgentCall {
     pub agent: AgentName,
     /// The number of attempts after which the executor fails the job. It is stored with the job so that all
     /// nodes use the same limit. The state machine does not enforce it.
     pub attempts_max: u32,
     /// Whether the agent calls an external service. Such jobs can hang, so they have a slightly lower limit,
     /// which leaves room for commands such as `/cancel`.
-    pub is_outward: bool,
+    pub is_external: bool,
 }
 
 /// An agent job and its state.
@@ -140,7 +140,7 @@ pub struct ScheduledCursor {
 
 /// The result of scheduling a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appointment {
+pub struct ScheduledReceipt {
     /// The message id. If `repeated`, it is the id of the earlier request with the same idempotency key.
     pub id: Uuid,
     pub deliver_at_ms: u64,

@@ -10,18 +10,18 @@
 use std::iter;
 
 /// The maximum skew from the median. A clock beyond it is ignored, and its node should not lead.
-const WRONG_US: u64 = 10_000_000;
+const SKEW_MAX_US: u64 = 10_000_000;
 /// The skew above which a warning is logged.
-const APART_US: u64 = 500_000;
+const SKEW_WARNING_US: u64 = 500_000;
 /// The number of peer clocks needed to form a median with this node's clock.
 pub(super) const OTHERS_MIN: usize = 2;
 /// The time after which a node that reaches no peer accepts a jump of its own clock as intentional.
-const BELIEVED_AFTER_US: i64 = 60_000_000;
+const TRUST_JUMP_AFTER_US: i64 = 60_000_000;
 
 /// Returns the offset to use: this node's own, unless it is too far from the agreed offset.
-pub(super) fn usable(own: i64, agreed: Option<i64>) -> i64 {
+pub(super) fn effective_offset(own: i64, agreed: Option<i64>) -> i64 {
     agreed
-        .filter(|agreed| own.abs_diff(*agreed) > WRONG_US)
+        .filter(|agreed| own.abs_diff(*agreed) > SKEW_MAX_US)
         .unwrap_or(own)
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Judge {
     agreed: Option<i64>,
     /// The time since which this node's clock has disagreed with the agreed offset while no peer was
     /// reachable.
-    strayed_us: Option<i64>,
+    jumped_at_us: Option<i64>,
 }
 
 impl Judge {
@@ -48,7 +48,7 @@ impl Judge {
         Judge {
             is_alone,
             agreed: None,
-            strayed_us: None,
+            jumped_at_us: None,
         }
     }
 
@@ -61,14 +61,14 @@ impl Judge {
     /// Updates and returns the agreed offset. `others` holds the peers' offsets, and `now_us` is monotonic
     /// time.
     pub(super) fn judge(&mut self, own: i64, others: &[i64], now_us: i64) -> Option<i64> {
-        if others.is_empty() && self.is_believed(own, now_us) {
+        if others.is_empty() && self.trusts_own_clock(own, now_us) {
             // In a cluster, there is no agreed time until a peer's clock has been read.
             self.agreed = self.is_alone.then_some(own);
         }
         if !others.is_empty() {
             let missing = OTHERS_MIN.saturating_sub(others.len());
             let remembered = iter::repeat_n(self.agreed, missing).flatten();
-            self.strayed_us = None;
+            self.jumped_at_us = None;
             // Pad with the agreed offset, not with this node's own: a small error would shift the median
             // step by step.
             self.agreed = Some(median(own, others.iter().copied().chain(remembered)));
@@ -77,14 +77,14 @@ impl Judge {
     }
 
     /// Whether a node that reaches no peer trusts its own clock. After a jump, it does so only after a delay.
-    fn is_believed(&mut self, own: i64, now_us: i64) -> bool {
-        let is_set = |agreed: i64| own.abs_diff(agreed) > WRONG_US;
+    fn trusts_own_clock(&mut self, own: i64, now_us: i64) -> bool {
+        let is_set = |agreed: i64| own.abs_diff(agreed) > SKEW_MAX_US;
         if !self.agreed.is_some_and(is_set) {
-            self.strayed_us = None;
+            self.jumped_at_us = None;
             return self.is_alone;
         }
-        let since_us = *self.strayed_us.get_or_insert(now_us);
-        now_us.saturating_sub(since_us) >= BELIEVED_AFTER_US
+        let since_us = *self.jumped_at_us.get_or_insert(now_us);
+        now_us.saturating_sub(since_us) >= TRUST_JUMP_AFTER_US
     }
 }
 
@@ -94,17 +94,17 @@ impl Judge {
 pub(super) enum Accuracy {
     #[default]
     Right,
-    Apart,
+    Skewed,
     Wrong,
 }
 
 impl Accuracy {
     pub(super) fn next(self, off_us: u64) -> Accuracy {
         let is_beyond = |bound_us, was| off_us > if was { bound_us / 2 } else { bound_us };
-        if is_beyond(WRONG_US, self == Accuracy::Wrong) {
+        if is_beyond(SKEW_MAX_US, self == Accuracy::Wrong) {
             Accuracy::Wrong
-        } else if is_beyond(APART_US, self != Accuracy::Right) {
-            Accuracy::Apart
+        } else if is_beyond(SKEW_WARNING_US, self != Accuracy::Right) {
+            Accuracy::Skewed
         } else {
             Accuracy::Right
         }
@@ -129,16 +129,22 @@ mod tests {
         let mut judge = Judge::new(false);
         let agreed = judge.judge(0, &[-3, 5], 0);
         for own in [0, 10 * SECOND, -10 * SECOND] {
-            assert_eq!(usable(own, agreed), own);
+            assert_eq!(effective_offset(own, agreed), own);
         }
-        assert_eq!(usable(DAY, agreed), 0);
-        assert_eq!(usable(-DAY, agreed), 0);
+        assert_eq!(effective_offset(DAY, agreed), 0);
+        assert_eq!(effective_offset(-DAY, agreed), 0);
     }
 
     #[test]
     fn of_two_clocks_that_nobody_can_compare_the_lower_counts_on_both_nodes() {
-        assert_eq!(usable(DAY, Judge::new(false).judge(DAY, &[0], 0)), 0);
-        assert_eq!(usable(0, Judge::new(false).judge(0, &[DAY], 0)), 0);
+        assert_eq!(
+            effective_offset(DAY, Judge::new(false).judge(DAY, &[0], 0)),
+            0
+        );
+        assert_eq!(
+            effective_offset(0, Judge::new(false).judge(0, &[DAY], 0)),
+            0
+        );
     }
 
     #[test]
@@ -149,12 +155,21 @@ mod tests {
         // The third node has died, and one of the two clocks jumps, one way or the other.
         for now_us in 1..100 {
             for jump in [DAY, -DAY] {
-                assert_eq!(usable(jump, ahead.judge(jump, &[0], now_us * SECOND)), 0);
-                assert_eq!(usable(0, other.judge(0, &[jump], now_us * SECOND)), 0);
+                assert_eq!(
+                    effective_offset(jump, ahead.judge(jump, &[0], now_us * SECOND)),
+                    0
+                );
+                assert_eq!(
+                    effective_offset(0, other.judge(0, &[jump], now_us * SECOND)),
+                    0
+                );
             }
         }
         // Both are set at once: they agree.
-        assert_eq!(usable(DAY, other.judge(DAY, &[DAY], 100 * SECOND)), DAY);
+        assert_eq!(
+            effective_offset(DAY, other.judge(DAY, &[DAY], 100 * SECOND)),
+            DAY
+        );
     }
 
     #[test]
@@ -162,16 +177,19 @@ mod tests {
         let mut judge = Judge::new(true);
         judge.judge(0, &[], 0);
         for glitch in [DAY, 0, -DAY, 0] {
-            assert_eq!(usable(glitch, judge.judge(glitch, &[], SECOND)), 0);
+            assert_eq!(
+                effective_offset(glitch, judge.judge(glitch, &[], SECOND)),
+                0
+            );
         }
         let jump_at = 5 * SECOND;
-        assert_eq!(usable(DAY, judge.judge(DAY, &[], jump_at)), 0);
-        let agreed = judge.judge(DAY, &[], jump_at + BELIEVED_AFTER_US - 1);
-        assert_eq!(usable(DAY, agreed), 0);
-        let agreed = judge.judge(DAY, &[], jump_at + BELIEVED_AFTER_US);
-        assert_eq!(usable(DAY, agreed), DAY);
+        assert_eq!(effective_offset(DAY, judge.judge(DAY, &[], jump_at)), 0);
+        let agreed = judge.judge(DAY, &[], jump_at + TRUST_JUMP_AFTER_US - 1);
+        assert_eq!(effective_offset(DAY, agreed), 0);
+        let agreed = judge.judge(DAY, &[], jump_at + TRUST_JUMP_AFTER_US);
+        assert_eq!(effective_offset(DAY, agreed), DAY);
         assert_eq!(
-            usable(0, agreed),
+            effective_offset(0, agreed),
             DAY,
             "the clock that was left is the jump"
         );
@@ -180,8 +198,8 @@ mod tests {
     #[test]
     fn a_node_that_knows_no_other_clock_has_nothing_to_hold_against_them() {
         let mut judge = Judge::new(false);
-        assert_eq!(usable(DAY, judge.judge(DAY, &[], 0)), DAY);
-        assert_eq!(usable(DAY, judge.judge(DAY, &[0], SECOND)), 0);
+        assert_eq!(effective_offset(DAY, judge.judge(DAY, &[], 0)), DAY);
+        assert_eq!(effective_offset(DAY, judge.judge(DAY, &[0], SECOND)), 0);
     }
 
     #[test]
@@ -198,10 +216,10 @@ mod tests {
             accuracy = next;
         }
         let expected = [
-            (501, Accuracy::Apart),
+            (501, Accuracy::Skewed),
             (250, Accuracy::Right),
             (10_001, Accuracy::Wrong),
-            (5_000, Accuracy::Apart),
+            (5_000, Accuracy::Skewed),
             (0, Accuracy::Right),
         ];
         assert_eq!(reported, expected);
@@ -232,7 +250,7 @@ mod tests {
             all.resize(2 * wrong.len() + right, 0);
             let own = if own_is_wrong { all.remove(0) } else { all.pop().unwrap() };
             let agreed = judge.judge(own, &all, SECOND);
-            prop_assert!(usable(own, agreed).unsigned_abs() <= WRONG_US);
+            prop_assert!(effective_offset(own, agreed).unsigned_abs() <= SKEW_MAX_US);
         }
 
         /// Two nodes that once had a third: one clock at a time is wrong, for as long as it likes.
@@ -244,8 +262,8 @@ mod tests {
             judge.judge(0, &[0, 0], 0);
             for (step, (own_is_wrong, error)) in (1..).zip(steps) {
                 let (own, other) = if own_is_wrong { (error, 0) } else { (0, error) };
-                let agreed = usable(own, judge.judge(own, &[other], step * SECOND));
-                prop_assert!(agreed.unsigned_abs() <= WRONG_US, "{}", agreed);
+                let agreed = effective_offset(own, judge.judge(own, &[other], step * SECOND));
+                prop_assert!(agreed.unsigned_abs() <= SKEW_MAX_US, "{}", agreed);
             }
         }
     }

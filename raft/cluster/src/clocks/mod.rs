@@ -24,21 +24,21 @@ use accord_transport::NodeId;
 use tokio::sync::Notify;
 
 use judge::Accuracy;
-use judge::usable;
+use judge::effective_offset;
 
 const MICROS_PER_SECOND: f64 = 1_000_000.0;
 
 /// This node's view of the cluster's time.
 pub(crate) struct Clocks {
     node: NodeId,
-    known: Mutex<Known>,
+    known: Mutex<ClockState>,
     /// Notified when this node's clock has jumped since the last poll.
-    strayed: Notify,
+    jumped: Notify,
 }
 
 /// The results of the last poll.
 #[derive(Default)]
-struct Known {
+struct ClockState {
     /// The offset of the median clock.
     agreed: Option<i64>,
     /// Each peer's clock minus this node's monotonic clock, in microseconds.
@@ -47,7 +47,7 @@ struct Known {
     accuracies: BTreeMap<NodeId, Accuracy>,
 }
 
-impl Known {
+impl ClockState {
     fn accuracy(&self, node: NodeId) -> Accuracy {
         self.accuracies.get(&node).copied().unwrap_or_default()
     }
@@ -58,20 +58,20 @@ impl Clocks {
         Clocks {
             node,
             known: Mutex::default(),
-            strayed: Notify::new(),
+            jumped: Notify::new(),
         }
     }
 
     /// Returns Unix time in milliseconds, from this node's clock or, if that is wrong, from the median.
     pub(crate) fn now_ms(&self) -> u64 {
         let wall_us = clock::wall_us();
-        let now_us = wall_us.saturating_add(self.missing_us(wall_us));
+        let now_us = wall_us.saturating_add(self.correction_us(wall_us));
         u64::try_from(now_us / 1_000).unwrap_or(0)
     }
 
     /// Returns the skew of each node's clock from the median, in seconds, including this node's. The list is
     /// empty until a peer's clock is known.
-    pub(crate) fn ahead(&self) -> Vec<(NodeId, f64)> {
+    pub(crate) fn skews(&self) -> Vec<(NodeId, f64)> {
         let own = offset_us(clock::wall_us());
         let known = lock(&self.known);
         if known.others.is_empty() {
@@ -80,8 +80,8 @@ impl Clocks {
         let median = known.agreed.unwrap_or(own);
         let mut all = known.others.clone();
         all.insert(self.node, own);
-        let ahead = |(node, offset): (NodeId, i64)| (node, seconds(offset.saturating_sub(median)));
-        all.into_iter().map(ahead).collect()
+        let skews = |(node, offset): (NodeId, i64)| (node, seconds(offset.saturating_sub(median)));
+        all.into_iter().map(skews).collect()
     }
 
     /// Whether a node's clock is so far off that the node should not lead.
@@ -94,14 +94,14 @@ impl Clocks {
     }
 
     /// Returns the correction to add to this node's clock. It is zero unless the clock is wrong.
-    fn missing_us(&self, wall_us: i64) -> i64 {
+    fn correction_us(&self, wall_us: i64) -> i64 {
         let own = offset_us(wall_us);
         let known = lock(&self.known);
-        let missing_us = usable(own, known.agreed).saturating_sub(own);
-        if missing_us != 0 && known.accuracy(self.node) != Accuracy::Wrong {
-            self.strayed.notify_one();
+        let correction_us = effective_offset(own, known.agreed).saturating_sub(own);
+        if correction_us != 0 && known.accuracy(self.node) != Accuracy::Wrong {
+            self.jumped.notify_one();
         }
-        missing_us
+        correction_us
     }
 }
 

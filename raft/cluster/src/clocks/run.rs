@@ -20,39 +20,39 @@ use super::judge::OTHERS_MIN;
 use super::offset_us;
 use super::reading::Reading;
 use super::seconds;
-use super::survey::Answer;
-use super::survey::Question;
+use super::survey::ClockRequest;
+use super::survey::ClockResponse;
 use super::survey::Survey;
 use crate::context::Context;
 use crate::kind;
 
 /// The interval between polls. It only bounds the time to detect a wrong peer clock: this node's clock is
 /// checked on every use.
-const ASK_EVERY: Duration = PING_EVERY.saturating_mul(15);
+const POLL_INTERVAL: Duration = PING_EVERY.saturating_mul(15);
 /// The timeout for a clock request: twice the tolerated skew. A slower response is too imprecise to use.
-const ASK_DEADLINE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops. Calls `give_up` when this node should transfer its leadership to other nodes.
-pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
+/// Runs until the node stops. Calls `yield_leadership` when this node should transfer its leadership to other nodes.
+pub(crate) async fn run(ctx: Arc<Context>, yield_leadership: impl FnMut() + Send) {
     let Some(links) = ctx.transport() else {
         return;
     };
     let mut sights = links.alive_changes();
     let mut stopping = ctx.stopping.subscribe();
-    let mut monitor = Monitor::new(&ctx, give_up);
-    let mut questions = FuturesUnordered::new();
+    let mut monitor = Monitor::new(&ctx, yield_leadership);
+    let mut requests = FuturesUnordered::new();
     let mut next = Instant::now();
     loop {
         tokio::select! {
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            Some((question, answer)) = questions.next(), if !questions.is_empty() => {
-                monitor.survey.record(question, answer);
+            Some((request, answer)) = requests.next(), if !requests.is_empty() => {
+                monitor.survey.record(request, answer);
             }
             Ok(()) = sights.changed() => {}
-            () = ctx.clocks.strayed.notified() => {}
+            () = ctx.clocks.jumped.notified() => {}
             () = tokio::time::sleep_until(next) => {
-                next = ctx.next_beat(ASK_EVERY);
-                monitor.give_up();
+                next = ctx.next_beat(POLL_INTERVAL);
+                monitor.yield_leadership();
                 monitor.survey.start_period();
             }
         }
@@ -61,26 +61,29 @@ pub(crate) async fn run(ctx: Arc<Context>, give_up: impl FnMut() + Send) {
         let mut up = ctx.nodes();
         up.retain(|node| ctx.peer(*node).is_some_and(|peer| peer.is_up()));
         let due = monitor.survey.poll(own, &up);
-        questions.extend(due.into_iter().map(|question| ask(&ctx, question)));
-        monitor.judge(own, questions.is_empty());
+        requests.extend(
+            due.into_iter()
+                .map(|request| read_peer_clock(&ctx, request)),
+        );
+        monitor.judge(own, requests.is_empty());
     }
 }
 
 /// Reads a peer's clock.
-async fn ask(ctx: &Context, question: Question) -> (Question, Answer) {
-    let Some(peer) = ctx.peer(question.node) else {
-        return (question, Answer::Failed);
+async fn read_peer_clock(ctx: &Context, request: ClockRequest) -> (ClockRequest, ClockResponse) {
+    let Some(peer) = ctx.peer(request.node) else {
+        return (request, ClockResponse::Failed);
     };
     let (began, asked_us) = (Instant::now(), clock::monotonic_us());
-    let call = peer.call(kind::CLOCK, Bytes::new(), ASK_DEADLINE);
+    let call = peer.call(kind::CLOCK, Bytes::new(), REQUEST_TIMEOUT);
     let reply = call.await.ok();
     let answered_us = clock::monotonic_us();
     let answer = match reply.and_then(|reply| i64::try_from(kind::number(&reply)?).ok()) {
-        Some(shown_us) => Answer::Read(Reading::new(shown_us, asked_us, answered_us)),
-        None if began.elapsed() >= ASK_DEADLINE => Answer::TimedOut,
-        None => Answer::Failed,
+        Some(shown_us) => ClockResponse::Read(Reading::new(shown_us, asked_us, answered_us)),
+        None if began.elapsed() >= REQUEST_TIMEOUT => ClockResponse::TimedOut,
+        None => ClockResponse::Failed,
     };
-    (question, answer)
+    (request, answer)
 }
 
 /// Publishes the agreed time and logs clock skew.
@@ -93,11 +96,11 @@ struct Monitor<'a, F> {
     undecided: BTreeSet<NodeId>,
     /// This node's clock was wrong at the previous poll.
     was_wrong: bool,
-    give_up: F,
+    yield_leadership: F,
 }
 
 impl<'a, F: FnMut()> Monitor<'a, F> {
-    fn new(ctx: &'a Context, give_up: F) -> Self {
+    fn new(ctx: &'a Context, yield_leadership: F) -> Self {
         Monitor {
             ctx,
             survey: Survey::default(),
@@ -105,7 +108,7 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
             began: Instant::now(),
             undecided: BTreeSet::new(),
             was_wrong: false,
-            give_up,
+            yield_leadership,
         }
     }
 
@@ -120,7 +123,7 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
         drop(known);
         // Nodes that start together need some time to connect. And until all peers have responded, a clock
         // may seem wrong only because the other clocks were set at the same time.
-        let is_early = !self.is_decided() && self.began.elapsed() < ASK_EVERY;
+        let is_early = !self.is_decided() && self.began.elapsed() < POLL_INTERVAL;
         if is_complete && !is_early {
             self.compare(own, agreed.unwrap_or(own));
         }
@@ -156,12 +159,12 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
 
     /// Gives up leadership if this node's clock was wrong at two consecutive polls. A brief error needs no
     /// transfer, because a wrong clock is never used for timestamps.
-    fn give_up(&mut self) {
+    fn yield_leadership(&mut self) {
         let ctx = self.ctx;
         let is_wrong = self.is_decided() && ctx.clocks.is_wrong(ctx.node());
         let was_wrong = std::mem::replace(&mut self.was_wrong, is_wrong);
         if is_wrong && was_wrong {
-            (self.give_up)();
+            (self.yield_leadership)();
         }
     }
 }
@@ -181,7 +184,7 @@ fn log_accuracy(node: NodeId, accuracy: Accuracy, ahead_s: f64, others: usize) {
     };
     let used = match accuracy {
         Accuracy::Wrong => "; it is not used for message timestamps",
-        Accuracy::Apart | Accuracy::Right => "",
+        Accuracy::Skewed | Accuracy::Right => "",
     };
     tracing::warn!("the clock of node {node} is {by_s:.1} s {direction} {than}{used}");
 }

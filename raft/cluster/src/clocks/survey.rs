@@ -16,7 +16,7 @@ use super::reading::Reading;
 const JUMP_US: u64 = 500_000;
 /// The maximum number of requests to one peer per period. It lets the nodes of a large cluster start one
 /// after another, and bounds the traffic caused by a clock that keeps jumping.
-const QUESTIONS_MAX: u32 = 16;
+const REQUESTS_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Survey {
@@ -27,13 +27,13 @@ pub(super) struct Survey {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question {
+pub(super) struct ClockRequest {
     pub(super) node: NodeId,
     generation: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Answer {
+pub(super) enum ClockResponse {
     Read(Reading),
     TimedOut,
     /// The link failed, or the peer's version does not support the request.
@@ -47,52 +47,52 @@ struct PeerClock {
     generation: u64,
     is_asked: bool,
     /// The number of requests in the current period.
-    questions: u32,
-    last_answer: Option<Answer>,
+    requests: u32,
+    last_answer: Option<ClockResponse>,
 }
 
 impl Survey {
     /// Starts a new period, in which every peer is polled again.
     pub(super) fn start_period(&mut self) {
         for peer in self.peers.values_mut() {
-            peer.questions = 0;
+            peer.requests = 0;
         }
     }
 
     /// Records this node's offset and the live peers, and returns the requests to send now.
-    pub(super) fn poll(&mut self, own: i64, up: &[NodeId]) -> Vec<Question> {
+    pub(super) fn poll(&mut self, own: i64, up: &[NodeId]) -> Vec<ClockRequest> {
         if own.abs_diff(self.own) > JUMP_US {
             self.own = own;
             self.generation += 1;
         }
         self.peers.retain(|node, _| up.contains(node));
         let (generation, knows_none) = (self.generation, self.readings().next().is_none());
-        let mut questions = Vec::new();
+        let mut requests = Vec::new();
         for &node in up {
             let peer = self.peers.entry(node).or_default();
             let needs_another = match peer.last_answer {
-                Some(Answer::Read(_)) => peer.generation != generation,
+                Some(ClockResponse::Read(_)) => peer.generation != generation,
                 // Retry: until it has read a peer's clock, this node uses its own clock unchecked.
-                Some(Answer::TimedOut) => knows_none,
-                Some(Answer::Failed) | None => false,
+                Some(ClockResponse::TimedOut) => knows_none,
+                Some(ClockResponse::Failed) | None => false,
             };
-            let is_due = peer.questions == 0 || needs_another && peer.questions < QUESTIONS_MAX;
+            let is_due = peer.requests == 0 || needs_another && peer.requests < REQUESTS_MAX;
             if is_due && !peer.is_asked {
                 peer.is_asked = true;
-                peer.questions += 1;
-                questions.push(Question { node, generation });
+                peer.requests += 1;
+                requests.push(ClockRequest { node, generation });
             }
         }
-        questions
+        requests
     }
 
-    pub(super) fn record(&mut self, question: Question, answer: Answer) {
-        let Some(peer) = self.peers.get_mut(&question.node) else {
+    pub(super) fn record(&mut self, request: ClockRequest, answer: ClockResponse) {
+        let Some(peer) = self.peers.get_mut(&request.node) else {
             return;
         };
         peer.is_asked = false;
         peer.last_answer = Some(answer);
-        let Answer::Read(newer) = answer else {
+        let ClockResponse::Read(newer) = answer else {
             return;
         };
         // A first reading counts as a jump: the clock may have been set a moment ago.
@@ -101,7 +101,7 @@ impl Survey {
             self.generation += 1;
         }
         peer.reading = Some(peer.reading.map_or(newer, |older| older.refined_by(newer)));
-        peer.generation = question.generation;
+        peer.generation = request.generation;
     }
 
     /// Returns each peer's latest reading, confirmed or not.
@@ -128,7 +128,7 @@ mod tests {
     use proptest::sample::Index;
 
     use super::super::judge::Judge;
-    use super::super::judge::usable;
+    use super::super::judge::effective_offset;
     use super::*;
 
     const HOUR: i64 = 3_600_000_000;
@@ -139,7 +139,7 @@ mod tests {
         survey: Survey,
         judge: Judge,
         /// Questions in flight, each with the peer's offset once it has arrived there.
-        in_flight: Vec<(Question, Option<i64>)>,
+        in_flight: Vec<(ClockRequest, Option<i64>)>,
         answers: u32,
     }
 
@@ -158,9 +158,9 @@ mod tests {
 
         fn poll(&mut self) {
             let up: Vec<_> = (1..self.clocks.len() as u64).collect();
-            let questions = self.survey.poll(self.clocks[0], &up);
+            let requests = self.survey.poll(self.clocks[0], &up);
             self.in_flight
-                .extend(questions.into_iter().map(|question| (question, None)));
+                .extend(requests.into_iter().map(|request| (request, None)));
             let offsets = self.survey.offsets(self.judge.agreed());
             self.judge.judge(self.clocks[0], &offsets, 0);
         }
@@ -168,14 +168,16 @@ mod tests {
         /// Moves a question to its peer, or its answer back.
         fn deliver(&mut self, index: usize) {
             match self.in_flight[index] {
-                (question, None) => {
-                    self.in_flight[index].1 = Some(self.clocks[question.node as usize]);
+                (request, None) => {
+                    self.in_flight[index].1 = Some(self.clocks[request.node as usize]);
                 }
-                (_, Some(offset)) => self.answer(index, Answer::Read(Reading::new(offset, 0, 0))),
+                (_, Some(offset)) => {
+                    self.answer(index, ClockResponse::Read(Reading::new(offset, 0, 0)))
+                }
             }
         }
 
-        fn answer(&mut self, index: usize, answer: Answer) {
+        fn answer(&mut self, index: usize, answer: ClockResponse) {
             self.survey.record(self.in_flight.remove(index).0, answer);
             self.answers += 1;
             self.poll();
@@ -190,7 +192,7 @@ mod tests {
         }
 
         fn error(&self) -> i64 {
-            usable(self.clocks[0], self.judge.agreed())
+            effective_offset(self.clocks[0], self.judge.agreed())
         }
     }
 
@@ -233,17 +235,17 @@ mod tests {
         while !cluster.in_flight.is_empty() {
             cluster.clocks[1] += HOUR;
             cluster.deliver(0);
-            assert!(cluster.answers <= 2 * QUESTIONS_MAX);
+            assert!(cluster.answers <= 2 * REQUESTS_MAX);
         }
         assert_eq!(cluster.error(), 0);
     }
 
     #[test]
     fn a_node_that_knows_no_clock_repeats_a_question_that_timed_out() {
-        for (answer, repeats) in [(Answer::TimedOut, 1), (Answer::Failed, 0)] {
+        for (answer, repeats) in [(ClockResponse::TimedOut, 1), (ClockResponse::Failed, 0)] {
             let mut survey = Survey::default();
-            let question = survey.poll(0, &[1])[0];
-            survey.record(question, answer);
+            let request = survey.poll(0, &[1])[0];
+            survey.record(request, answer);
             assert_eq!(survey.poll(0, &[1]).len(), repeats, "{answer:?}");
         }
     }
@@ -273,7 +275,7 @@ mod tests {
                         cluster.survey.start_period();
                         cluster.poll();
                     }
-                    (3, count) => cluster.answer(choice.index(count), Answer::TimedOut),
+                    (3, count) => cluster.answer(choice.index(count), ClockResponse::TimedOut),
                     (_, count) => cluster.deliver(choice.index(count)),
                 }
                 prop_assert_eq!(cluster.error(), 0);

@@ -15,15 +15,15 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The last reported disk space of each node.
 #[derive(Default)]
-pub(crate) struct KnownSpace {
+pub(crate) struct SpaceReports {
     /// This node's disk space, as last reported to its peers.
     pub(super) own: watch::Sender<Space>,
     /// The peers that are low on disk space, with the time of each report.
     reports: Mutex<BTreeMap<NodeId, (Space, Instant)>>,
 }
 
-impl KnownSpace {
-    pub(super) fn note(&self, node: NodeId, space: Space, now: Instant) {
+impl SpaceReports {
+    pub(super) fn record_report(&self, node: NodeId, space: Space, now: Instant) {
         let mut reports = lock(&self.reports);
         match space {
             Space::Ample => reports.remove(&node),
@@ -52,15 +52,15 @@ mod tests {
 
     #[test]
     fn a_report_expires() {
-        let (known, now) = (KnownSpace::default(), Instant::now());
+        let (known, now) = (SpaceReports::default(), Instant::now());
         assert_eq!(known.of(2, now), Space::Ample);
-        known.note(2, Space::Short, now);
+        known.record_report(2, Space::Short, now);
         assert_eq!(known.of(2, now), Space::Short);
         assert_eq!(known.of(3, now), Space::Ample);
         assert_eq!(known.of(2, now + REPORT_LIFETIME), Space::Ample);
-        known.note(2, Space::Scarce, now + REPORT_LIFETIME);
+        known.record_report(2, Space::Scarce, now + REPORT_LIFETIME);
         assert_eq!(known.of(2, now + REPORT_LIFETIME), Space::Scarce);
-        known.note(2, Space::Ample, now + REPORT_LIFETIME);
+        known.record_report(2, Space::Ample, now + REPORT_LIFETIME);
         assert!(known.is_empty());
     }
 }

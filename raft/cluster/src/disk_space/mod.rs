@@ -56,7 +56,7 @@ pub(crate) fn of(ctx: &Context, node: NodeId) -> Space {
 }
 
 /// Whether a node is too low on disk space to lead.
-pub(crate) fn is_short(ctx: &Context, node: NodeId) -> bool {
+pub(crate) fn is_low_on_space(ctx: &Context, node: NodeId) -> bool {
     of(ctx, node) < Space::Ample
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn is_full(ctx: &Context, node: NodeId) -> bool {
 }
 
 /// Whether this node accepts log entries for the group.
-pub(crate) fn takes_entries(ctx: &Context, group: GroupId) -> bool {
+pub(crate) fn accepts_entries(ctx: &Context, group: GroupId) -> bool {
     match ctx.store.space() {
         Space::Ample | Space::Short => true,
         // Keep accepting entries until the peers have been sent the report, so that leaders need not find
@@ -76,7 +76,7 @@ pub(crate) fn takes_entries(ctx: &Context, group: GroupId) -> bool {
             // Also accept them if too few other nodes are available. Only the entries that were in flight
             // when the disks filled up are written then. Without them, no leader could determine the commit
             // index, and reads would fail.
-            group == DIRECTORY || !is_known || !are_dispensable(ctx)
+            group == DIRECTORY || !is_known || !has_quorum_without_full_nodes(ctx)
         }
         Space::Full => false,
     }
@@ -99,7 +99,7 @@ pub(crate) fn falls_behind(
 /// Admits a write unless too many of the group's replicas are low on disk space.
 ///
 /// # Errors
-/// `NoRoom`, with the nodes that are low on disk space.
+/// `NoDiskSpace`, with the nodes that are low on disk space.
 pub(crate) fn admit(
     ctx: &Context,
     replicas: impl FnOnce() -> Option<Vec<NodeId>>,
@@ -113,9 +113,9 @@ pub(crate) fn admit(
         space: of(ctx, *node),
         is_up: ctx.is_up(*node),
     });
-    match in_the_way(&spaces.collect::<Vec<_>>()) {
+    match blocking_nodes(&spaces.collect::<Vec<_>>()) {
         none if none.is_empty() => Ok(()),
-        nodes => Err(WriteError::NoRoom(nodes)),
+        nodes => Err(WriteError::NoDiskSpace(nodes)),
     }
 }
 
@@ -126,15 +126,15 @@ struct Replica {
 }
 
 /// Returns the nodes whose lack of disk space prevents a majority from accepting a write.
-fn in_the_way(replicas: &[Replica]) -> Vec<NodeId> {
+fn blocking_nodes(replicas: &[Replica]) -> Vec<NodeId> {
     let is_majority = |count: usize| count >= quorum(replicas.len());
     let count = |is: fn(&&Replica) -> bool| replicas.iter().filter(is).count();
     let has_space = is_majority(count(|it| it.space == Space::Ample));
     // A node that is down counts as having space, but cannot accept entries. Nodes at `Short` can replace it
     // for a while.
-    let takes_entries = count(|it| it.space <= Space::Scarce) == 0
+    let accepts_entries = count(|it| it.space <= Space::Scarce) == 0
         || is_majority(count(|it| it.is_up && it.space > Space::Scarce));
-    if has_space && takes_entries {
+    if has_space && accepts_entries {
         return Vec::new();
     }
     let short = replicas.iter().filter(|it| it.space < Space::Ample);
@@ -144,35 +144,38 @@ fn in_the_way(replicas: &[Replica]) -> Vec<NodeId> {
 /// Records a peer's disk space report. Returns true if the peer accepts entries again, which the caller
 /// treats as a reconnect.
 pub(crate) fn receive_report(ctx: &Context, node: NodeId, body: &[u8]) -> bool {
-    ctx.known_space.note(node, decode(body), Instant::now());
-    judge(ctx, node)
+    ctx.known_space
+        .record_report(node, decode(body), Instant::now());
+    update_exclusion(ctx, node)
 }
 
 /// Whether this node stays out of the group's elections because its disk is full.
-pub(crate) fn stands_aside(ctx: &Context, group: GroupId) -> bool {
-    group != DIRECTORY && is_full(ctx, ctx.node()) && are_dispensable(ctx)
+pub(crate) fn abstains_from_elections(ctx: &Context, group: GroupId) -> bool {
+    group != DIRECTORY && is_full(ctx, ctx.node()) && has_quorum_without_full_nodes(ctx)
 }
 
 /// Whether every group has a majority without the nodes that are unavailable or full. If not, acknowledged
 /// entries may exist only on full disks. Those nodes must then lead, or the entries would be unreadable.
-fn are_dispensable(ctx: &Context) -> bool {
+fn has_quorum_without_full_nodes(ctx: &Context) -> bool {
     let nodes = ctx.nodes();
     let is_away = |node: NodeId| {
         let peer = ctx.peer(node);
         node != ctx.node() && peer.is_none_or(|peer| !peer.is_up() || peer.recovers())
     };
-    let is_out = |node: &&NodeId| is_away(**node) || is_full(ctx, **node);
-    let out = nodes.iter().filter(is_out).count();
+    let is_excluded = |node: &&NodeId| is_away(**node) || is_full(ctx, **node);
+    let out = nodes.iter().filter(is_excluded).count();
     let replicas = ctx.options.replication.min(nodes.len());
     out + quorum(replicas) <= replicas
 }
 
 /// Excludes a peer from all channels while its disk is full and enough other nodes are available. Returns
 /// true if this call ends the exclusion.
-fn judge(ctx: &Context, node: NodeId) -> bool {
-    let is_out = is_full(ctx, node) && are_dispensable(ctx);
-    let was_out = ctx.peer(node).is_some_and(|peer| peer.set_full(is_out));
-    was_out && !is_out
+fn update_exclusion(ctx: &Context, node: NodeId) -> bool {
+    let is_excluded = is_full(ctx, node) && has_quorum_without_full_nodes(ctx);
+    let was_out = ctx
+        .peer(node)
+        .is_some_and(|peer| peer.set_full(is_excluded));
+    was_out && !is_excluded
 }
 
 #[cfg(test)]
@@ -201,7 +204,7 @@ mod tests {
             is_up: letter.is_ascii_lowercase(),
         };
         let replicas: Vec<_> = (1..).zip(disks.chars()).map(replica).collect();
-        assert_eq!(in_the_way(&replicas), expected, "{disks}");
+        assert_eq!(blocking_nodes(&replicas), expected, "{disks}");
     }
 
     #[test]

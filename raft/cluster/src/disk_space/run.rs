@@ -9,14 +9,14 @@ use accord_transport::PING_EVERY;
 use bytes::Bytes;
 
 use super::encode;
-use super::judge;
 use super::sockets;
+use super::update_exclusion;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::kind;
 
 /// The interval between disk space checks, and between reports while space is low.
-const LOOK_EVERY: Duration = PING_EVERY.saturating_mul(2);
+const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(2);
 /// The timeout for sending a report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -39,12 +39,12 @@ pub(crate) async fn run(
         ctx.known_space.own.send_replace(space);
         for node in ctx.nodes() {
             // The peer's report may have expired, or the peer may be needed because other nodes are down.
-            if judge(ctx, node) {
+            if update_exclusion(ctx, node) {
                 came_back(node);
             }
         }
         match (before <= Space::Scarce, space <= Space::Scarce) {
-            (false, true) => sockets::follow_elsewhere(&groups),
+            (false, true) => sockets::start_feeds(&groups),
             (true, false) => {
                 for node in ctx.nodes() {
                     returned(node);
@@ -53,7 +53,7 @@ pub(crate) async fn run(
             _ => {}
         }
         before = space;
-        tokio::time::sleep_until(ctx.next_beat(LOOK_EVERY)).await;
+        tokio::time::sleep_until(ctx.next_beat(CHECK_INTERVAL)).await;
     }
 }
 

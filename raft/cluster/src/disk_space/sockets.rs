@@ -17,15 +17,15 @@ use crate::groups::Groups;
 use crate::hibernation::unopened_head;
 
 /// The interval between checks whether a feed is still needed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a feed for each locally replicated channel that has subscribers on this node.
 /// [`Node::attach`](crate::Node::attach) handles sockets that connect later.
-pub(super) fn follow_elsewhere(groups: &Arc<Groups>) {
+pub(super) fn start_feeds(groups: &Arc<Groups>) {
     for id in groups.ctx.delivery.followed() {
         let group = groups.get(id);
-        group.learn();
-        if group.is_here()
+        group.load_record();
+        if group.has_local_replica()
             && let Some(channel) = group.record()
         {
             let following = follow(Arc::clone(groups), Arc::clone(channel));
@@ -37,24 +37,24 @@ pub(super) fn follow_elsewhere(groups: &Arc<Groups>) {
 async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     let id = GroupId(channel.group);
     let head = groups.ctx.store.state_row(id, &channel::head_key()).ok();
-    let head = head.and_then(|row| channel::head_of(row.as_deref()).ok());
+    let head = head.and_then(|row| channel::decode_head(row.as_deref()).ok());
     // The stored head may be stale. That is harmless, because delivery skips duplicates.
     let after = head.map_or(0, |head| head.seq);
     let (_hold, held) = oneshot::channel();
     tokio::select! {
         () = feed::run(Arc::clone(&groups.ctx), channel, after, held) => {}
-        () = is_needless(&groups, id) => {}
+        () = wait_until_unneeded(&groups, id) => {}
     }
 }
 
 /// Waits until the local replica has caught up or the channel has no subscribers.
-async fn is_needless(groups: &Arc<Groups>, id: GroupId) {
+async fn wait_until_unneeded(groups: &Arc<Groups>, id: GroupId) {
     while groups.ctx.delivery.follows(id) {
         let has_space = groups.ctx.store.space() > Space::Scarce;
         if has_space && has_caught_up(groups, id).await {
             return;
         }
-        tokio::time::sleep_until(groups.ctx.next_beat(LOOK_EVERY)).await;
+        tokio::time::sleep_until(groups.ctx.next_beat(CHECK_INTERVAL)).await;
     }
 }
 

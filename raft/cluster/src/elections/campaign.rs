@@ -9,9 +9,9 @@ use accord_runtime::pause;
 use accord_transport::NodeId;
 use accord_transport::View;
 
-use super::AGAIN_AFTER;
+use super::CampaignQueue;
 use super::Elections;
-use super::Line;
+use super::RETRY_DELAY;
 use crate::context::Context;
 use crate::disk_space;
 use crate::group::Group;
@@ -20,14 +20,14 @@ use crate::group::Replica;
 use crate::kind;
 use crate::leadership::policy;
 use crate::leadership::standings;
-use crate::status::StatusAnswer;
+use crate::status::StatusResponse;
 
 /// The delay between successive candidates, which avoids split votes.
 const STAGGER: Duration = Duration::from_millis(120);
 /// The timeout for another voter's status response.
 const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 /// The maximum number of attempts. After that, openraft's election timeout takes over.
-const TRIES_MAX: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 /// The number of attempts during which a candidate yields to an active candidate with higher priority.
 const YIELDS_MAX: usize = 12;
 /// The number of attempts during which a candidate yields to a node that claims to lead but has sent no
@@ -38,121 +38,124 @@ const WAITS_MAX: usize = 3;
 pub(super) async fn campaign_in_turn(
     elections: Arc<Elections>,
     group: GroupHandle,
-    line: Line,
+    line: CampaignQueue,
     mut dead: Option<NodeId>,
 ) {
     // Load the directory record, so that all candidates use the same order of replicas.
-    group.learn();
+    group.load_record();
     let ctx = &elections.ctx;
     let Some(replica) = group.open_replica() else {
         return;
     };
-    let Some(before) = before(&group, dead) else {
+    let Some(earlier_candidates) = earlier_candidates(&group, dead) else {
         return;
     };
-    let stagger = STAGGER.saturating_mul(u32::try_from(before.len()).unwrap_or(u32::MAX));
+    let stagger =
+        STAGGER.saturating_mul(u32::try_from(earlier_candidates.len()).unwrap_or(u32::MAX));
     let candidacy = group.become_candidate();
-    if !before.is_empty() {
+    if !earlier_candidates.is_empty() {
         // The status request also opens the group on those nodes. Otherwise they might never campaign.
-        let first = others(&group, &before).await;
+        let first = others(&group, &earlier_candidates).await;
         let behind = first.iter().filter(|other| other.is_behind(&group));
-        if behind.count() < before.len() {
-            led_within(stagger, &replica, ctx, dead).await;
+        if behind.count() < earlier_candidates.len() {
+            wait_for_leader(stagger, &replica, ctx, dead).await;
         }
     }
     let is_over = |dead: Option<NodeId>| {
         let returned = dead.is_some_and(|dead| ctx.may_lead(group.id, dead));
         // A draining node must not win back a group that it is handing over.
         let is_out = group.is_recovering()
-            || disk_space::stands_aside(ctx, group.id)
+            || disk_space::abstains_from_elections(ctx, group.id)
             || ctx.is_draining()
             || ctx.has_resigned(ctx.node());
-        is_led(&replica, ctx, dead) || returned || is_out
+        has_live_leader(&replica, ctx, dead) || returned || is_out
     };
     let mut waits = 0;
-    for tries in 0..TRIES_MAX {
+    for tries in 0..ATTEMPTS_MAX {
         if let Some(dead) = dead
-            && !seen_dead(&replica, ctx, dead).await
+            && !confirm_dead(&replica, ctx, dead).await
         {
             // Wait without a permit: if a majority is down, a campaign cannot succeed anyway.
             if is_over(Some(dead)) {
                 return;
             }
-            pause(AGAIN_AFTER + stagger).await;
+            pause(RETRY_DELAY + stagger).await;
             continue;
         }
         let permit = elections.turn(line).await;
-        dead = dead.or_else(|| dead_on_first_contact(&replica, ctx));
+        dead = dead.or_else(|| dead_confirmed_leader(&replica, ctx));
         if dead.is_none()
-            && let Some(gone) = remembered_dead(&replica, ctx)
-            && seen_dead(&replica, ctx, gone).await
+            && let Some(gone) = dead_stored_leader(&replica, ctx)
+            && confirm_dead(&replica, ctx, gone).await
         {
             // Treat it as dead, because another replica may still honour its lease and reject a pre-vote.
             dead = Some(gone);
         }
         // Recompute the order, so that candidates that yield to each other agree on it.
-        let Some(before) = self::before(&group, dead) else {
+        let Some(earlier_candidates) = self::earlier_candidates(&group, dead) else {
             return;
         };
         if is_over(dead) {
             return;
         }
-        if before.is_empty()
+        if earlier_candidates.is_empty()
             && let Some(dead) = dead
-            && seen_dead(&replica, ctx, dead).await
-            && replica.consensus.succeed(dead).await
+            && confirm_dead(&replica, ctx, dead).await
+            && replica.consensus.replace_dead_leader(dead).await
         {
             return;
         }
         // The first candidate skips the status requests on its first attempt: a pre-vote is harmless and
         // usually wins.
-        let others = match dead.is_none() && before.is_empty() && tries == 0 {
+        let others = match dead.is_none() && earlier_candidates.is_empty() && tries == 0 {
             true => Vec::new(),
             false => others(&group, &replica.consensus.voters()).await,
         };
         confirm_leader(&group, &replica, &others);
-        if is_led(&replica, ctx, dead) || ctx.is_draining() {
+        if has_live_leader(&replica, ctx, dead) || ctx.is_draining() {
             // A leader was elected during the status requests. A campaign now would depose it, and both
             // nodes would then wait for its lease to expire.
             return;
         }
-        let is_led_unheard = others.iter().any(|other| other.leads_on(&group));
+        let is_led_unheard = others.iter().any(|other| other.leads_current_term(&group));
         waits += usize::from(is_led_unheard);
         let yields = (is_led_unheard && waits <= WAITS_MAX)
             || (tries < YIELDS_MAX
                 && others
                     .iter()
-                    .any(|other| other.goes_before(&before, &group)));
+                    .any(|other| other.goes_before(&earlier_candidates, &group)));
         match dead {
             // A candidate that cannot win must not keep raising the term against one that can.
-            Some(_) if others.iter().any(|other| other.is_further(&group)) => candidacy.step_back(),
+            Some(_) if others.iter().any(|other| other.is_ahead(&group)) => candidacy.withdraw(),
             _ if yields => {}
             None => {
                 replica.consensus.campaign(true).await;
-                led_within(AGAIN_AFTER, &replica, ctx, dead).await;
+                wait_for_leader(RETRY_DELAY, &replica, ctx, dead).await;
             }
             Some(dead) => {
-                candidacy.step_forward();
-                if seen_dead(&replica, ctx, dead).await {
+                candidacy.announce();
+                if confirm_dead(&replica, ctx, dead).await {
                     // The candidate that this node voted for may have won. A campaign would depose it before
                     // its first request arrives.
                     let consensus = &replica.consensus;
-                    if !consensus.succeed(dead).await && !has_voted_for_successor(&replica, dead) {
+                    if !consensus.replace_dead_leader(dead).await
+                        && !has_voted_for_successor(&replica, dead)
+                    {
                         consensus.campaign(false).await;
                     }
-                    led_within(AGAIN_AFTER, &replica, ctx, Some(dead)).await;
+                    wait_for_leader(RETRY_DELAY, &replica, ctx, Some(dead)).await;
                 }
             }
         }
         drop(permit);
         // Each candidate waits for a different time, so that two of them do not keep colliding.
-        pause(AGAIN_AFTER + stagger).await;
+        pause(RETRY_DELAY + stagger).await;
     }
 }
 
 /// Whether the replica has a confirmed, live leader. The leader in a stored vote does not count, because it
 /// may have died before a restart.
-pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> bool {
+pub(super) fn has_live_leader(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> bool {
     let leader = replica.consensus.leadership().confirmed();
     leader.is_some_and(|leader| {
         Some(leader) != dead && ctx.is_up(leader) && !ctx.has_resigned(leader)
@@ -161,13 +164,13 @@ pub(super) fn is_led(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> 
 
 /// Returns the confirmed leader if it is down or has resigned. If its first request arrived after its failure
 /// was detected, no election has started to replace it, and its lease would reject every pre-vote.
-fn dead_on_first_contact(replica: &Replica, ctx: &Context) -> Option<NodeId> {
+fn dead_confirmed_leader(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leadership().confirmed();
     leader.filter(|leader| !ctx.is_up(*leader) || ctx.has_resigned(*leader))
 }
 
 /// Returns the leader of the stored vote, if it is down or has resigned.
-fn remembered_dead(replica: &Replica, ctx: &Context) -> Option<NodeId> {
+fn dead_stored_leader(replica: &Replica, ctx: &Context) -> Option<NodeId> {
     let leader = replica.consensus.leadership().likely();
     leader.filter(|leader| !may_lead(replica, ctx, *leader))
 }
@@ -196,7 +199,7 @@ fn may_lead(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
 }
 
 /// Whether a majority sees the leader as dead. Waits briefly for the peers' liveness reports.
-async fn seen_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
+async fn confirm_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
     if ctx.is_up(dead) && !may_lead(replica, ctx, dead) {
         // The node itself reports that it cannot lead: it has lost its disk, has no disk space, or has
         // resigned.
@@ -215,25 +218,25 @@ async fn seen_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
         }
     };
     // On timeout, the caller retries.
-    let _ = tokio::time::timeout(AGAIN_AFTER, seen).await;
+    let _ = tokio::time::timeout(RETRY_DELAY, seen).await;
     majority_sees_dead(&links.alive(), &voters, dead)
 }
 
 /// Waits until the group has a leader, for at most `time`.
-pub(super) async fn led_within(
+pub(super) async fn wait_for_leader(
     time: Duration,
     replica: &Replica,
     ctx: &Context,
     dead: Option<NodeId>,
 ) {
     let mut changes = replica.consensus.leader_changes();
-    let led = async { while !is_led(replica, ctx, dead) && changes.changed().await {} };
+    let led = async { while !has_live_leader(replica, ctx, dead) && changes.changed().await {} };
     // On timeout, the caller retries.
     let _ = tokio::time::timeout(time, led).await;
 }
 
 /// Another voter's status for a group.
-pub(super) struct Other {
+pub(super) struct VoterStatus {
     node: NodeId,
     is_candidate: bool,
     last: (u64, u64),
@@ -241,14 +244,14 @@ pub(super) struct Other {
     term: u64,
 }
 
-impl Other {
+impl VoterStatus {
     /// Whether the voter is a candidate with higher priority that can win.
-    fn goes_before(&self, before: &[NodeId], group: &Group) -> bool {
-        self.is_candidate && before.contains(&self.node) && !self.is_behind(group)
+    fn goes_before(&self, earlier_candidates: &[NodeId], group: &Group) -> bool {
+        self.is_candidate && earlier_candidates.contains(&self.node) && !self.is_behind(group)
     }
 
     /// Whether the voter's log is more up to date than this node's, so that it would not vote for this node.
-    fn is_further(&self, group: &Group) -> bool {
+    fn is_ahead(&self, group: &Group) -> bool {
         self.last > end_of_log(group)
     }
 
@@ -258,7 +261,7 @@ impl Other {
     }
 
     /// Whether the voter leads in this node's term or a later one.
-    fn leads_on(&self, group: &Group) -> bool {
+    fn leads_current_term(&self, group: &Group) -> bool {
         self.leads && self.term >= group.status().term
     }
 }
@@ -269,16 +272,17 @@ fn end_of_log(group: &Group) -> (u64, u64) {
 }
 
 /// Confirms the leader of this replica's vote if its own status shows that it leads.
-pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[Other]) {
+pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[VoterStatus]) {
     let remembered = replica.consensus.leadership().likely();
-    let is_it = |other: &Other| remembered == Some(other.node) && other.leads_on(group);
+    let is_it =
+        |other: &VoterStatus| remembered == Some(other.node) && other.leads_current_term(group);
     if others.iter().any(is_it) {
         replica.consensus.confirm_leader();
     }
 }
 
 /// Fetches the status of the other voters that are up and have not resigned. Omits voters that time out.
-pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
+pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<VoterStatus> {
     let ctx = &group.ctx;
     let asked = voters
         .iter()
@@ -286,9 +290,9 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
     let calls = asked.filter_map(|node| {
         let call = group.ask(*node, kind::STATUS, STATUS_DEADLINE)?;
         Some(async move {
-            let answer = StatusAnswer::decode(&call.await.ok()?).ok()?;
+            let answer = StatusResponse::decode(&call.await.ok()?).ok()?;
             let status = answer.status();
-            Some(Other {
+            Some(VoterStatus {
                 node: *node,
                 is_candidate: answer.is_candidate,
                 last: (status.last_term, status.last),
@@ -304,7 +308,7 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<Other> {
 /// Returns the candidates with higher priority than this node, or `None` if this node is not a candidate. All
 /// nodes must compute the same order, or two would yield to each other. The preferred leader comes first
 /// while all replicas are up. Otherwise the failover order applies.
-fn before(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
+fn earlier_candidates(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
     let replicas = group.replicas()?;
     let is_up = |node: &NodeId| Some(*node) != dead && group.ctx.may_lead(group.id, *node);
     let up: Vec<NodeId> = replicas.iter().copied().filter(is_up).collect();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use accord_consensus::Leadership;
 use accord_runtime::vital;
 
+use super::CampaignQueue;
 use super::Elections;
-use super::Line;
 use crate::api::LeaderChange;
 use crate::group::GroupHandle;
 use crate::group::Replica;
@@ -32,7 +32,7 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 && !group.is_candidate()
                 && let Some(elections) = elections.upgrade()
             {
-                elections.ensure_leader(&group, Line::Lost);
+                elections.ensure_leader(&group, CampaignQueue::LeaderLost);
             }
             had_leader = has_leader;
             if let Some(leader) = leadership.confirmed()
@@ -52,13 +52,13 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
             if leads.is_some() && leads != led_term {
                 tracing::debug!(group = id.0, term = leadership.term(), "leads a group");
                 if let Some(elections) = elections.upgrade() {
-                    elections.timers.look(id);
+                    elections.timers.became_leader(id);
                 }
             }
             if let Leadership::Confirmed { .. } = leadership
                 && let Some(elections) = elections.upgrade()
             {
-                elections.timers.lost(id);
+                elections.timers.release_jobs(id);
             }
             led_term = leads;
             if !changes.changed().await {

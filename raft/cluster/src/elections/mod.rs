@@ -30,27 +30,27 @@ use crate::group::GroupHandle;
 use crate::group::Replica;
 use campaign::campaign_in_turn;
 use campaign::confirm_leader;
+use campaign::has_live_leader;
 use campaign::has_quorum;
-use campaign::is_led;
-use campaign::led_within;
 use campaign::others;
+use campaign::wait_for_leader;
 use log::LeaderLog;
 
 /// The delay between two attempts of one candidate, during which its peers can detect the failure too.
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The time that a newly opened replica waits for the first request from an awake leader.
-const CONTACT_WITHIN: Duration = Duration::from_millis(60);
+const CONTACT_TIMEOUT: Duration = Duration::from_millis(60);
 /// The maximum number of concurrent campaigns per queue. It is enough to share fsyncs and frames, and low
 /// enough that each campaign ends within milliseconds.
 const CAMPAIGNS_MAX: usize = 16;
 
 /// The queue in which a campaign waits for its permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Line {
+pub(crate) enum CampaignQueue {
     /// A request, usually from a client, is waiting for the group.
-    Asked,
+    Incoming,
     /// The group has lost its leader, possibly together with hundreds of others.
-    Lost,
+    LeaderLost,
 }
 
 pub(crate) struct Elections {
@@ -73,10 +73,10 @@ impl Elections {
         })
     }
 
-    pub(crate) async fn turn(&self, line: Line) -> SemaphorePermit<'_> {
+    pub(crate) async fn turn(&self, line: CampaignQueue) -> SemaphorePermit<'_> {
         let turns = match line {
-            Line::Asked => &self.asked,
-            Line::Lost => &self.lost,
+            CampaignQueue::Incoming => &self.asked,
+            CampaignQueue::LeaderLost => &self.lost,
         };
         let turn = turns.acquire().await;
         turn.expect("the semaphores are never closed")
@@ -85,19 +85,19 @@ impl Elections {
     /// Starts monitoring a newly opened replica, and ensures that its group has a leader.
     pub(crate) fn opened(self: &Arc<Self>, group: &GroupHandle, replica: &Arc<Replica>) {
         follow::begin(self, group, replica);
-        group.look();
+        group.check_leader();
         if !group.is_led_on_fast_path(replica) {
-            self.ensure_leader(group, Line::Asked);
+            self.ensure_leader(group, CampaignQueue::Incoming);
         }
     }
 
     /// Starts leader discovery after the presumed leader has rejected a request.
     pub(crate) fn leader_refused(self: &Arc<Self>, group: &GroupHandle) {
-        self.ensure_leader(group, Line::Asked);
+        self.ensure_leader(group, CampaignQueue::Incoming);
     }
 
     /// Spawns a task that discovers the leader, and campaigns if there is none.
-    pub(crate) fn ensure_leader(self: &Arc<Self>, group: &GroupHandle, line: Line) {
+    pub(crate) fn ensure_leader(self: &Arc<Self>, group: &GroupHandle, line: CampaignQueue) {
         let (elections, search) = (Arc::clone(self), group.search());
         tokio::spawn(async move {
             elections.find_or_elect(search.group.clone(), line).await;
@@ -106,13 +106,13 @@ impl Elections {
     }
 
     /// Discovers the group's leader, or campaigns if there is none.
-    async fn find_or_elect(self: Arc<Self>, group: GroupHandle, line: Line) {
+    async fn find_or_elect(self: Arc<Self>, group: GroupHandle, line: CampaignQueue) {
         let Some(replica) = group.open_replica() else {
             return;
         };
         let ctx = &self.ctx;
         let leadership = replica.consensus.leadership();
-        if leadership.is_this_node() || is_led(&replica, ctx, None) {
+        if leadership.is_this_node() || has_live_leader(&replica, ctx, None) {
             return;
         }
         if let Some(leader) = leadership
@@ -120,39 +120,44 @@ impl Elections {
             .filter(|leader| ctx.may_lead(group.id, *leader))
         {
             // Usually the leader's own request opened the group, so its confirmation is imminent.
-            led_within(CONTACT_WITHIN, &replica, ctx, None).await;
-            if !is_led(&replica, ctx, None) {
+            wait_for_leader(CONTACT_TIMEOUT, &replica, ctx, None).await;
+            if !has_live_leader(&replica, ctx, None) {
                 // The leader may be hibernating. A status request wakes it.
                 confirm_leader(&group, &replica, &others(&group, &[leader]).await);
-                led_within(AGAIN_AFTER, &replica, ctx, None).await;
+                wait_for_leader(RETRY_DELAY, &replica, ctx, None).await;
             }
         }
-        if !is_led(&replica, ctx, None) {
-            self.first_leader(group, line).await;
+        if !has_live_leader(&replica, ctx, None) {
+            self.elect_leader(group, line).await;
         }
     }
 
     /// Handles a peer's status request. The peer may be a candidate whose log is too short to win, or even
     /// the leader of this replica's vote. This replica must then campaign itself.
-    pub(crate) fn on_inquiry(self: &Arc<Self>, group: &GroupHandle, replica: &Replica, by: NodeId) {
+    pub(crate) fn on_status_request(
+        self: &Arc<Self>,
+        group: &GroupHandle,
+        replica: &Replica,
+        by: NodeId,
+    ) {
         let leader = replica.consensus.leadership().likely();
         if leader.is_none_or(|leader| leader == by)
             && !group.is_ensuring_leader()
             && has_quorum(replica, &self.ctx)
         {
             replica.consensus.doubt_leader();
-            self.ensure_leader(group, Line::Lost);
+            self.ensure_leader(group, CampaignQueue::LeaderLost);
         }
     }
 
     /// Campaigns in a group that has no leader.
-    pub(crate) async fn first_leader(self: Arc<Self>, group: GroupHandle, line: Line) {
+    pub(crate) async fn elect_leader(self: Arc<Self>, group: GroupHandle, line: CampaignQueue) {
         vital::task("election", campaign_in_turn(self, group, line, None)).await;
     }
 
     /// Campaigns to replace the leader `dead`, unless it returns or another node takes over.
     pub(crate) async fn replace_leader(self: Arc<Self>, group: GroupHandle, dead: NodeId) {
-        let campaign = campaign_in_turn(self, group, Line::Lost, Some(dead));
+        let campaign = campaign_in_turn(self, group, CampaignQueue::LeaderLost, Some(dead));
         vital::task("succession", campaign).await;
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The time for which a head is kept after the last feed request. It spans several long polls, so the next
 /// request still finds the head.
-const HEAD_KEPT: Duration = Duration::from_secs(60);
+const HEAD_RETENTION: Duration = Duration::from_secs(60);
 
 /// The heads of followed channels. A head outlives its replica, so a followed channel can hibernate: a feed
 /// that waits for messages after the head does not wake it.
@@ -46,6 +46,6 @@ impl FeedHeads {
     /// Removes the channels without a recent feed request.
     pub(crate) fn prune(&self) {
         let mut followed = lock(&self.followed);
-        followed.retain(|_, it| it.asked.elapsed() < HEAD_KEPT);
+        followed.retain(|_, it| it.asked.elapsed() < HEAD_RETENTION);
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn run(
     let follow = async {
         let (mut turn, mut retry_pause) = (0, RETRY_PAUSE);
         loop {
-            let answer = ask(&ctx, &channel, after, turn).await;
+            let answer = long_poll(&ctx, &channel, after, turn).await;
             if answer.is_some() {
                 retry_pause = RETRY_PAUSE;
             }
@@ -66,7 +66,12 @@ pub(crate) async fn run(
     }
 }
 
-async fn ask(ctx: &Context, channel: &Channel, after: u64, turn: usize) -> Option<Vec<Message>> {
+async fn long_poll(
+    ctx: &Context,
+    channel: &Channel,
+    after: u64,
+    turn: usize,
+) -> Option<Vec<Message>> {
     let up = ctx.readable(GroupId(channel.group), &channel.replicas);
     // Start with the last replica: the first is the preferred leader, which has the most load.
     let node = up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))?;
@@ -80,7 +85,7 @@ async fn ask(ctx: &Context, channel: &Channel, after: u64, turn: usize) -> Optio
         .peer(*node)?
         .call(kind::FEED, request.encode(), deadline);
     let answer = call.await.ok()?;
-    messages::decode_answer(&answer)
+    messages::decode_response(&answer)
         .ok()
         .map(|found| found.messages)
 }

@@ -23,7 +23,7 @@ use super::gate::Gate;
 use super::gate::Permit;
 
 /// The interval at which a lane that waits at its gate checks for commands to reject.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The gates of one node, by leader.
 #[derive(Default)]
@@ -42,14 +42,14 @@ impl Gates {
 pub(super) struct Admission {
     gates: Arc<Gates>,
     gate: Option<(NodeId, Arc<Gate>)>,
-    turn: Turn,
+    turn: AdmissionState,
     /// The time at which the lane first had to wait. Reset when the lane becomes empty.
     held_since: Option<Instant>,
 }
 
-enum Turn {
+enum AdmissionState {
     None,
-    InLine {
+    Queued {
         place: oneshot::Receiver<Permit>,
         check_at: Instant,
     },
@@ -61,13 +61,13 @@ impl Admission {
         Admission {
             gates: Arc::clone(gates),
             gate: None,
-            turn: Turn::None,
+            turn: AdmissionState::None,
             held_since: None,
         }
     }
 
     /// Switches to the gate of `leader`, and leaves the queue of the previous gate.
-    pub(super) fn aim_at(&mut self, leader: NodeId) {
+    pub(super) fn set_leader(&mut self, leader: NodeId) {
         if self.gate.as_ref().is_none_or(|(node, _)| *node != leader) {
             self.leave();
             let mut gates = lock(&self.gates.by_leader);
@@ -80,7 +80,7 @@ impl Admission {
 
     /// Leaves the gate's queue, because the lane has no commands or no leader to send them to.
     pub(super) fn leave(&mut self) {
-        (self.turn, self.held_since) = (Turn::None, None);
+        (self.turn, self.held_since) = (AdmissionState::None, None);
     }
 
     /// Returns a permit for the next part. On `None` the lane is queued until [`Admission::granted`]
@@ -91,14 +91,14 @@ impl Admission {
         now: Instant,
     ) -> Option<Permit> {
         let (_, gate) = self.gate.as_ref()?;
-        match std::mem::replace(&mut self.turn, Turn::None) {
-            Turn::Granted(permit) => return Some(permit),
-            in_line @ Turn::InLine { .. } => self.turn = in_line,
-            Turn::None => match gate.enter(demand(), now) {
+        match std::mem::replace(&mut self.turn, AdmissionState::None) {
+            AdmissionState::Granted(permit) => return Some(permit),
+            in_line @ AdmissionState::Queued { .. } => self.turn = in_line,
+            AdmissionState::None => match gate.enter(demand(), now) {
                 Ok(permit) => return Some(permit),
                 Err(place) => {
-                    let check_at = now + CHECK_EVERY;
-                    self.turn = Turn::InLine { place, check_at };
+                    let check_at = now + CHECK_INTERVAL;
+                    self.turn = AdmissionState::Queued { place, check_at };
                     self.held_since.get_or_insert(now);
                 }
             },
@@ -108,24 +108,28 @@ impl Admission {
 
     /// Resolves when the gate grants the lane a permit. Cancel safe.
     pub(super) async fn granted(&mut self) {
-        let Turn::InLine { place, .. } = &mut self.turn else {
+        let AdmissionState::Queued { place, .. } = &mut self.turn else {
             return std::future::pending().await;
         };
-        self.turn = place.await.map_or(Turn::None, Turn::Granted);
+        self.turn = place
+            .await
+            .map_or(AdmissionState::None, AdmissionState::Granted);
     }
 
     /// Returns the time of the next [`Admission::check`].
     pub(super) fn check_at(&self) -> Option<Instant> {
         match self.turn {
-            Turn::InLine { check_at, .. } => Some(check_at),
-            Turn::None | Turn::Granted(_) => None,
+            AdmissionState::Queued { check_at, .. } => Some(check_at),
+            AdmissionState::None | AdmissionState::Granted(_) => None,
         }
     }
 
     /// Advances the gate's queue, which otherwise advances only when a permit is released.
     pub(super) fn check(&mut self, now: Instant) {
-        if let (Turn::InLine { check_at, .. }, Some((_, gate))) = (&mut self.turn, &self.gate) {
-            *check_at = now + CHECK_EVERY;
+        if let (AdmissionState::Queued { check_at, .. }, Some((_, gate))) =
+            (&mut self.turn, &self.gate)
+        {
+            *check_at = now + CHECK_INTERVAL;
             gate.serve(now);
         }
     }
@@ -135,7 +139,7 @@ impl Admission {
         let since = || {
             Some(
                 self.held_since?
-                    .max(self.gate.as_ref()?.1.moving_since(now)?),
+                    .max(self.gate.as_ref()?.1.progressing_since(now)?),
             )
         };
         since().map_or(Duration::ZERO, |since| now.saturating_duration_since(since))

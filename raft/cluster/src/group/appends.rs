@@ -82,11 +82,11 @@ impl Drop for AppendGuard {
 impl GroupHandle {
     /// Passes an append request to the replica. Requests are processed in call order.
     pub(crate) fn append(&self, request: Append, reply: Reply) {
-        self.note_contact();
+        self.record_contact();
         if !request.is_empty() {
             self.touch();
         }
-        let Err(reply) = self.append_at_once(&request, reply) else {
+        let Err(reply) = self.try_append_inline(&request, reply) else {
             return;
         };
         let queue = self.appends.queue.get_or_init(|| {
@@ -94,7 +94,7 @@ impl GroupHandle {
             tokio::spawn(vital::task("appends", serve(self.downgrade(), receiver)));
             sender
         });
-        self.want();
+        self.mark_wanted();
         let turn = AppendGuard::new(&self.appends.waiting);
         if let Err(error) = queue.try_send(Box::new((request, reply, turn))) {
             let (_, reply, _) = *error.into_inner();
@@ -104,7 +104,7 @@ impl GroupHandle {
 
     /// Handles a fast-path request inline, without a task. Returns the reply handle if the replica is not
     /// open, earlier requests are queued, or the request needs full Raft.
-    fn append_at_once(&self, request: &Append, reply: Reply) -> Result<(), Reply> {
+    fn try_append_inline(&self, request: &Append, reply: Reply) -> Result<(), Reply> {
         let (Append::Fast(request), Some(replica)) = (request, self.replica.get()) else {
             return Err(reply);
         };
@@ -136,21 +136,21 @@ async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
         let (_, reply, _turn) = *request;
         reply.refuse(&error.to_string());
     };
-    let mut under_way = FuturesOrdered::new();
+    let mut in_flight = FuturesOrdered::new();
     loop {
         // Requests that wait for a fall back would resume out of order, so only one of them waits at a time.
-        let under_way_max = match replica.consensus.is_on_full_raft() {
+        let in_flight_max = match replica.consensus.is_on_full_raft() {
             true => WAITING_MAX,
             false => 1,
         };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            request = requests.recv(), if under_way.len() < under_way_max => match request.map(|it| *it) {
+            request = requests.recv(), if in_flight.len() < in_flight_max => match request.map(|it| *it) {
                 Some((Append::FullRaft(request), reply, turn)) => {
                     let replica = Arc::clone(&replica);
                     let answer = async move { replica.consensus.on_append(request).await };
-                    under_way.push_back(async move { (answer.await, reply, turn) }.boxed());
+                    in_flight.push_back(async move { (answer.await, reply, turn) }.boxed());
                 }
                 Some((Append::Fast(request), reply, turn)) => {
                     // An accepted request stops counting as queued, so that later requests can be handled
@@ -159,12 +159,12 @@ async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
                     if let Err((reply, _)) = replica.consensus.accept(&request, reply, hold) {
                         let replica = Arc::clone(&replica);
                         let answer = async move { replica.consensus.on_fast_append(&request).await };
-                        under_way.push_back(async move { (answer.await, reply, turn) }.boxed());
+                        in_flight.push_back(async move { (answer.await, reply, turn) }.boxed());
                     }
                 }
                 None => return,
             },
-            Some((answer, reply, _turn)) = under_way.next(), if !under_way.is_empty() => match answer {
+            Some((answer, reply, _turn)) = in_flight.next(), if !in_flight.is_empty() => match answer {
                 Ok(body) => reply.ok(body),
                 Err(why) => reply.refuse(&why.to_string()),
             },

@@ -35,7 +35,7 @@ const GENERATION: Duration = Duration::from_secs(2);
 
 /// A gate is making progress while acknowledgements arrive less than this far apart. It is the time needed to
 /// replace an unresponsive leader.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const STALL_AFTER: Duration = Duration::from_secs(1);
 
 /// The amount of data that a lane wants to send.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +66,7 @@ struct State {
     generation: u64,
     generation_began: Instant,
     /// Holds at most one entry per lane, plus cancelled entries, which are dropped when they reach the front.
-    line: VecDeque<(Demand, oneshot::Sender<Permit>)>,
+    queue: VecDeque<(Demand, oneshot::Sender<Permit>)>,
     /// The times of the first and the last acknowledgement since the last stall.
     moved: Option<(Instant, Instant)>,
 }
@@ -91,7 +91,7 @@ impl Gate {
             in_flight: [[0; 3]; 2],
             generation: 0,
             generation_began: now,
-            line: VecDeque::new(),
+            queue: VecDeque::new(),
             moved: None,
         })))
     }
@@ -107,7 +107,7 @@ impl Gate {
     ) -> Result<Permit, oneshot::Receiver<Permit>> {
         let mut state = lock(&self.0);
         let window = state.size(now);
-        let pool = if state.line.is_empty() && state.total() < window {
+        let pool = if state.queue.is_empty() && state.total() < window {
             Pool::Window
         } else if demand.waiting + demand.in_flight <= SMALL_BYTES_MAX
             && state.used(Pool::Small) < 2 * window
@@ -119,7 +119,7 @@ impl Gate {
             Pool::Single
         } else {
             let (sender, place) = oneshot::channel();
-            state.line.push_back((demand, sender));
+            state.queue.push_back((demand, sender));
             return Err(place);
         };
         Ok(self.permit(&mut state, pool, demand, window / PARTS_MIN))
@@ -130,12 +130,12 @@ impl Gate {
         loop {
             let mut state = lock(&self.0);
             let window = state.size(now);
-            let share = window / state.line.len().max(PARTS_MIN);
+            let share = window / state.queue.len().max(PARTS_MIN);
             // The reserves bypass the queue, and must not starve it.
             if state.total() >= window && state.used(Pool::Window) >= window / PARTS_MIN {
                 return;
             }
-            let Some((demand, lane)) = state.line.pop_front() else {
+            let Some((demand, lane)) = state.queue.pop_front() else {
                 return;
             };
             if !lane.is_closed() {
@@ -148,8 +148,8 @@ impl Gate {
     }
 
     /// Returns the start of the current run of acknowledgements, or `None` if the gate is stalled.
-    pub(super) fn moving_since(&self, now: Instant) -> Option<Instant> {
-        lock(&self.0).moving_since(now)
+    pub(super) fn progressing_since(&self, now: Instant) -> Option<Instant> {
+        lock(&self.0).progressing_since(now)
     }
 
     fn permit(
@@ -186,9 +186,9 @@ impl State {
         self.window.size(now)
     }
 
-    fn moving_since(&self, now: Instant) -> Option<Instant> {
+    fn progressing_since(&self, now: Instant) -> Option<Instant> {
         let (first, last) = self.moved?;
-        (now < last + PAUSE_MAX).then_some(first)
+        (now < last + STALL_AFTER).then_some(first)
     }
 
     fn used(&self, pool: Pool) -> usize {
@@ -221,12 +221,12 @@ impl Drop for Permit {
             pools[self.pool as usize] -= self.bytes;
         }
         if let Some((bytes, sent_at)) = self.sent.filter(|_| self.is_acknowledged) {
-            state.moved = Some((state.moving_since(now).unwrap_or(now), now));
+            state.moved = Some((state.progressing_since(now).unwrap_or(now), now));
             state.window.record(bytes, self.ahead, now - sent_at, now);
         }
-        let has_line = !state.line.is_empty();
+        let has_queue = !state.queue.is_empty();
         drop(state);
-        if has_line {
+        if has_queue {
             self.gate.serve(now);
         }
     }
@@ -262,7 +262,7 @@ mod tests {
         permits.pop();
         permits.push(first.try_recv().unwrap());
         assert!(second.try_recv().is_err());
-        assert_eq!(gate.moving_since(Instant::now()), None);
+        assert_eq!(gate.progressing_since(Instant::now()), None);
         drop(second);
         for _ in 0..2 {
             for mut permit in permits {
@@ -273,7 +273,7 @@ mod tests {
         }
         let bytes: usize = permits.iter().map(|permit| permit.bytes).sum();
         assert_eq!(bytes, 2 * LIMITS.bytes_min);
-        assert!(gate.moving_since(Instant::now()).is_some());
+        assert!(gate.progressing_since(Instant::now()).is_some());
     }
 
     #[tokio::test(start_paused = true)]

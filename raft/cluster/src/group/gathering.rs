@@ -27,13 +27,13 @@ const PROMPT_ENTRIES: u32 = 3;
 const BUSY_COMMANDS: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Gathering {
+pub(super) struct GroupCommit {
     /// The total number of commands received.
     arrived: u64,
     wait: Option<Wait>,
     /// The number of commands in the latest entry, if its clients are worth waiting for.
     commands: Option<u64>,
-    answered: Option<Answered>,
+    answered: Option<AwaitedClients>,
     /// The number of consecutive entries whose clients returned promptly.
     prompt_entries: u32,
 }
@@ -47,13 +47,13 @@ struct Wait {
 
 /// The clients that got their responses and have not sent again yet.
 #[derive(Debug)]
-struct Answered {
+struct AwaitedClients {
     at: Instant,
     /// The value of `arrived` at which nearly all of these clients have returned.
     back_at: u64,
 }
 
-impl Gathering {
+impl GroupCommit {
     /// Records commands queued for the next entry.
     pub(super) fn add(&mut self, commands: usize) {
         self.arrived += commands as u64;
@@ -70,13 +70,13 @@ impl Gathering {
     }
 
     /// Records that all proposed entries are applied and their clients have their responses.
-    pub(super) fn land(&mut self, now: Instant) {
+    pub(super) fn record_applied(&mut self, now: Instant) {
         // Either the previous clients took longer than a whole entry to return, or the entry was too small
         // to judge.
         if self.answered.is_some() || self.commands.is_none() {
             self.prompt_entries = 0;
         }
-        self.answered = self.commands.map(|commands| Answered {
+        self.answered = self.commands.map(|commands| AwaitedClients {
             at: now,
             back_at: self.arrived + commands - commands / 16,
         });
@@ -122,7 +122,7 @@ mod tests {
     /// them begin later. Returns how many messages each entry had.
     fn entries(senders: usize, back_after: u32, steps: u32) -> Vec<usize> {
         let mut now = Instant::now();
-        let mut gathering = Gathering::default();
+        let mut gathering = GroupCommit::default();
         let mut coming = vec![(0, senders / 2), (FLIGHT_STEPS / 2, senders - senders / 2)];
         let mut waiting = 0;
         let mut flying: Option<(u32, usize)> = None;
@@ -137,7 +137,7 @@ mod tests {
                 *at != step
             });
             if let Some((_, count)) = flying.take_if(|(at, _)| *at == step) {
-                gathering.land(now);
+                gathering.record_applied(now);
                 coming.push((step + back_after, count));
             }
             if gathering.is_over(now) && waiting > 0 && flying.is_none() {
@@ -171,12 +171,12 @@ mod tests {
     #[test]
     fn those_who_stay_away_are_waited_for_once() {
         let start = Instant::now();
-        let mut gathering = Gathering::default();
+        let mut gathering = GroupCommit::default();
         let mut entry = |came: usize, at: Duration| {
             gathering.leave(100, false, start + at);
             gathering.add(came);
             assert!(!gathering.is_over(start + at + STEP));
-            gathering.land(start + at + STEP);
+            gathering.record_applied(start + at + STEP);
             gathering.is_over(start + at + STEP)
         };
         let at = |millis| Duration::from_millis(millis);
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn a_wait_ends() {
         let start = Instant::now();
-        let mut gathering = Gathering::default();
+        let mut gathering = GroupCommit::default();
         assert!(gathering.is_over(start));
         gathering.leave(1, false, start);
         assert_eq!(gathering.ends_at(), Some(start + FLIGHT_MAX));

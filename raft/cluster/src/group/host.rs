@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::Replica;
 use super::handle::GroupHandle;
-use super::lane::Supplies;
+use super::lane::LaneResources;
 use crate::api::Channel;
 use crate::api::ReadError;
 
@@ -24,11 +24,11 @@ pub(crate) trait Host: Send + Sync + 'static {
 
     /// Whether this node may have lost the replica's votes and acknowledgements. The group's own recovery
     /// marker overrides this.
-    fn may_have_forgotten(&self, group: GroupId) -> bool;
+    fn may_have_lost_state(&self, group: GroupId) -> bool;
 
     /// Returns the group's record from the local copy of the directory.
     fn record(&self, group: GroupId) -> Option<Arc<Channel>>;
 
     /// Returns the resources that all lanes of the node share.
-    fn supplies(&self) -> &Supplies;
+    fn lane_resources(&self) -> &LaneResources;
 }

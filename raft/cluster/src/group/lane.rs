@@ -36,10 +36,10 @@ use accord_machine::SessionId;
 use accord_runtime::vital;
 use accord_storage::GroupId;
 use accord_storage::Store;
-use accord_transport::Call;
 use accord_transport::CallError;
 use accord_transport::NodeId;
 use accord_transport::Reply;
+use accord_transport::ResponseFuture;
 use accord_transport::Traffic;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -54,16 +54,16 @@ use super::Replica;
 use super::admission::Admission;
 use super::admission::Gates;
 use super::gate::Permit;
-use super::gathering::Gathering;
+use super::gathering::GroupCommit;
 use super::handle::GroupHandle;
 use super::handle::WeakGroupHandle;
-use super::outbox::Answers;
-use super::outbox::Draft;
-use super::outbox::FLIGHTS_MAX;
+use super::outbox::AttemptId;
+use super::outbox::Completions;
 use super::outbox::Outbox;
-use super::outbox::Sending;
+use super::outbox::OutgoingPart;
+use super::outbox::PARTS_IN_FLIGHT_MAX;
+use super::outbox::PendingCommand;
 use super::outbox::Settlement;
-use super::outbox::Ticket;
 use super::outbox::Verdict;
 use super::submit::Submitted;
 use crate::budget::Budget;
@@ -84,12 +84,12 @@ const PROPOSALS_MAX: usize = 4;
 const DRAIN_MAX: usize = 1_024;
 /// The maximum time that a forwarded part stays queued. The sender then gets a rejection before its own
 /// timeout.
-const VISIT_MAX: Duration = Duration::from_secs(3);
+const FORWARDED_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The timeout for the leader's response to a part, after which the part is resent.
 const SUBMIT_DEADLINE: Duration = Duration::from_secs(5);
 /// The bounds of the exponential backoff before a rejected part is resent.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(160);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(160);
 
 /// The response channel of a command, and the capacity reserved for the command until it completes.
 pub(crate) struct Submitter {
@@ -100,27 +100,27 @@ pub(crate) struct Submitter {
 }
 
 enum Message {
-    Command(Draft<Submitter>),
+    Command(PendingCommand<Submitter>),
     /// A part forwarded by a node that considers this node the leader.
-    Part(Visitor),
+    Part(ForwardedPart),
     /// A local proposal was applied or rejected.
     Proposed {
-        own: Vec<(Ticket, Settlement)>,
+        own: Vec<(AttemptId, Settlement)>,
     },
     /// The replica has opened or the leader may have changed: retry without waiting for the backoff.
-    Look,
+    CheckLeader,
 }
 
 /// The sending side of a lane.
 #[derive(Clone)]
 pub(crate) struct LaneHandle {
     messages: mpsc::UnboundedSender<Message>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<LaneUsage>,
     request_timeout: Duration,
 }
 
 /// The resources that all lanes of a node share.
-pub(crate) struct Supplies {
+pub(crate) struct LaneResources {
     /// The source of sequence numbers for this node's sessions.
     sequences: Arc<Sequences>,
     /// The memory budget for pending commands of this node's clients. `parts` is the budget for forwarded
@@ -130,9 +130,9 @@ pub(crate) struct Supplies {
     pub(crate) gates: Arc<Gates>,
 }
 
-impl Supplies {
-    pub(crate) fn new(memory: &Memory, sequences: Sequences) -> Supplies {
-        Supplies {
+impl LaneResources {
+    pub(crate) fn new(memory: &Memory, sequences: Sequences) -> LaneResources {
+        LaneResources {
             sequences: Arc::new(sequences),
             commands: Budget::new(memory.commands),
             parts: Budget::new(memory.parts),
@@ -142,7 +142,7 @@ impl Supplies {
 }
 
 /// Counts a lane's commands and bytes, from admission until the response.
-struct Waiting {
+struct LaneUsage {
     commands: AtomicUsize,
     bytes: AtomicUsize,
     /// The node-wide budgets for local commands and forwarded parts.
@@ -152,7 +152,7 @@ struct Waiting {
 
 /// The origin of a reservation, which selects its budget.
 #[derive(Clone, Copy)]
-enum Whose {
+enum Origin {
     /// This node's clients, whose requests were already admitted against the budget.
     Own,
     /// Another node, which keeps the commands and retries if they are rejected.
@@ -161,13 +161,13 @@ enum Whose {
 
 /// The lane capacity reserved for one command or part. Released when dropped.
 struct Reservation {
-    waiting: Arc<Waiting>,
-    whose: Whose,
+    waiting: Arc<LaneUsage>,
+    origin: Origin,
     bytes: usize,
 }
 
 /// A forwarded part that is queued for the next entry.
-struct Visitor {
+struct ForwardedPart {
     part: Bytes,
     reply: Reply,
     since: Instant,
@@ -191,7 +191,7 @@ impl LaneHandle {
         command: EncodedCommand,
         is_post: bool,
     ) -> Option<oneshot::Receiver<Verdict>> {
-        let place = Reservation::take(&self.waiting, Whose::Own, command.bytes_len())?;
+        let place = Reservation::take(&self.waiting, Origin::Own, command.bytes_len())?;
         let (verdict, answer) = oneshot::channel();
         let reply = Submitter {
             verdict,
@@ -200,7 +200,7 @@ impl LaneHandle {
         };
         // The caller holds a group handle, so the lane ends only at shutdown. The dropped sender then wakes
         // the caller.
-        let _ = self.messages.send(Message::Command(Draft {
+        let _ = self.messages.send(Message::Command(PendingCommand {
             command,
             deadline: Instant::now() + self.request_timeout,
             reply,
@@ -210,12 +210,12 @@ impl LaneHandle {
 
     /// Enqueues a forwarded part.
     pub(crate) fn part(&self, part: Bytes, reply: Reply) {
-        let Some(place) = Reservation::take(&self.waiting, Whose::Others, part.len()) else {
+        let Some(place) = Reservation::take(&self.waiting, Origin::Others, part.len()) else {
             reply.ok(Submitted::Busy.encode());
             return;
         };
         let since = Instant::now();
-        let _ = self.messages.send(Message::Part(Visitor {
+        let _ = self.messages.send(Message::Part(ForwardedPart {
             part,
             reply,
             since,
@@ -229,25 +229,25 @@ impl LaneHandle {
     }
 
     /// Makes the lane resolve the leader again and retry immediately.
-    pub(crate) fn look(&self) {
-        let _ = self.messages.send(Message::Look);
+    pub(crate) fn check_leader(&self) {
+        let _ = self.messages.send(Message::CheckLeader);
     }
 }
 
 impl Reservation {
     /// Returns `None` if the lane is full, or if the node's budget for forwarded parts is exhausted.
-    fn take(waiting: &Arc<Waiting>, whose: Whose, bytes: usize) -> Option<Reservation> {
-        match whose {
-            Whose::Own => waiting.own.take(memory_of(bytes)),
-            Whose::Others if waiting.others.try_take(memory_of(bytes)) => {}
-            Whose::Others => return None,
+    fn take(waiting: &Arc<LaneUsage>, origin: Origin, bytes: usize) -> Option<Reservation> {
+        match origin {
+            Origin::Own => waiting.own.take(memory_of(bytes)),
+            Origin::Others if waiting.others.try_take(memory_of(bytes)) => {}
+            Origin::Others => return None,
         }
         let commands = waiting.commands.fetch_add(1, Ordering::AcqRel);
         let before = waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Construct the reservation even when over the limit: dropping it undoes the counts.
         let place = Reservation {
             waiting: Arc::clone(waiting),
-            whose,
+            origin,
             bytes,
         };
         (commands < COMMANDS_WAITING_MAX && before < BYTES_WAITING_MAX).then_some(place)
@@ -258,11 +258,11 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.waiting.commands.fetch_sub(1, Ordering::Release);
         self.waiting.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        let budget = match self.whose {
-            Whose::Own => &self.waiting.own,
-            Whose::Others => &self.waiting.others,
+        let budget = match self.origin {
+            Origin::Own => &self.waiting.own,
+            Origin::Others => &self.waiting.others,
         };
-        budget.give_back(memory_of(self.bytes));
+        budget.release_bytes(memory_of(self.bytes));
     }
 }
 
@@ -271,20 +271,20 @@ impl Drop for Reservation {
     clippy::disallowed_methods,
     reason = "reservations bound the queued messages"
 )]
-pub(crate) fn start(group: &GroupHandle, supplies: &Supplies) -> LaneHandle {
+pub(crate) fn start(group: &GroupHandle, lane_resources: &LaneResources) -> LaneHandle {
     let ctx = &group.ctx;
     let session = SessionId {
         node: ctx.node(),
-        sequence: supplies.sequences.above(0),
+        sequence: lane_resources.sequences.above(0),
     };
     let (sender, receiver) = mpsc::unbounded_channel();
     let handle = LaneHandle {
         messages: sender.clone(),
-        waiting: Arc::new(Waiting {
+        waiting: Arc::new(LaneUsage {
             commands: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            own: Arc::clone(&supplies.commands),
-            others: Arc::clone(&supplies.parts),
+            own: Arc::clone(&lane_resources.commands),
+            others: Arc::clone(&lane_resources.parts),
         }),
         request_timeout: ctx.options.timing.request_timeout,
     };
@@ -294,22 +294,22 @@ pub(crate) fn start(group: &GroupHandle, supplies: &Supplies) -> LaneHandle {
         messages: receiver,
         to_self: sender.downgrade(),
         outbox: Outbox::new(session),
-        admission: Admission::new(&supplies.gates),
+        admission: Admission::new(&lane_resources.gates),
         request_timeout: ctx.options.timing.request_timeout,
         parts: VecDeque::new(),
         calls: FuturesUnordered::new(),
         proposals: 0,
-        gathering: Gathering::default(),
+        gathering: GroupCommit::default(),
         replica: None,
         leader_changes: None,
         hint: None,
         turn: 0,
         store: ctx.store.clone(),
-        sequences: Arc::clone(&supplies.sequences),
+        sequences: Arc::clone(&lane_resources.sequences),
         clocks: Arc::clone(&ctx.clocks),
-        held: false,
+        is_throttled: false,
         sent_to: None,
-        pause: PAUSE_MIN,
+        backoff: BACKOFF_MIN,
         resume_at: None,
     };
     let running = lane.run(ctx.stopping.subscribe());
@@ -326,13 +326,13 @@ struct Lane {
     admission: Admission,
     request_timeout: Duration,
     /// Forwarded parts queued for the next entry.
-    parts: VecDeque<Visitor>,
+    parts: VecDeque<ForwardedPart>,
     /// Requests in flight to the leader.
-    calls: FuturesUnordered<Sent>,
+    calls: FuturesUnordered<ForwardRequest>,
     /// The number of entries proposed here and not yet applied.
     proposals: usize,
     /// Decides when the next entry is proposed.
-    gathering: Gathering,
+    gathering: GroupCommit,
     replica: Option<Arc<Replica>>,
     leader_changes: Option<LeaderChanges>,
     /// The leader named in the last redirect. Cleared when a request fails.
@@ -343,10 +343,10 @@ struct Lane {
     sequences: Arc<Sequences>,
     clocks: Arc<Clocks>,
     /// Whether proposals are paused by back pressure from the local store.
-    held: bool,
+    is_throttled: bool,
     /// The node to which the parts in flight were sent.
     sent_to: Option<NodeId>,
-    pause: Duration,
+    backoff: Duration,
     resume_at: Option<Instant>,
 }
 
@@ -366,7 +366,7 @@ impl Lane {
                 }
                 () = sleep_until(wake_at) => self.wake(Instant::now()),
                 () = self.admission.granted() => {}
-                () = self.store.ready(), if self.held => self.held = false,
+                () = self.store.ready(), if self.is_throttled => self.is_throttled = false,
                 alive = changed(&mut self.leader_changes) => {
                     if !alive {
                         self.leader_changes = None;
@@ -385,11 +385,11 @@ impl Lane {
             let Some(group) = self.group.upgrade() else {
                 break;
             };
-            self.pump(&group).await;
+            self.dispatch(&group).await;
         }
         let answers = self.outbox.close();
         self.answer(answers);
-        self.turn_away(None);
+        self.reject_forwarded(None);
     }
 
     /// Returns the latest deadline among commands that have been queued for `1 / divisor` of the request
@@ -401,7 +401,7 @@ impl Lane {
         (oldest.deadline <= until && self.admission.overloaded_for(now) >= wait).then_some(until)
     }
 
-    fn refuse(&self, answers: Answers<Submitter>) {
+    fn refuse(&self, answers: Completions<Submitter>) {
         self.admission.count_refused(answers.len());
         self.answer(answers);
     }
@@ -415,11 +415,11 @@ impl Lane {
                 self.gathering.add(1);
                 self.outbox.push(draft);
             }
-            Message::Part(visitor) => {
+            Message::Part(forwarded) => {
                 // A malformed part is rejected later, when the entry is built.
-                let commands = Part::peek(&visitor.part).map_or(0, |part| part.count);
+                let commands = Part::peek(&forwarded.part).map_or(0, |part| part.count);
                 self.gathering.add(commands.into());
-                self.parts.push_back(visitor);
+                self.parts.push_back(forwarded);
             }
             Message::Proposed { own } => {
                 for (ticket, settlement) in own {
@@ -427,15 +427,15 @@ impl Lane {
                 }
                 self.proposals -= 1;
                 if self.proposals == 0 {
-                    self.gathering.land(Instant::now());
+                    self.gathering.record_applied(Instant::now());
                 }
             }
-            Message::Look => self.resume_at = self.resume_at.map(|_| Instant::now()),
+            Message::CheckLeader => self.resume_at = self.resume_at.map(|_| Instant::now()),
         }
     }
 
     /// Proposes or forwards all commands that can be sent now.
-    async fn pump(&mut self, group: &GroupHandle) {
+    async fn dispatch(&mut self, group: &GroupHandle) {
         if self.replica.is_none() {
             self.replica = group.open_replica();
             self.leader_changes = self
@@ -444,55 +444,55 @@ impl Lane {
                 .map(|replica| replica.consensus.leader_changes());
         }
         let this_node = group.ctx.node();
-        let towards = self.towards(group);
-        match towards {
-            Towards::Leader(other) if other != this_node => self.turn_away(Some(other)),
-            Towards::Guess(other) if other != this_node => self.turn_away(None),
-            Towards::Leader(_) | Towards::Guess(_) | Towards::Nobody => {}
+        let destination = self.destination(group);
+        match destination {
+            Destination::Leader(other) if other != this_node => self.reject_forwarded(Some(other)),
+            Destination::Guess(other) if other != this_node => self.reject_forwarded(None),
+            Destination::Leader(_) | Destination::Guess(_) | Destination::NoLeader => {}
         }
-        if let Towards::Leader(leader) | Towards::Guess(leader) = towards
+        if let Destination::Leader(leader) | Destination::Guess(leader) = destination
             && self.sent_to != Some(leader)
         {
             // The previous leader may never respond to the parts in flight, and resending them is safe. A
             // guessed leader is tried only after the backoff. Otherwise the lane would spin through replicas
             // that all respond "not leader".
-            let is_known = matches!(towards, Towards::Leader(_));
+            let is_known = matches!(destination, Destination::Leader(_));
             if self.sent_to.is_some() && (is_known || !self.outbox.is_stalled()) {
                 self.outbox.resume();
             }
             self.sent_to = Some(leader);
-            self.admission.aim_at(leader);
+            self.admission.set_leader(leader);
         }
         if let Some(until) = self.overload_until(2) {
             let answers = self.outbox.shed(until, |submitter| submitter.is_post);
             self.refuse(answers);
         }
-        match towards {
-            Towards::Leader(leader) if leader == this_node => {
-                match disk_space::takes_entries(&group.ctx, group.id) {
+        match destination {
+            Destination::Leader(leader) if leader == this_node => {
+                match disk_space::accepts_entries(&group.ctx, group.id) {
                     true => self.propose().await,
                     false => self.wait_for_successor(),
                 }
             }
-            Towards::Leader(other) => self.send(group, other),
-            Towards::Guess(other) if other != this_node => self.send(group, other),
+            Destination::Leader(other) => self.send(group, other),
+            Destination::Guess(other) if other != this_node => self.send(group, other),
             // This node will campaign or learn of a leader. Either changes the leadership, which wakes the
             // lane.
-            Towards::Guess(_) | Towards::Nobody => {}
+            Destination::Guess(_) | Destination::NoLeader => {}
         }
         if self.outbox.is_stalled() || !self.outbox.has_more() {
             self.admission.leave();
         }
         if self.outbox.is_stalled() && self.resume_at.is_none() {
-            self.resume_at = Some(Instant::now() + self.pause);
-            self.pause = (self.pause * 2).min(PAUSE_MAX);
+            self.resume_at = Some(Instant::now() + self.backoff);
+            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    fn towards(&self, group: &Group) -> Towards {
-        if self.replica.is_none() && group.serves_here() {
+    fn destination(&self, group: &Group) -> Destination {
+        if self.replica.is_none() && group.can_serve_locally() {
             // The local replica is opening, and will soon know more than a guess.
-            return Towards::Nobody;
+            return Destination::NoLeader;
         }
         let up = |node: &NodeId| group.ctx.may_lead(group.id, *node);
         let leadership = self
@@ -501,14 +501,14 @@ impl Lane {
             .map_or(Leadership::Unknown { term: 0 }, LeaderChanges::leadership);
         let leads = |node: &NodeId| group.ctx.is_up(*node) && !group.ctx.has_resigned(*node);
         if let Some(leader) = leadership.confirmed().filter(leads) {
-            return Towards::Leader(leader);
+            return Destination::Leader(leader);
         }
         // A replica learns of a new leader by itself. Only nodes without a replica follow redirects.
         let hint = self.hint.filter(up).filter(|_| self.replica.is_none());
         let remembered = leadership.likely().filter(up).filter(|_| self.turn == 0);
         match hint.or(remembered).or_else(|| group.up(self.turn)) {
-            Some(node) => Towards::Guess(node),
-            None => Towards::Nobody,
+            Some(node) => Destination::Guess(node),
+            None => Destination::NoLeader,
         }
     }
 
@@ -517,26 +517,26 @@ impl Lane {
             return;
         };
         while self.proposals < PROPOSALS_MAX && self.gathering.is_over(Instant::now()) {
-            self.held = self.store.pressure();
-            if self.held {
+            self.is_throttled = self.store.should_throttle();
+            if self.is_throttled {
                 return;
             }
             let mut batch = BatchBuilder::new();
             let mut sources = Vec::new();
             // Add one local part first, so that a stream of forwarded parts cannot starve local clients.
-            self.add_own(&mut batch, &mut sources, 1);
+            self.add_local_parts(&mut batch, &mut sources, 1);
             while fits_another_part(&batch)
-                && let Some(visitor) = self.parts.pop_front()
+                && let Some(forwarded) = self.parts.pop_front()
             {
-                match batch.push(visitor.part) {
+                match batch.push(forwarded.part) {
                     Ok(()) => sources.push(Source::Other {
-                        reply: visitor.reply,
-                        _reservation: visitor.place,
+                        reply: forwarded.reply,
+                        _reservation: forwarded.place,
                     }),
-                    Err(error) => visitor.reply.refuse(&error.to_string()),
+                    Err(error) => forwarded.reply.refuse(&error.to_string()),
                 }
             }
-            self.add_own(&mut batch, &mut sources, FLIGHTS_MAX);
+            self.add_local_parts(&mut batch, &mut sources, PARTS_IN_FLIGHT_MAX);
             let (commands, is_full) = (batch.commands(), !fits_another_part(&batch));
             // `finish` fails on an empty batch, which means that the queues are empty.
             let Ok(payload) = batch.finish(self.clocks.now_ms()) else {
@@ -549,7 +549,7 @@ impl Lane {
             self.gathering.leave(commands, is_full, Instant::now());
             let to_self = self.to_self.clone();
             let done = move |proposal| {
-                let own = distribute(proposal, sources);
+                let own = complete_proposal(proposal, sources);
                 if let Some(to_self) = to_self.upgrade() {
                     // The lane ends only when the node stops or the group closes, and a group with pending
                     // commands does not close.
@@ -563,13 +563,18 @@ impl Lane {
     /// Rejects forwarded parts and backs off: this leader's disk is full, so another node is about to take
     /// over.
     fn wait_for_successor(&mut self) {
-        self.turn_away(None);
+        self.reject_forwarded(None);
         if self.outbox.has_more() && self.resume_at.is_none() {
-            self.resume_at = Some(Instant::now() + PAUSE_MAX);
+            self.resume_at = Some(Instant::now() + BACKOFF_MAX);
         }
     }
 
-    fn add_own(&mut self, batch: &mut BatchBuilder, sources: &mut Vec<Source>, parts_max: usize) {
+    fn add_local_parts(
+        &mut self,
+        batch: &mut BatchBuilder,
+        sources: &mut Vec<Source>,
+        parts_max: usize,
+    ) {
         for _ in 0..parts_max {
             if !fits_another_part(batch) {
                 return;
@@ -585,7 +590,7 @@ impl Lane {
     }
 
     /// Returns the next part to send. A new part needs a permit from the gate, and a resent part does not.
-    fn next_part(&mut self) -> Option<(Sending, Option<Permit>)> {
+    fn next_part(&mut self) -> Option<(OutgoingPart, Option<Permit>)> {
         let now = Instant::now();
         if !self.outbox.has_new_part() {
             return Some((self.outbox.next(now, 0)?, None));
@@ -598,9 +603,9 @@ impl Lane {
     }
 
     /// Responds "not leader" to all queued forwarded parts.
-    fn turn_away(&mut self, leader: Option<NodeId>) {
-        for visitor in self.parts.drain(..) {
-            visitor.reply.ok(Submitted::NotLeader(leader).encode());
+    fn reject_forwarded(&mut self, leader: Option<NodeId>) {
+        for forwarded in self.parts.drain(..) {
+            forwarded.reply.ok(Submitted::NotLeader(leader).encode());
         }
     }
 
@@ -617,7 +622,7 @@ impl Lane {
                 &[header, sending.part],
                 SUBMIT_DEADLINE,
             );
-            self.calls.push(Sent {
+            self.calls.push(ForwardRequest {
                 call,
                 ticket: sending.ticket,
                 permit,
@@ -628,7 +633,7 @@ impl Lane {
     /// Handles the leader's response to a forwarded part.
     fn answered(
         &mut self,
-        ticket: Ticket,
+        ticket: AttemptId,
         permit: Option<Permit>,
         answer: Result<Bytes, CallError>,
     ) {
@@ -653,27 +658,27 @@ impl Lane {
             }
         };
         release(permit, &settlement);
-        let is_refusal = !may_lead && !matches!(settlement, Settlement::Outcomes(_));
+        let is_refusal = !may_lead && !matches!(settlement, Settlement::Responses(_));
         let was_stalled = self.outbox.is_stalled();
         self.settle(ticket, settlement);
         // Move to the next replica once per stall, and not for late responses to earlier attempts.
         if is_refusal && !was_stalled && self.outbox.is_stalled() {
             self.turn += 1;
-            self.doubt();
+            self.report_rejection();
         }
     }
 
     /// Reports that the presumed leader rejected a part. A fast-path follower has no election timer, so only
     /// a rejection reveals a deposed leader.
-    fn doubt(&self) {
+    fn report_rejection(&self) {
         if let Some(group) = self.group.upgrade() {
             group.doubt_leader();
         }
     }
 
-    fn settle(&mut self, ticket: Ticket, settlement: Settlement) {
-        if matches!(settlement, Settlement::Outcomes(_)) {
-            self.pause = PAUSE_MIN;
+    fn settle(&mut self, ticket: AttemptId, settlement: Settlement) {
+        if matches!(settlement, Settlement::Responses(_)) {
+            self.backoff = BACKOFF_MIN;
         }
         let above = |newest| self.sequences.above(newest);
         let traced = write_trace::is_enabled().then(|| self.outbox.part(ticket).cloned());
@@ -697,7 +702,10 @@ impl Lane {
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        let visit_ends = self.parts.front().map(|visitor| visitor.since + VISIT_MAX);
+        let forwarded_deadline = self
+            .parts
+            .front()
+            .map(|forwarded| forwarded.since + FORWARDED_WAIT_MAX);
         // Timers have a cost, so set none for the batching delay while the queues are empty.
         let is_empty = self.parts.is_empty() && !self.outbox.has_more();
         let gathered_at = self.gathering.ends_at().filter(|_| !is_empty);
@@ -706,7 +714,7 @@ impl Lane {
             gathered_at,
             self.admission.check_at(),
             self.outbox.next_deadline(),
-            visit_ends,
+            forwarded_deadline,
         ];
         due.into_iter().flatten().min()
     }
@@ -725,17 +733,17 @@ impl Lane {
         while self
             .parts
             .front()
-            .is_some_and(|visitor| visitor.since + VISIT_MAX <= now)
+            .is_some_and(|forwarded| forwarded.since + FORWARDED_WAIT_MAX <= now)
         {
-            let visitor = self.parts.pop_front().expect("there is a front");
-            visitor.reply.ok(Submitted::NotLeader(None).encode());
+            let forwarded = self.parts.pop_front().expect("there is a front");
+            forwarded.reply.ok(Submitted::NotLeader(None).encode());
         }
         let above = |newest| self.sequences.above(newest);
         let answers = self.outbox.expire(now, above);
         self.answer(answers);
     }
 
-    fn answer(&self, answers: Answers<Submitter>) {
+    fn answer(&self, answers: Completions<Submitter>) {
         for (reply, verdict) in answers {
             // The caller may have been cancelled.
             let _ = reply.verdict.send(verdict);
@@ -745,12 +753,12 @@ impl Lane {
 
 /// The current destination of commands.
 #[derive(Clone, Copy)]
-enum Towards {
+enum Destination {
     /// The leader that the local replica has confirmed.
     Leader(NodeId),
     /// The node most likely to be the leader or to know the leader.
     Guess(NodeId),
-    Nobody,
+    NoLeader,
 }
 
 /// Whether the batch has room for a part of the maximum size.
@@ -762,7 +770,7 @@ fn fits_another_part(batch: &BatchBuilder) -> bool {
 
 /// The origin of one part of an entry.
 enum Source {
-    Own(Ticket, Option<Permit>),
+    Own(AttemptId, Option<Permit>),
     Other {
         reply: Reply,
         _reservation: Reservation,
@@ -770,8 +778,8 @@ enum Source {
 }
 
 /// Responds to the forwarded parts of an entry, and returns the results of the local parts.
-fn distribute(proposal: Proposal, sources: Vec<Source>) -> Vec<(Ticket, Settlement)> {
-    let (mut outcomes, otherwise) = match proposal {
+fn complete_proposal(proposal: Proposal, sources: Vec<Source>) -> Vec<(AttemptId, Settlement)> {
+    let (mut responses, otherwise) = match proposal {
         Ok(parts) => (parts.into_iter(), Submitted::Unknown),
         Err(ProposeError::NotLeader { leader }) => {
             (Vec::new().into_iter(), Submitted::NotLeader(leader))
@@ -780,9 +788,9 @@ fn distribute(proposal: Proposal, sources: Vec<Source>) -> Vec<(Ticket, Settleme
     };
     let mut own = Vec::new();
     for source in sources {
-        let answer = outcomes
+        let answer = responses
             .next()
-            .map_or_else(|| otherwise.clone(), Submitted::Outcomes);
+            .map_or_else(|| otherwise.clone(), Submitted::Responses);
         match source {
             Source::Own(ticket, permit) => {
                 let settlement = settlement(answer);
@@ -796,14 +804,14 @@ fn distribute(proposal: Proposal, sources: Vec<Source>) -> Vec<(Ticket, Settleme
 }
 
 fn release(permit: Option<Permit>, settlement: &Settlement) {
-    if let (Some(permit), Settlement::Outcomes(_)) = (permit, settlement) {
+    if let (Some(permit), Settlement::Responses(_)) = (permit, settlement) {
         permit.acknowledged();
     }
 }
 
 fn settlement(answer: Submitted) -> Settlement {
     match answer {
-        Submitted::Outcomes(outcomes) => Settlement::Outcomes(outcomes),
+        Submitted::Responses(responses) => Settlement::Responses(responses),
         Submitted::NotLeader(_) | Submitted::Busy => Settlement::Rejected,
         Submitted::NoDiskSpace => Settlement::NoDiskSpace,
         Submitted::Unknown => Settlement::Unknown,
@@ -811,14 +819,14 @@ fn settlement(answer: Submitted) -> Settlement {
 }
 
 /// A request that forwards a part to the leader.
-struct Sent {
-    call: Call,
-    ticket: Ticket,
+struct ForwardRequest {
+    call: ResponseFuture,
+    ticket: AttemptId,
     permit: Option<Permit>,
 }
 
-impl Future for Sent {
-    type Output = (Ticket, Option<Permit>, Result<Bytes, CallError>);
+impl Future for ForwardRequest {
+    type Output = (AttemptId, Option<Permit>, Result<Bytes, CallError>);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Self::Output> {
         let answer = task::ready!(Pin::new(&mut self.call).poll(context));

@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use accord_machine::DIRECTORY;
 use accord_storage::GroupId;
-use accord_transport::Call;
 use accord_transport::NodeId;
+use accord_transport::ResponseFuture;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::sync::OnceCell;
@@ -116,9 +116,9 @@ impl Group {
     }
 
     /// Resends this node's pending commands.
-    pub(crate) fn look(&self) {
+    pub(crate) fn check_leader(&self) {
         if let Some(lane) = self.lane.get() {
-            lane.look();
+            lane.check_leader();
         }
     }
 
@@ -128,7 +128,7 @@ impl Group {
     }
 
     /// Loads the group's record from the local copy of the directory, unless it is cached.
-    pub(crate) fn learn(&self) {
+    pub(crate) fn load_record(&self) {
         if self.id != DIRECTORY
             && !self.has_record()
             && let Some(record) = self.host.record(self.id)
@@ -140,7 +140,7 @@ impl Group {
     /// Whether the replica may have lost votes and acknowledgements. If so, it must not vote, campaign or
     /// bootstrap.
     pub(crate) fn is_recovering(&self) -> bool {
-        !self.recovered.load(Ordering::Acquire) && self.host.may_have_forgotten(self.id)
+        !self.recovered.load(Ordering::Acquire) && self.host.may_have_lost_state(self.id)
     }
 
     pub(crate) fn set_recovered(&self) {
@@ -169,7 +169,7 @@ impl Group {
     }
 
     /// Whether this node is known to hold a replica.
-    pub(crate) fn is_here(&self) -> bool {
+    pub(crate) fn has_local_replica(&self) -> bool {
         let this_node = self.ctx.node();
         self.replicas()
             .is_some_and(|replicas| replicas.contains(&this_node))
@@ -177,8 +177,8 @@ impl Group {
 
     /// Whether the local replica can serve requests. The other replicas serve them while this one is
     /// recovering or lacks disk space for new entries.
-    pub(crate) fn serves_here(&self) -> bool {
-        self.is_here()
+    pub(crate) fn can_serve_locally(&self) -> bool {
+        self.has_local_replica()
             && !self.is_recovering()
             && !disk_space::falls_behind(&self.ctx, self.id, || self.replicas())
     }
@@ -186,7 +186,7 @@ impl Group {
     /// Checks that the replicas have disk space for a write.
     ///
     /// # Errors
-    /// Returns `NoRoom` with the nodes whose disks are full.
+    /// Returns `NoDiskSpace` with the nodes whose disks are full.
     pub(crate) fn admit(&self) -> Result<(), WriteError> {
         disk_space::admit(&self.ctx, || self.replicas())
     }
@@ -195,7 +195,7 @@ impl Group {
     /// to know the leader.
     pub(crate) fn up(&self, turn: usize) -> Option<NodeId> {
         let replicas = self.replicas()?.into_iter();
-        let serves = |node: &NodeId| *node != self.ctx.node() || self.serves_here();
+        let serves = |node: &NodeId| *node != self.ctx.node() || self.can_serve_locally();
         let up = replicas.filter(|node| self.ctx.may_lead(self.id, *node) && serves(node));
         let up: Vec<_> = up.collect();
         up.get(turn % up.len().max(1)).copied()
@@ -220,19 +220,19 @@ impl Group {
     }
 
     /// Signals that a peer waits for the replica to open.
-    pub(crate) fn want(&self) {
+    pub(crate) fn mark_wanted(&self) {
         if self.replica.get().is_none() {
             self.wanted.notify_one();
         }
     }
 
     /// Resolves when a peer waits for the replica to open.
-    pub(crate) async fn is_wanted(&self) {
+    pub(crate) async fn wait_until_wanted(&self) {
         self.wanted.notified().await;
     }
 
     /// Lets the next attempt to open the replica bypass the queue, in which it has already waited.
-    pub(crate) fn keep_turn(&self) {
+    pub(crate) fn skip_opening_queue(&self) {
         self.wanted.notify_one();
     }
 
@@ -242,12 +242,12 @@ impl Group {
     }
 
     /// Records that another node used the group `unused_ms` ago.
-    pub(crate) fn used_elsewhere(&self, unused_ms: u64) {
+    pub(crate) fn record_remote_use(&self, unused_ms: u64) {
         let used_ms = self.ctx.now_ms().saturating_sub(unused_ms);
         self.used_ms.fetch_max(used_ms, Ordering::Relaxed);
     }
 
-    pub(crate) fn note_contact(&self) {
+    pub(crate) fn record_contact(&self) {
         self.contact_ms.store(self.ctx.now_ms(), Ordering::Relaxed);
     }
 
@@ -280,7 +280,7 @@ impl Group {
 
     /// Requests that the leader bring all followers up to date. The leader falls back to openraft unless the
     /// entries are already in flight. Returns false if the request fails.
-    pub(crate) async fn have_leader_fall_back(&self, replica: &Replica) -> bool {
+    pub(crate) async fn request_fall_back(&self, replica: &Replica) -> bool {
         match replica.consensus.leadership().likely() {
             Some(leader) if leader == self.ctx.node() => {
                 replica.consensus.fall_back_if_overdue().await.is_ok()
@@ -294,7 +294,7 @@ impl Group {
     }
 
     /// Sends `node` a request whose body is only this group's id. Returns `None` for an unknown node.
-    pub(crate) fn ask(&self, node: NodeId, kind: u8, deadline: Duration) -> Option<Call> {
+    pub(crate) fn ask(&self, node: NodeId, kind: u8, deadline: Duration) -> Option<ResponseFuture> {
         let body = Bytes::copy_from_slice(&self.id.0.to_le_bytes());
         let peer = self.ctx.peer(node)?;
         Some(peer.call(kind, body, deadline))
@@ -331,7 +331,7 @@ const FALL_BACK_DEADLINE: Duration = Duration::from_secs(1);
 impl GroupHandle {
     pub(crate) fn lane(&self) -> &LaneHandle {
         self.lane
-            .get_or_init(|| lane::start(self, self.host.supplies()))
+            .get_or_init(|| lane::start(self, self.host.lane_resources()))
     }
 
     /// Starts leader discovery after the presumed leader has rejected a request. A fast-path follower has no
@@ -348,9 +348,9 @@ impl GroupHandle {
     }
 
     /// Marks leader discovery as in progress until the returned guard is dropped.
-    pub(crate) fn search(&self) -> Search {
+    pub(crate) fn search(&self) -> DiscoveryGuard {
         self.searches.fetch_add(1, Ordering::Relaxed);
-        Search {
+        DiscoveryGuard {
             group: self.clone(),
         }
     }
@@ -358,39 +358,39 @@ impl GroupHandle {
     /// Marks this node as a candidate until the returned guard is dropped.
     pub(crate) fn become_candidate(&self) -> Candidacy {
         let candidacy = Candidacy(self.search());
-        candidacy.step_forward();
+        candidacy.announce();
         candidacy
     }
 }
 
 /// The guard returned by [`GroupHandle::search`].
-pub(crate) struct Search {
+pub(crate) struct DiscoveryGuard {
     pub(crate) group: GroupHandle,
 }
 
-impl Drop for Search {
+impl Drop for DiscoveryGuard {
     fn drop(&mut self) {
         self.group.searches.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// A guard that shows this node as a candidate in its status responses.
-pub(crate) struct Candidacy(Search);
+pub(crate) struct Candidacy(DiscoveryGuard);
 
 impl Candidacy {
-    pub(crate) fn step_forward(&self) {
+    pub(crate) fn announce(&self) {
         self.0.group.candidate.store(true, Ordering::Relaxed);
     }
 
     /// Withdraws the candidacy while this node cannot win, so that other candidates do not wait for it.
-    pub(crate) fn step_back(&self) {
+    pub(crate) fn withdraw(&self) {
         self.0.group.candidate.store(false, Ordering::Relaxed);
     }
 }
 
 impl Drop for Candidacy {
     fn drop(&mut self) {
-        self.step_back();
+        self.withdraw();
     }
 }
 

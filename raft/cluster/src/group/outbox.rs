@@ -36,13 +36,13 @@ use super::gate::Demand;
 
 /// The maximum number of parts in flight. It is enough to cover the round trip to the leader and a commit,
 /// and low enough that queued commands form large parts.
-pub(crate) const FLIGHTS_MAX: usize = 8;
+pub(crate) const PARTS_IN_FLIGHT_MAX: usize = 8;
 /// The time for which a part with an unknown result is retried before its session is abandoned.
 pub(crate) const ABANDON_AFTER: Duration = Duration::from_secs(30);
 
 /// A pending command and its response channel.
 #[derive(Debug)]
-pub(crate) struct Draft<R> {
+pub(crate) struct PendingCommand<R> {
     pub(crate) command: EncodedCommand,
     /// The time at which the command times out.
     pub(crate) deadline: Instant,
@@ -69,7 +69,7 @@ pub(crate) enum Verdict {
 /// The result of one attempt to send a part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Settlement {
-    Outcomes(Vec<Response>),
+    Responses(Vec<Response>),
     /// This attempt certainly did not append the part to a log.
     Rejected,
     /// Like `Rejected`, because a disk is full.
@@ -79,29 +79,29 @@ pub(crate) enum Settlement {
 
 /// A part that is ready to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Sending {
-    pub(crate) ticket: Ticket,
+pub(crate) struct OutgoingPart {
+    pub(crate) ticket: AttemptId,
     pub(crate) part: Bytes,
 }
 
 /// Identifies one attempt to send one part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ticket {
+pub(crate) struct AttemptId {
     session: SessionId,
     first: u64,
     epoch: u64,
 }
 
 #[derive(Debug)]
-struct Flight<R> {
+struct InFlightPart<R> {
     first: u64,
     part: Bytes,
     /// The part's commands. A command that has timed out is `None`.
-    drafts: Vec<Option<Draft<R>>>,
+    drafts: Vec<Option<PendingCommand<R>>>,
     /// Whether an earlier attempt may have appended the part to a log.
-    maybe: bool,
+    may_be_logged: bool,
     /// The epoch of the attempt in flight, if there is one.
-    under_way: Option<u64>,
+    in_flight_epoch: Option<u64>,
     since: Instant,
 }
 
@@ -113,12 +113,12 @@ pub(crate) struct Outbox<R> {
     /// result, but triggers no retry.
     epoch: u64,
     stalled: bool,
-    waiting: VecDeque<Draft<R>>,
-    flights: VecDeque<Flight<R>>,
+    waiting: VecDeque<PendingCommand<R>>,
+    flights: VecDeque<InFlightPart<R>>,
 }
 
 /// Completed commands: each response channel with its result.
-pub(crate) type Answers<R> = Vec<(R, Verdict)>;
+pub(crate) type Completions<R> = Vec<(R, Verdict)>;
 
 impl<R> Outbox<R> {
     pub(crate) fn new(session: SessionId) -> Self {
@@ -132,7 +132,7 @@ impl<R> Outbox<R> {
         }
     }
 
-    pub(crate) fn push(&mut self, draft: Draft<R>) {
+    pub(crate) fn push(&mut self, draft: PendingCommand<R>) {
         self.waiting.push_back(draft);
     }
 
@@ -147,10 +147,10 @@ impl<R> Outbox<R> {
         self.epoch += 1;
         self.stalled = false;
         for flight in &mut self.flights {
-            flight.maybe |= flight.under_way.take().is_some();
+            flight.may_be_logged |= flight.in_flight_epoch.take().is_some();
         }
         while let Some(flight) = self.flights.pop_back() {
-            if flight.maybe {
+            if flight.may_be_logged {
                 self.flights.push_back(flight);
                 break;
             }
@@ -165,8 +165,11 @@ impl<R> Outbox<R> {
     pub(crate) fn has_new_part(&self) -> bool {
         !self.stalled
             && !self.waiting.is_empty()
-            && self.flights.len() < FLIGHTS_MAX
-            && self.flights.iter().all(|flight| flight.under_way.is_some())
+            && self.flights.len() < PARTS_IN_FLIGHT_MAX
+            && self
+                .flights
+                .iter()
+                .all(|flight| flight.in_flight_epoch.is_some())
     }
 
     /// Returns the sizes from which the gate computes the limit for a new part.
@@ -182,13 +185,17 @@ impl<R> Outbox<R> {
     }
 
     /// Returns the queued commands that are not in a part yet, oldest first.
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = &Draft<R>> {
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = &PendingCommand<R>> {
         self.waiting.iter()
     }
 
     /// Rejects the queued commands whose deadline is at or before `until` and for which `may_refuse` returns
     /// true.
-    pub(crate) fn shed(&mut self, until: Instant, may_refuse: impl Fn(&R) -> bool) -> Answers<R> {
+    pub(crate) fn shed(
+        &mut self,
+        until: Instant,
+        may_refuse: impl Fn(&R) -> bool,
+    ) -> Completions<R> {
         let old = self
             .waiting
             .partition_point(|draft| draft.deadline <= until);
@@ -205,22 +212,22 @@ impl<R> Outbox<R> {
 
     /// Returns the next part to send, in order. Returns `None` if the outbox is empty, stalled or at its
     /// in-flight limit. A new part holds at most `bytes_max` bytes, but at least one command.
-    pub(crate) fn next(&mut self, now: Instant, bytes_max: usize) -> Option<Sending> {
+    pub(crate) fn next(&mut self, now: Instant, bytes_max: usize) -> Option<OutgoingPart> {
         if self.stalled {
             return None;
         }
         let again = self
             .flights
             .iter()
-            .position(|flight| flight.under_way.is_none());
+            .position(|flight| flight.in_flight_epoch.is_none());
         let position = match again {
             Some(position) => position,
-            None => self.take_off(now, bytes_max)?,
+            None => self.build_part(now, bytes_max)?,
         };
         let flight = &mut self.flights[position];
-        flight.under_way = Some(self.epoch);
-        Some(Sending {
-            ticket: Ticket {
+        flight.in_flight_epoch = Some(self.epoch);
+        Some(OutgoingPart {
+            ticket: AttemptId {
                 session: self.session,
                 first: flight.first,
                 epoch: self.epoch,
@@ -231,12 +238,12 @@ impl<R> Outbox<R> {
 
     /// Whether any command still has to be sent or resent.
     pub(crate) fn has_more(&self) -> bool {
-        let waits = |flight: &Flight<R>| flight.under_way.is_none();
+        let waits = |flight: &InFlightPart<R>| flight.in_flight_epoch.is_none();
         !self.waiting.is_empty() || self.flights.iter().any(waits)
     }
 
     /// Returns the encoded part of an attempt, unless the part is already complete.
-    pub(crate) fn part(&self, ticket: Ticket) -> Option<&Bytes> {
+    pub(crate) fn part(&self, ticket: AttemptId) -> Option<&Bytes> {
         let flight = &self.flights[self.position(ticket)?];
         Some(&flight.part)
     }
@@ -244,29 +251,29 @@ impl<R> Outbox<R> {
     /// Records the result of an attempt, and returns the commands that it completes.
     pub(crate) fn settle(
         &mut self,
-        ticket: Ticket,
+        ticket: AttemptId,
         settlement: Settlement,
         above: impl FnOnce(u128) -> u128,
-    ) -> Answers<R> {
+    ) -> Completions<R> {
         let Some(position) = self.position(ticket) else {
             return Vec::new();
         };
         let flight = &mut self.flights[position];
-        if flight.under_way == Some(ticket.epoch) {
-            flight.under_way = None;
+        if flight.in_flight_epoch == Some(ticket.epoch) {
+            flight.in_flight_epoch = None;
         }
         match settlement {
-            Settlement::Outcomes(outcomes) => self.outcomes(position, ticket, outcomes, above),
+            Settlement::Responses(responses) => self.responses(position, ticket, responses, above),
             Settlement::Rejected => {
                 self.stall(ticket);
                 Vec::new()
             }
             Settlement::NoDiskSpace => {
                 self.stall(ticket);
-                self.refuse_what_never_left()
+                self.reject_unsent()
             }
             Settlement::Unknown => {
-                self.flights[position].maybe = true;
+                self.flights[position].may_be_logged = true;
                 self.stall(ticket);
                 Vec::new()
             }
@@ -274,8 +281,12 @@ impl<R> Outbox<R> {
     }
 
     /// Completes the commands that have timed out, and abandons the session if a part is too old.
-    pub(crate) fn expire(&mut self, now: Instant, above: impl FnOnce(u128) -> u128) -> Answers<R> {
-        let mut answers = Answers::new();
+    pub(crate) fn expire(
+        &mut self,
+        now: Instant,
+        above: impl FnOnce(u128) -> u128,
+    ) -> Completions<R> {
+        let mut answers = Completions::new();
         // Commands are queued in arrival order and share one timeout, so their deadlines are sorted.
         while self
             .waiting
@@ -316,14 +327,14 @@ impl<R> Outbox<R> {
     }
 
     /// Completes all pending commands at shutdown.
-    pub(crate) fn close(&mut self) -> Answers<R> {
+    pub(crate) fn close(&mut self) -> Completions<R> {
         let waiting = self
             .waiting
             .drain(..)
             .map(|draft| (draft.reply, Verdict::NoLeader));
-        let mut answers: Answers<R> = waiting.collect();
+        let mut answers: Completions<R> = waiting.collect();
         for flight in self.flights.drain(..) {
-            let verdict = if flight.maybe || flight.under_way.is_some() {
+            let verdict = if flight.may_be_logged || flight.in_flight_epoch.is_some() {
                 Verdict::Unknown
             } else {
                 Verdict::NoLeader
@@ -339,14 +350,14 @@ impl<R> Outbox<R> {
         answers
     }
 
-    fn position(&self, ticket: Ticket) -> Option<usize> {
+    fn position(&self, ticket: AttemptId) -> Option<usize> {
         let mut flights = self.flights.iter();
         let found = flights.position(|flight| flight.first == ticket.first);
         found.filter(|_| ticket.session == self.session)
     }
 
-    fn take_off(&mut self, now: Instant, bytes_max: usize) -> Option<usize> {
-        if self.flights.len() == FLIGHTS_MAX || self.waiting.is_empty() {
+    fn build_part(&mut self, now: Instant, bytes_max: usize) -> Option<usize> {
+        if self.flights.len() == PARTS_IN_FLIGHT_MAX || self.waiting.is_empty() {
             return None;
         }
         let first = self.next_number;
@@ -376,60 +387,60 @@ impl<R> Outbox<R> {
         }
         let count = builder.len() as u64;
         let part = builder.finish().ok()?;
-        share(&part, &mut drafts);
+        share_part_bytes(&part, &mut drafts);
         self.next_number = first + count;
-        self.flights.push_back(Flight {
+        self.flights.push_back(InFlightPart {
             first,
             part,
             drafts,
-            maybe: false,
-            under_way: None,
+            may_be_logged: false,
+            in_flight_epoch: None,
             since: now,
         });
         Some(self.flights.len() - 1)
     }
 
-    fn outcomes(
+    fn responses(
         &mut self,
         position: usize,
-        ticket: Ticket,
-        outcomes: Vec<Response>,
+        ticket: AttemptId,
+        responses: Vec<Response>,
         above: impl FnOnce(u128) -> u128,
-    ) -> Answers<R> {
+    ) -> Completions<R> {
         let flight = &self.flights[position];
-        if outcomes
+        if responses
             .iter()
             .any(|outcome| matches!(outcome, Response::OutOfTurn { .. }))
         {
             // The group is missing an earlier part. If the outbox no longer has that part to resend, the
             // session cannot continue.
-            if position == 0 && !self.flights.iter().any(|flight| flight.maybe) {
+            if position == 0 && !self.flights.iter().any(|flight| flight.may_be_logged) {
                 return self.new_session(above(0));
             }
             self.stall(ticket);
             return Vec::new();
         }
-        let newest = outcomes.iter().find_map(|outcome| match outcome {
+        let newest = responses.iter().find_map(|outcome| match outcome {
             Response::SessionUnknown { newest } => Some(*newest),
             _ => None,
         });
         if let Some(newest) = newest {
             return self.refused(position, ticket, newest, above);
         }
-        if outcomes.len() != flight.drafts.len() {
+        if responses.len() != flight.drafts.len() {
             // The group could not decode the part, so a retry would fail too.
             let flight = self
                 .flights
                 .remove(position)
                 .expect("the position is in range");
-            return answer_all(flight, &Verdict::Unknown);
+            return complete_all(flight, &Verdict::Unknown);
         }
         let flight = self
             .flights
             .remove(position)
             .expect("the position is in range");
-        let mut answers = Answers::with_capacity(outcomes.len());
-        let drafts = flight.drafts.into_iter().zip(outcomes);
+        let mut answers = Completions::with_capacity(responses.len());
+        let drafts = flight.drafts.into_iter().zip(responses);
         answers.extend(drafts.filter_map(|(draft, outcome)| {
             let verdict = match outcome {
                 Response::Repeated => Verdict::Repeated,
@@ -447,10 +458,10 @@ impl<R> Outbox<R> {
     fn refused(
         &mut self,
         position: usize,
-        ticket: Ticket,
+        ticket: AttemptId,
         newest: u128,
         above: impl FnOnce(u128) -> u128,
-    ) -> Answers<R> {
+    ) -> Completions<R> {
         let is_over = newest > self.session.sequence;
         let opening = self.flights.front().filter(|flight| flight.first == 1);
         if !is_over && opening.is_some() && position > 0 {
@@ -460,11 +471,11 @@ impl<R> Outbox<R> {
         }
         // The group accepts no part of a superseded session. It accepted none earlier either if it rejected
         // the only attempt at the session's first part.
-        let never_opened = position == 0 && opening.is_some_and(|flight| !flight.maybe);
+        let never_opened = position == 0 && opening.is_some_and(|flight| !flight.may_be_logged);
         if is_over && never_opened {
             for flight in &mut self.flights {
-                flight.maybe = false;
-                flight.under_way = None;
+                flight.may_be_logged = false;
+                flight.in_flight_epoch = None;
             }
         }
         let answers = self.new_session(above(newest));
@@ -474,18 +485,18 @@ impl<R> Outbox<R> {
     }
 
     /// Stalls the outbox, unless the failure belongs to an earlier epoch.
-    fn stall(&mut self, ticket: Ticket) {
+    fn stall(&mut self, ticket: AttemptId) {
         self.stalled |= ticket.epoch == self.epoch;
     }
 
     /// Starts a new session. Commands that may be in a log complete as unknown, and the rest are queued
     /// again.
-    fn new_session(&mut self, sequence: u128) -> Answers<R> {
-        let mut answers = Answers::new();
+    fn new_session(&mut self, sequence: u128) -> Completions<R> {
+        let mut answers = Completions::new();
         let mut again = VecDeque::new();
         for flight in self.flights.drain(..) {
-            if flight.maybe || flight.under_way.is_some() {
-                answers.extend(answer_all(flight, &Verdict::Unknown));
+            if flight.may_be_logged || flight.in_flight_epoch.is_some() {
+                answers.extend(complete_all(flight, &Verdict::Unknown));
             } else {
                 again.extend(flight.drafts.into_iter().flatten());
             }
@@ -499,15 +510,15 @@ impl<R> Outbox<R> {
         answers
     }
 
-    fn refuse_what_never_left(&mut self) -> Answers<R> {
-        let mut answers = Answers::new();
+    fn reject_unsent(&mut self) -> Completions<R> {
+        let mut answers = Completions::new();
         while let Some(flight) = self.flights.pop_back() {
-            if flight.maybe || flight.under_way.is_some() {
+            if flight.may_be_logged || flight.in_flight_epoch.is_some() {
                 self.flights.push_back(flight);
                 break;
             }
             self.next_number = flight.first;
-            answers.extend(answer_all(flight, &Verdict::NoDiskSpace));
+            answers.extend(complete_all(flight, &Verdict::NoDiskSpace));
         }
         answers.extend(
             self.waiting
@@ -519,7 +530,7 @@ impl<R> Outbox<R> {
 }
 
 /// Points each command at its bytes within the part, so that they are in memory only once.
-fn share<R>(part: &Bytes, drafts: &mut [Option<Draft<R>>]) {
+fn share_part_bytes<R>(part: &Bytes, drafts: &mut [Option<PendingCommand<R>>]) {
     let mut begin = PART_HEADER_BYTES;
     for draft in drafts.iter_mut().flatten() {
         let end = begin + draft.command.bytes_len();
@@ -528,7 +539,7 @@ fn share<R>(part: &Bytes, drafts: &mut [Option<Draft<R>>]) {
     }
 }
 
-fn answer_all<R>(flight: Flight<R>, verdict: &Verdict) -> Answers<R> {
+fn complete_all<R>(flight: InFlightPart<R>, verdict: &Verdict) -> Completions<R> {
     let drafts = flight.drafts.into_iter().flatten();
     drafts.map(|draft| (draft.reply, verdict.clone())).collect()
 }
@@ -569,8 +580,8 @@ mod tests {
         }
     }
 
-    fn draft(number: u64, deadline: Instant) -> Draft<u64> {
-        Draft {
+    fn draft(number: u64, deadline: Instant) -> PendingCommand<u64> {
+        PendingCommand {
             command: command(number),
             deadline,
             reply: number,
@@ -592,7 +603,7 @@ mod tests {
     }
 
     fn unknown(newest: u128) -> Settlement {
-        Settlement::Outcomes(vec![Response::SessionUnknown { newest }])
+        Settlement::Responses(vec![Response::SessionUnknown { newest }])
     }
 
     fn is_posted(verdict: &Verdict) -> bool {
@@ -600,7 +611,7 @@ mod tests {
     }
 
     fn done(count: usize) -> Settlement {
-        Settlement::Outcomes(vec![
+        Settlement::Responses(vec![
             Response::of::<accord_machine::channel::Ban<'_>>(
                 &Ok(())
             );
@@ -709,7 +720,7 @@ mod tests {
         let second = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(3, now + WAIT));
         // Nothing can have been taken, whatever becomes of the second part.
-        let refused = Settlement::Outcomes(vec![Response::SessionUnknown { newest: 40 }; 2]);
+        let refused = Settlement::Responses(vec![Response::SessionUnknown { newest: 40 }; 2]);
         assert_eq!(outbox.settle(first.ticket, refused, above), []);
         assert_eq!(outbox.settle(second.ticket, unknown(40), above), []);
         outbox.resume();
@@ -769,9 +780,9 @@ mod tests {
                 outbox.push(draft(number, now + WAIT));
                 outbox.resume();
                 let sending = outbox.next(now, usize::MAX).unwrap();
-                let outcomes = Settlement::Outcomes(group.take(&sending.part));
+                let responses = Settlement::Responses(group.take(&sending.part));
                 answers
-                    .extend(outbox.settle(sending.ticket, outcomes, |newest| after.above(newest)));
+                    .extend(outbox.settle(sending.ticket, responses, |newest| after.above(newest)));
             }
             let taken = |verdict: &Verdict| is_posted(verdict);
             assert!(
@@ -837,7 +848,7 @@ mod tests {
             let number = |id| u64::try_from(u128::from_be_bytes(id)).unwrap();
             self.posted
                 .extend(messages.map(|message| number(message.id)));
-            applied.outcomes
+            applied.responses
         }
 
         /// Another life of the node opens a session, which takes the place of all before it, unless it
@@ -869,10 +880,10 @@ mod tests {
             let now = Instant::now();
             let mut outbox: Outbox<u64> = Outbox::new(session(1));
             let mut group = Group::new();
-            let mut delayed: Vec<Sending> = Vec::new();
+            let mut delayed: Vec<OutgoingPart> = Vec::new();
             let mut answered = std::collections::BTreeMap::new();
             let (mut pushed, mut sequence, mut others) = (0, 1, false);
-            let mut note = |answers: Answers<u64>| {
+            let mut note = |answers: Completions<u64>| {
                 for (number, verdict) in answers {
                     assert!(answered.insert(number, verdict).is_none(), "answered twice");
                 }
@@ -892,8 +903,8 @@ mod tests {
                 }
                 if release {
                     for sending in delayed.drain(..) {
-                        let outcomes = group.take(&sending.part);
-                        note(outbox.settle(sending.ticket, Settlement::Outcomes(outcomes), &mut above));
+                        let responses = group.take(&sending.part);
+                        note(outbox.settle(sending.ticket, Settlement::Responses(responses), &mut above));
                     }
                 }
                 if outbox.is_stalled() {
@@ -901,7 +912,7 @@ mod tests {
                 }
                 if let Some(sending) = outbox.next(now, usize::MAX) {
                     let settlement = match fate {
-                        Fate::Applied => Settlement::Outcomes(group.take(&sending.part)),
+                        Fate::Applied => Settlement::Responses(group.take(&sending.part)),
                         Fate::AppliedAnswerLost => {
                             group.take(&sending.part);
                             Settlement::Unknown
@@ -919,8 +930,8 @@ mod tests {
             for _ in 0..1_000 {
                 outbox.resume();
                 while let Some(sending) = outbox.next(now, usize::MAX) {
-                    let outcomes = group.take(&sending.part);
-                    note(outbox.settle(sending.ticket, Settlement::Outcomes(outcomes), &mut above));
+                    let responses = group.take(&sending.part);
+                    note(outbox.settle(sending.ticket, Settlement::Responses(responses), &mut above));
                 }
             }
             // What was on its way all the time comes last, and does nothing any more.

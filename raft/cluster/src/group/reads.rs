@@ -59,7 +59,7 @@ const WAITING_MAX: usize = 65_536;
 /// Batches reads into confirmation rounds. A read joins only a round that has not started, because a running
 /// round may have been confirmed before the read arrived.
 #[derive(Default)]
-pub(crate) struct SharedRounds {
+pub(crate) struct ReadBatcher {
     state: Mutex<Rounds>,
 }
 
@@ -69,7 +69,7 @@ struct Rounds {
     running: bool,
 }
 
-impl SharedRounds {
+impl ReadBatcher {
     /// Returns the read index from the next round. Spawns `run` unless a task is already running rounds.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl SharedRounds {
         receiver.await.unwrap_or(Err(ReadError::Stopping))
     }
 
-    /// Runs rounds until the queue is empty. This is the body of the task that [`SharedRounds::index`]
+    /// Runs rounds until the queue is empty. This is the body of the task that [`ReadBatcher::index`]
     /// spawns.
     pub(crate) async fn run<R>(&self, mut round: impl FnMut() -> R)
     where
@@ -128,7 +128,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_share_a_round_that_began_after_them() {
-        let rounds = Arc::new(SharedRounds::default());
+        let rounds = Arc::new(ReadBatcher::default());
         let count = Arc::new(AtomicU64::new(0));
         let gate = Arc::new(tokio::sync::Semaphore::new(0));
         let read = || {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::handle::GroupHandle;
 use super::reads;
-use super::reads::SharedRounds;
+use super::reads::ReadBatcher;
 use super::tap::Tap;
 use crate::api::Consistency;
 use crate::api::ReadError;
@@ -31,9 +31,9 @@ pub(crate) struct Replica {
     pub(crate) tap: Arc<Tap>,
     pub(crate) rows: GroupRows,
     /// Batches this node's read-index requests to the leader.
-    reads: SharedRounds,
+    reads: ReadBatcher,
     /// Batches the quorum confirmations that this replica performs as leader, for all nodes.
-    confirmations: SharedRounds,
+    confirmations: ReadBatcher,
     /// The length of the log when the replica opened. Set to 0 once the commit index has been requested from
     /// the leader.
     opened_length: AtomicU64,
@@ -47,8 +47,8 @@ impl Replica {
             consensus,
             tap,
             rows,
-            reads: SharedRounds::default(),
-            confirmations: SharedRounds::default(),
+            reads: ReadBatcher::default(),
+            confirmations: ReadBatcher::default(),
         }
     }
 
@@ -61,7 +61,7 @@ impl Replica {
 impl GroupHandle {
     /// Opens the replica in the background, if this node holds one and it is not open yet.
     pub(crate) fn wake(&self) {
-        if self.replica.get().is_none() && self.serves_here() {
+        if self.replica.get().is_none() && self.can_serve_locally() {
             let group = self.clone();
             tokio::spawn(async move { group.replica().await.map(drop) });
         }
@@ -177,7 +177,7 @@ impl GroupHandle {
             // On the fast path, this timeout is the replica's only way to detect lost requests. Entries
             // below `computed_next` have arrived, and only their rows are still being written.
             if replica.consensus.computed_next().load(Ordering::Acquire) < wanted {
-                self.have_leader_fall_back(&replica).await;
+                self.request_fall_back(&replica).await;
             }
             overdue_after *= 4;
         }

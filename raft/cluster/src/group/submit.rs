@@ -1,14 +1,14 @@
 //! The leader's response to a forwarded part.
 
 use accord_machine::Response;
-use accord_machine::decode_outcomes;
-use accord_machine::encode_outcomes;
+use accord_machine::decode_responses;
+use accord_machine::encode_responses;
 use accord_transport::NodeId;
 use bytes::BufMut;
 use bytes::Bytes;
 use bytes::BytesMut;
 
-const OUTCOMES: u8 = 0;
+const RESPONSES: u8 = 0;
 const NOT_LEADER: u8 = 1;
 const UNKNOWN: u8 = 2;
 const BUSY: u8 = 3;
@@ -16,7 +16,7 @@ const NO_DISK_SPACE: u8 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Submitted {
-    Outcomes(Vec<Response>),
+    Responses(Vec<Response>),
     /// Not appended, because this node is not the leader. Names the leader if it is known.
     NotLeader(Option<NodeId>),
     /// The part may or may not be in a log.
@@ -31,9 +31,9 @@ impl Submitted {
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         match self {
-            Submitted::Outcomes(outcomes) => {
-                bytes.put_u8(OUTCOMES);
-                bytes.extend_from_slice(&encode_outcomes(outcomes));
+            Submitted::Responses(responses) => {
+                bytes.put_u8(RESPONSES);
+                bytes.extend_from_slice(&encode_responses(responses));
             }
             Submitted::NotLeader(leader) => {
                 bytes.put_u8(NOT_LEADER);
@@ -52,7 +52,7 @@ impl Submitted {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Submitted> {
         let (kind, rest) = bytes.split_first()?;
         match (*kind, rest.len()) {
-            (OUTCOMES, _) => decode_outcomes(rest).ok().map(Submitted::Outcomes),
+            (RESPONSES, _) => decode_responses(rest).ok().map(Submitted::Responses),
             (NOT_LEADER, 0) => Some(Submitted::NotLeader(None)),
             (NOT_LEADER, 8) => {
                 let leader = rest.try_into().ok().map(u64::from_le_bytes);
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn an_answer_survives_the_wire() {
         let answers = [
-            Submitted::Outcomes(vec![Response::Repeated, Response::OutOfTurn { next: 9 }]),
+            Submitted::Responses(vec![Response::Repeated, Response::OutOfTurn { next: 9 }]),
             Submitted::NotLeader(None),
             Submitted::NotLeader(Some(3)),
             Submitted::Unknown,

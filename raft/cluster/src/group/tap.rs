@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::Mutex;
 
 use accord_consensus::Commits;
+use accord_machine::AgendaSummary;
 use accord_machine::Committed;
-use accord_machine::Outlook;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
-use accord_storage::Kept;
-use accord_storage::Pool;
+use accord_storage::MemoryPool;
+use accord_storage::MemoryReservation;
 use tokio::sync::watch;
 
 use crate::agenda::timers::Timers;
@@ -35,14 +35,14 @@ pub(crate) struct Tap {
 #[derive(Default)]
 struct Recent {
     batches: VecDeque<Arc<Committed>>,
-    kept: Kept,
+    kept: MemoryReservation,
 }
 
 impl Recent {
     fn push(&mut self, batch: Arc<Committed>) {
         self.kept.add(bytes_of(&batch));
         self.batches.push_back(batch);
-        while self.batches.len() > RECENT_MAX || self.kept.is_too_much(RECENT_BYTES_MAX, 0) {
+        while self.batches.len() > RECENT_MAX || self.kept.must_evict(RECENT_BYTES_MAX, 0) {
             let Some(oldest) = self.batches.pop_front() else {
                 return;
             };
@@ -72,7 +72,7 @@ impl Tap {
         heads: Arc<watch::Sender<u64>>,
         timers: Arc<Timers>,
         clocks: Arc<Clocks>,
-        recent: &Arc<Pool>,
+        recent: &Arc<MemoryPool>,
     ) -> Self {
         Tap {
             delivery,
@@ -81,7 +81,7 @@ impl Tap {
             clocks,
             recent: Mutex::new(Recent {
                 batches: VecDeque::new(),
-                kept: Kept::of(recent),
+                kept: MemoryReservation::of(recent),
             }),
             heads,
         }
@@ -136,9 +136,9 @@ impl Commits for Tap {
         self.heads.send_replace(head);
     }
 
-    fn outlook(&self, outlook: &Outlook) {
-        let due_ms = waits::due(outlook, self.clocks.now_ms());
-        self.timers.note(self.group, due_ms);
+    fn agenda_summary(&self, agenda_summary: &AgendaSummary) {
+        let due_ms = waits::due(agenda_summary, self.clocks.now_ms());
+        self.timers.set_due(self.group, due_ms);
     }
 
     fn cancelled(&self, jobs: &[[u8; 16]]) {

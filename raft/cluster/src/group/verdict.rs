@@ -21,7 +21,7 @@ impl Verdict {
             Verdict::NoLeader => WriteError::NoLeader,
             Verdict::Overloaded => WriteError::Busy,
             // Only the leader knows whose disks are full.
-            Verdict::NoDiskSpace => WriteError::NoRoom(Vec::new()),
+            Verdict::NoDiskSpace => WriteError::NoDiskSpace(Vec::new()),
             Verdict::Unknown => WriteError::OutcomeUnknown,
         };
         Some(Err(error.into()))

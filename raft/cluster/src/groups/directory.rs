@@ -118,7 +118,7 @@ impl Groups {
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub(crate) async fn among<T>(
+    pub(crate) async fn page_by_ids<T>(
         &self,
         ids: &BTreeSet<[u8; 16]>,
         after: Option<u64>,

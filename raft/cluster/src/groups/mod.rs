@@ -28,11 +28,11 @@ use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::group::closing::Closing;
 use crate::group::host::Host;
-use crate::group::lane::Supplies;
+use crate::group::lane::LaneResources;
 use crate::recovery::state::Recovery;
 use crate::sequence::Sequences;
 use crate::witness::Witness;
-use openings::Openings;
+use openings::OpeningQueue;
 use registry::Registry;
 
 pub(crate) struct Groups {
@@ -42,8 +42,8 @@ pub(crate) struct Groups {
     pub(crate) feeds: FeedHeads,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
-    supplies: Supplies,
-    openings: Openings,
+    lane_resources: LaneResources,
+    openings: OpeningQueue,
     recovery: Arc<Recovery>,
     witness: Arc<Witness>,
     consensus: ConsensusOptions,
@@ -79,8 +79,8 @@ impl Groups {
             feeds: FeedHeads::default(),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),
-            supplies: Supplies::new(&options.memory, sequences),
-            openings: Openings::new(),
+            lane_resources: LaneResources::new(&options.memory, sequences),
+            openings: OpeningQueue::new(),
             recovery: Arc::clone(recovery),
             witness: Arc::clone(witness),
             consensus,
@@ -92,19 +92,19 @@ impl Groups {
 
     /// Returns the memory budget for pending commands of this node's clients.
     pub(crate) fn commands(&self) -> &Arc<Budget> {
-        &self.supplies.commands
+        &self.lane_resources.commands
     }
 
     /// Returns the number of writes rejected under overload since the node started.
     pub(crate) fn refused_writes(&self) -> u64 {
-        self.supplies.gates.refused()
+        self.lane_resources.gates.refused()
     }
 
     /// Returns a handle to the group, creating the group if it is not awake. The replica opens on first use.
     pub(crate) fn get(&self, id: GroupId) -> GroupHandle {
         // Read the marker before taking the lock, because it may need disk I/O. An awake group has it
         // cached.
-        let recovered = self.recovery.concerns(id)
+        let recovered = self.recovery.may_affect(id)
             && self.registry.look(id, |_| ()).is_none()
             && self.recovery.is_marked(id);
         let make = |before| {
@@ -135,17 +135,17 @@ impl Groups {
     }
 
     /// Whether the group's replica still has to be opened while the opening queue is overloaded.
-    pub(crate) fn has_to_wait(&self, group: &Group) -> bool {
-        group.open_replica().is_none() && group.serves_here() && self.openings.are_overloaded()
+    pub(crate) fn is_opening_overloaded(&self, group: &Group) -> bool {
+        group.open_replica().is_none() && group.can_serve_locally() && self.openings.is_overloaded()
     }
 
     /// Records the directory's next group id. No earlier process on this disk has bootstrapped a group from
     /// `next` on.
-    pub(crate) fn note_next_group(&self, next: u64) {
+    pub(crate) fn record_next_group(&self, next: u64) {
         self.bootstrapped_before.fetch_min(next, Ordering::AcqRel);
     }
 
-    pub(crate) fn note_closed(&self) {
+    pub(crate) fn record_closed(&self) {
         self.closed.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -172,8 +172,8 @@ impl Host for Groups {
         self.elections.leader_refused(group);
     }
 
-    fn may_have_forgotten(&self, group: GroupId) -> bool {
-        self.recovery.concerns(group)
+    fn may_have_lost_state(&self, group: GroupId) -> bool {
+        self.recovery.may_affect(group)
     }
 
     fn record(&self, group: GroupId) -> Option<Arc<Channel>> {
@@ -181,7 +181,7 @@ impl Host for Groups {
         self.channel_of_group(group).map(Arc::new)
     }
 
-    fn supplies(&self) -> &Supplies {
-        &self.supplies
+    fn lane_resources(&self) -> &LaneResources {
+        &self.lane_resources
     }
 }

@@ -36,7 +36,7 @@ impl Groups {
         // introductions reveal that.
         self.witness.wait_for_introductions().await;
         let (turn, stored) = loop {
-            let turn = self.openings.turn(group.is_wanted()).await;
+            let turn = self.openings.turn(group.wait_until_wanted()).await;
             if ctx.is_stopping() {
                 return Err(ReadError::Stopping);
             }
@@ -47,10 +47,10 @@ impl Groups {
             // Release the permit, so that other groups do not wait for the directory too.
             drop((stored, turn));
             self.wait_for_channel(group).await?;
-            group.keep_turn();
+            group.skip_opening_queue();
         };
         let recovering = group.is_recovering();
-        let may_resume = self.registry.take_led(id);
+        let may_resume = self.registry.take_closed_as_leader(id);
         if recovering && stored.vote().is_none() {
             promise(&self.recovery, &self.witness, group, &stored).await?;
         }
@@ -70,7 +70,9 @@ impl Groups {
             may_begin: id.0 >= self.bootstrapped_before.load(Ordering::Acquire),
             replicas: match id == DIRECTORY {
                 true => None,
-                false => group.replicas().filter(|_| group.is_here() && !recovering),
+                false => group
+                    .replicas()
+                    .filter(|_| group.has_local_replica() && !recovering),
             },
             turn,
         };
@@ -99,7 +101,7 @@ impl Groups {
     /// Waits until the local directory lists the channel. An empty replica needs that record to bootstrap,
     /// and a peer may have learned of the channel sooner.
     async fn wait_for_channel(&self, group: &GroupHandle) -> Result<(), ReadError> {
-        group.learn();
+        group.load_record();
         if group.has_record() {
             return Ok(());
         }
@@ -109,7 +111,7 @@ impl Groups {
         }
         let caught_up = tokio::time::timeout(DIRECTORY_WAIT, directory.is_caught_up());
         caught_up.await.unwrap_or(Err(ReadError::NoLeader))?;
-        group.learn();
+        group.load_record();
         match group.has_record() {
             true => Ok(()),
             false => Err(ReadError::NotFound),

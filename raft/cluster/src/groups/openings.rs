@@ -16,53 +16,53 @@ use tokio::time::Instant;
 
 /// The maximum number of replicas opening concurrently for clients. The same limit applies separately to
 /// peers. Each replica reads its state from the store.
-const AT_ONCE_MAX: usize = 64;
+const CONCURRENCY_MAX: usize = 64;
 /// The queue length at which client requests for hibernating channels are rejected. Two cores open that many
 /// in about two seconds, half of the request timeout. Peers bypass this queue and are never rejected: their
 /// work has already started elsewhere, and an election fails if a voter opens too slowly.
-const IN_LINE_MAX: usize = 4_096;
+const QUEUED_MAX: usize = 4_096;
 
 /// Client requests are also rejected if the last permit took longer than this, which leaves a client one
 /// second.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-pub(crate) struct Openings {
-    turns: Semaphore,
+pub(crate) struct OpeningQueue {
+    client_permits: Semaphore,
     /// Permits for replicas that peers are waiting for.
-    turns_at_once: Semaphore,
-    in_line: AtomicUsize,
-    in_line_max: usize,
+    peer_permits: Semaphore,
+    queued: AtomicUsize,
+    queued_max: usize,
     /// The queueing time of the last permit, in milliseconds.
     waited_ms: AtomicU64,
 }
 
-impl Openings {
+impl OpeningQueue {
     pub(crate) fn new() -> Self {
-        Openings::with(AT_ONCE_MAX, IN_LINE_MAX)
+        OpeningQueue::with(CONCURRENCY_MAX, QUEUED_MAX)
     }
 
-    fn with(at_once_max: usize, in_line_max: usize) -> Self {
-        Openings {
-            turns: Semaphore::new(at_once_max),
-            turns_at_once: Semaphore::new(at_once_max),
-            in_line: AtomicUsize::new(0),
-            in_line_max,
+    fn with(concurrency_max: usize, queued_max: usize) -> Self {
+        OpeningQueue {
+            client_permits: Semaphore::new(concurrency_max),
+            peer_permits: Semaphore::new(concurrency_max),
+            queued: AtomicUsize::new(0),
+            queued_max,
             waited_ms: AtomicU64::new(0),
         }
     }
 
     /// Waits for a permit. `wanted` resolves when a peer waits for the replica.
     pub(crate) async fn turn(&self, wanted: impl Future<Output = ()>) -> SemaphorePermit<'_> {
-        self.in_line.fetch_add(1, Ordering::Relaxed);
-        let place = WaitingGuard(&self.in_line);
+        self.queued.fetch_add(1, Ordering::Relaxed);
+        let place = WaitingGuard(&self.queued);
         let since = Instant::now();
         let turn = tokio::select! {
             biased;
             () = wanted => {
                 drop(place);
-                self.turns_at_once.acquire().await
+                self.peer_permits.acquire().await
             }
-            turn = self.turns.acquire() => {
+            turn = self.client_permits.acquire() => {
                 let waited_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.waited_ms.store(waited_ms, Ordering::Relaxed);
                 turn
@@ -72,10 +72,10 @@ impl Openings {
     }
 
     /// Whether the queue is so long that a client should retry later or on another node.
-    pub(crate) fn are_overloaded(&self) -> bool {
-        let in_line = self.in_line.load(Ordering::Relaxed);
+    pub(crate) fn is_overloaded(&self) -> bool {
+        let queued = self.queued.load(Ordering::Relaxed);
         let waited = Duration::from_millis(self.waited_ms.load(Ordering::Relaxed));
-        in_line >= self.in_line_max || (in_line > 0 && waited > WAIT_MAX)
+        queued >= self.queued_max || (queued > 0 && waited > WAIT_MAX)
     }
 }
 
@@ -99,42 +99,42 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_line_that_moves_too_slowly_is_overloaded() {
-        let openings = Openings::with(1, 9);
+        let openings = OpeningQueue::with(1, 9);
         let first = openings.turn(pending()).await;
         let mut one = Box::pin(openings.turn(pending()));
         let mut two = Box::pin(openings.turn(pending()));
         assert!(one.as_mut().now_or_never().is_none() && two.as_mut().now_or_never().is_none());
         tokio::time::advance(WAIT_MAX + Duration::from_millis(1)).await;
         assert!(
-            !openings.are_overloaded(),
+            !openings.is_overloaded(),
             "nobody has had to wait for long yet"
         );
         drop(first);
         let one = one.await;
-        assert!(openings.are_overloaded());
+        assert!(openings.is_overloaded());
         drop(one);
         let _two = two.await;
-        assert!(!openings.are_overloaded(), "nobody waits");
+        assert!(!openings.is_overloaded(), "nobody waits");
     }
 
     #[tokio::test]
     async fn only_those_who_wait_are_in_line() {
-        let openings = Openings::with(1, 2);
+        let openings = OpeningQueue::with(1, 2);
         let first = openings.turn(pending()).await;
-        assert!(!openings.are_overloaded());
+        assert!(!openings.is_overloaded());
         let mut one = Box::pin(openings.turn(pending()));
         let mut two = Box::pin(openings.turn(pending()));
         assert!(one.as_mut().now_or_never().is_none() && two.as_mut().now_or_never().is_none());
-        assert!(openings.are_overloaded());
+        assert!(openings.is_overloaded());
         let peers = openings.turn(ready(())).now_or_never();
         assert!(peers.is_some(), "what another node waits for has its turn");
         drop(two);
         assert!(
-            !openings.are_overloaded(),
+            !openings.is_overloaded(),
             "a caller that gives up is not in line"
         );
         drop(first);
         let _second = one.await;
-        assert_eq!(openings.in_line.load(Ordering::Relaxed), 0);
+        assert_eq!(openings.queued.load(Ordering::Relaxed), 0);
     }
 }

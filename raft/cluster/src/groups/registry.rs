@@ -128,13 +128,13 @@ impl Registry {
     }
 
     /// Records that the replica was closed as leader, with its whole log durable.
-    pub(crate) fn note_led(&self, id: GroupId) {
+    pub(crate) fn record_closed_as_leader(&self, id: GroupId) {
         let mut led = lock(&self.led);
         led.insert(id);
     }
 
     /// Returns whether this process closed the replica as leader, and clears the flag.
-    pub(crate) fn take_led(&self, id: GroupId) -> bool {
+    pub(crate) fn take_closed_as_leader(&self, id: GroupId) -> bool {
         let mut led = lock(&self.led);
         led.remove(id)
     }

@@ -20,11 +20,11 @@ pub(crate) struct Absences {
     waking: Mutex<BTreeMap<NodeId, usize>>,
     /// The peers with a running catch-up task. A stored permit means that the peer has reconnected since the
     /// pass began.
-    asking: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
+    catch_up_tasks: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
 }
 
 impl Absences {
-    pub(super) fn note(&self, group: GroupId, node: NodeId) {
+    pub(super) fn record_lagging(&self, group: GroupId, node: NodeId) {
         lock(&self.lagging).entry(node).or_default().insert(group);
     }
 
@@ -45,22 +45,22 @@ impl Absences {
     /// Registers a catch-up task for the peer. If one is already running, requests another pass from it and
     /// returns `None`.
     pub(super) fn begin(&self, node: NodeId) -> Option<Arc<Notify>> {
-        let mut asking = lock(&self.asking);
-        if let Some(again) = asking.get(&node) {
+        let mut catch_up_tasks = lock(&self.catch_up_tasks);
+        if let Some(again) = catch_up_tasks.get(&node) {
             again.notify_one();
             return None;
         }
         let again = Arc::new(Notify::new());
-        asking.insert(node, Arc::clone(&again));
+        catch_up_tasks.insert(node, Arc::clone(&again));
         Some(again)
     }
 
     /// Unregisters the peer's catch-up task. Returns false instead if another pass was requested.
     pub(super) fn end(&self, node: NodeId, again: &Notify) -> bool {
-        let mut asking = lock(&self.asking);
+        let mut catch_up_tasks = lock(&self.catch_up_tasks);
         let ends = again.notified().now_or_never().is_none();
         if ends {
-            asking.remove(&node);
+            catch_up_tasks.remove(&node);
         }
         ends
     }
@@ -87,9 +87,9 @@ mod tests {
     fn what_a_node_missed_is_kept_until_it_is_taken() {
         let absences = Absences::default();
         for id in [7, 8, 7] {
-            absences.note(GroupId(id), 2);
+            absences.record_lagging(GroupId(id), 2);
         }
-        absences.note(GroupId(9), 3);
+        absences.record_lagging(GroupId(9), 3);
         assert_eq!(absences.take(2).len(), 2);
         assert!(absences.take(2).is_empty());
         assert_eq!(absences.take(3).into_iter().next(), Some(GroupId(9)));

@@ -39,7 +39,7 @@ async fn close(groups: Arc<Groups>, retired: Retired, log: Log) {
         replica.consensus.stop().await;
         drop(replica);
         if led {
-            groups.registry.note_led(id);
+            groups.registry.record_closed_as_leader(id);
         }
         if log == Log::Purged
             && let Some(last) = stored.log_state().last
@@ -48,7 +48,7 @@ async fn close(groups: Arc<Groups>, retired: Retired, log: Log) {
             accord_consensus::purge(&stored, before_last);
         }
         stored.released().await;
-        groups.note_closed();
+        groups.record_closed();
     }
     groups.registry.closed(id, closed);
 }

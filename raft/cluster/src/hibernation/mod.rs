@@ -57,7 +57,7 @@ impl Hibernation {
     ///
     /// # Errors
     /// If the request is malformed.
-    pub(crate) fn have_caught_up(&self, body: &[u8]) -> Result<Bytes, Malformed> {
+    pub(crate) fn handle_caught_up(&self, body: &[u8]) -> Result<Bytes, Malformed> {
         let now_ms = self.ctx.now_ms();
         let asleep = CaughtUp {
             has_caught_up: false,
@@ -65,7 +65,7 @@ impl Hibernation {
         };
         let answers = wire::decode(body)?.into_iter().map(|idle| {
             let look = |group: &Group| CaughtUp {
-                has_caught_up: stands_at(group, idle.place()),
+                has_caught_up: is_caught_up_to(group, idle.place()),
                 unused_ms: now_ms.saturating_sub(group.used_ms()),
             };
             let found = self.groups.registry.look(GroupId(idle.group), look);
@@ -84,7 +84,7 @@ impl Hibernation {
     pub(crate) fn hibernate(&self, body: &[u8]) -> Result<(), Malformed> {
         for idle in wire::decode(body)? {
             let id = GroupId(idle.group);
-            let may = |group: &Group| stands_at(group, idle.place());
+            let may = |group: &Group| is_caught_up_to(group, idle.place());
             if id != DIRECTORY
                 && let Some(retired) = self.groups.registry.retire(id, may)
             {
@@ -96,7 +96,7 @@ impl Hibernation {
 }
 
 /// Whether the replica follows the given leader, and has stored and applied that leader's whole log.
-fn stands_at(group: &Group, place: LeaderPosition) -> bool {
+fn is_caught_up_to(group: &Group, place: LeaderPosition) -> bool {
     !group.is_recovering()
         && group.open_replica().is_some_and(|replica| {
             let consensus = &replica.consensus;

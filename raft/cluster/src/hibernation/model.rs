@@ -12,16 +12,16 @@ use proptest::prelude::*;
 
 use super::Awake;
 use super::Decision;
-use super::Facts;
+use super::GroupState;
 use super::Role;
-use super::Rules;
+use super::Timeouts;
 use super::decide;
-use super::pressed_ms;
+use super::evict_before_ms;
 
-const RULES: Rules = Rules {
+const RULES: Timeouts = Timeouts {
     idle: Duration::from_millis(1_000),
     full_raft: Duration::from_millis(1_000),
-    idle_pressed: Duration::from_millis(250),
+    eviction_idle: Duration::from_millis(250),
     silence: Duration::from_millis(300),
     leaderless: Duration::from_millis(2_000),
 };
@@ -162,14 +162,14 @@ impl World {
         }
     }
 
-    fn facts(&self, at: usize, caught_up: bool) -> Facts {
+    fn facts(&self, at: usize, caught_up: bool) -> GroupState {
         let node = &self.nodes[at];
         let since = |ms: u64| Duration::from_millis(self.now_ms - ms);
         let silent = since(node.contact_ms);
-        Facts {
+        GroupState {
             idle: since(node.used_ms),
             quiet: node.held_until_ms <= self.now_ms,
-            pressed: false,
+            under_pressure: false,
             role: match at {
                 0 => Role::Leader {
                     settled: true,
@@ -194,7 +194,7 @@ impl World {
             let facts = self.facts(at, false);
             match decide(&RULES, &facts) {
                 Decision::Stay => {}
-                Decision::Ask => {
+                Decision::PollFollowers => {
                     prop_assert_eq!(at, 0);
                     if arrives {
                         self.ask()?;
@@ -205,7 +205,7 @@ impl World {
                     let contact = facts.idle.min(Duration::from_millis(
                         self.now_ms - self.nodes[at].contact_ms,
                     ));
-                    prop_assert!(contact >= RULES.idle_pressed);
+                    prop_assert!(contact >= RULES.eviction_idle);
                     self.nodes[at].awake = false;
                 }
             }
@@ -299,10 +299,10 @@ proptest! {
 #[test]
 fn a_replica_that_knows_no_leader_outwaits_an_election() {
     let decision = |idle_ms, silent_ms| {
-        let facts = Facts {
+        let facts = GroupState {
             idle: Duration::from_millis(idle_ms),
             quiet: true,
-            pressed: true,
+            under_pressure: true,
             role: Role::Leaderless {
                 silent: Duration::from_millis(silent_ms),
             },
@@ -319,10 +319,10 @@ fn a_replica_that_knows_no_leader_outwaits_an_election() {
 #[test]
 fn a_follower_whose_leader_closed_follows_it_soon() {
     let decision = |idle_ms, silent_ms| {
-        let facts = Facts {
+        let facts = GroupState {
             idle: Duration::from_millis(idle_ms),
             quiet: true,
-            pressed: false,
+            under_pressure: false,
             role: Role::Follower {
                 silent: Duration::from_millis(silent_ms),
             },
@@ -337,10 +337,10 @@ fn a_follower_whose_leader_closed_follows_it_soon() {
 #[test]
 fn under_pressure_what_is_used_all_the_time_stays_awake() {
     let decision = |idle_ms, quiet| {
-        let facts = Facts {
+        let facts = GroupState {
             idle: Duration::from_millis(idle_ms),
             quiet,
-            pressed: true,
+            under_pressure: true,
             role: Role::Leader {
                 settled: true,
                 caught_up: true,
@@ -363,15 +363,19 @@ fn pressure_closes_what_was_not_used_for_the_longest_time() {
         let own = (0..own).map(|number| group(1_000 + number, true));
         own.chain((0..others).map(|_| group(1, false))).collect()
     };
-    let pressed = |awake: &[Awake]| {
-        let before_ms = pressed_ms(awake, 30, 3);
+    let under_pressure = |awake: &[Awake]| {
+        let before_ms = evict_before_ms(awake, 30, 3);
         let own = awake.iter().filter(|group| group.closes_here);
         own.filter(|group| group.used_ms < before_ms).count()
     };
-    assert_eq!(pressed(&awake(30, 0)), 0);
-    assert_eq!(pressed(&awake(37, 0)), 7);
-    assert_eq!(pressed(&awake(20, 20)), 10, "all count");
-    assert_eq!(pressed(&awake(20, 1_000)), 10, "others press only so far");
-    assert_eq!(pressed(&awake(10, 1_000)), 0);
-    assert_eq!(pressed_ms(&awake(37, 0), 30, 3), 1_007, "the oldest");
+    assert_eq!(under_pressure(&awake(30, 0)), 0);
+    assert_eq!(under_pressure(&awake(37, 0)), 7);
+    assert_eq!(under_pressure(&awake(20, 20)), 10, "all count");
+    assert_eq!(
+        under_pressure(&awake(20, 1_000)),
+        10,
+        "others press only so far"
+    );
+    assert_eq!(under_pressure(&awake(10, 1_000)), 0);
+    assert_eq!(evict_before_ms(&awake(37, 0), 30, 3), 1_007, "the oldest");
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The timeouts of the hibernation policy.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rules {
+pub(crate) struct Timeouts {
     /// The idle time after which a group may close.
     pub(crate) idle: Duration,
     /// The idle time for a group on full Raft, if shorter than `idle`. Such a group costs much more to keep
@@ -19,7 +19,7 @@ pub(crate) struct Rules {
     pub(crate) full_raft: Duration,
     /// The idle time while too many groups are open, and for a follower whose leader has closed. For a group
     /// that is used more often than this, reopening costs more than staying open.
-    pub(crate) idle_pressed: Duration,
+    pub(crate) eviction_idle: Duration,
     /// The time without a request from the leader after which a follower assumes that the leader has closed.
     /// Longer than the heartbeat interval and shorter than the election timeout.
     pub(crate) silence: Duration,
@@ -30,13 +30,13 @@ pub(crate) struct Rules {
 
 /// The current state of a group on this node, as input to the policy.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct GroupState {
     /// The time since the group's last known use on any node.
     pub(crate) idle: Duration,
     /// No task holds the group, and no request is pending in it.
     pub(crate) quiet: bool,
     /// Too many groups are open, and this is among the least recently used.
-    pub(crate) pressed: bool,
+    pub(crate) under_pressure: bool,
     pub(crate) role: Role,
 }
 
@@ -61,16 +61,16 @@ pub(crate) enum Role {
 pub(crate) enum Decision {
     Stay,
     /// The leader must first check whether its followers have caught up.
-    Ask,
+    PollFollowers,
     Close,
 }
 
-pub(crate) fn decide(rules: &Rules, facts: &Facts) -> Decision {
-    let idle = match (facts.role, facts.pressed) {
+pub(crate) fn decide(rules: &Timeouts, facts: &GroupState) -> Decision {
+    let idle = match (facts.role, facts.under_pressure) {
         (Role::Leader { .. }, false) => rules.idle.min(rules.full_raft),
         // The leader knew of all use on this node, except for use while it was closing. Staying open without
         // the leader would trigger an election.
-        (Role::Follower { .. }, _) | (_, true) => rules.idle_pressed,
+        (Role::Follower { .. }, _) | (_, true) => rules.eviction_idle,
         (_, false) => rules.idle,
     };
     if !facts.quiet || facts.idle < idle {
@@ -82,7 +82,7 @@ pub(crate) fn decide(rules: &Rules, facts: &Facts) -> Decision {
         Role::Leader { settled: false, .. } => Decision::Stay,
         Role::Leader {
             caught_up: false, ..
-        } => Decision::Ask,
+        } => Decision::PollFollowers,
         Role::Leader { .. } => Decision::Close,
         Role::Follower { silent } if silent >= rules.silence => Decision::Close,
         Role::Follower { .. } => Decision::Stay,
@@ -109,7 +109,7 @@ pub(crate) struct Awake {
 /// Groups led by other nodes count toward `awake_max`, because they are open here too. But this node evicts
 /// its own groups only down to its quota, `awake_max / replication`. The other leaders must close the
 /// remaining excess; evicting more here would help little.
-pub(crate) fn pressed_ms(awake: &[Awake], awake_max: usize, replication: usize) -> u64 {
+pub(crate) fn evict_before_ms(awake: &[Awake], awake_max: usize, replication: usize) -> u64 {
     let mut own: Vec<u64> = awake
         .iter()
         .filter(|group| group.closes_here)

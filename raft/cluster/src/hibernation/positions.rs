@@ -31,7 +31,7 @@ pub(crate) async fn own(
         let reported = groups.iter().map(|group| {
             // Read the flag first, so that a replica reported as recovered has its position from after the
             // recovery.
-            let is_recovering = recovery.may_have_forgotten(*group);
+            let is_recovering = recovery.may_have_lost_state(*group);
             let position = ctx.store.position(*group).map_err(storage_error)?;
             Ok(PositionReport {
                 position,
@@ -49,7 +49,7 @@ pub(crate) async fn own(
 ///
 /// # Errors
 /// `NoLeader` if the request fails or times out, `Storage` if the response is malformed.
-pub(crate) async fn ask(
+pub(crate) async fn fetch(
     peer: &Peer,
     groups: &[GroupId],
     deadline: Duration,
@@ -62,7 +62,7 @@ pub(crate) async fn ask(
 
 /// Returns the id of a peer's last log entry in a group, or `None` if the log is empty or the request fails.
 pub(crate) async fn end_of_log(ctx: &Context, node: NodeId, group: GroupId) -> Option<LogId> {
-    let reported = ask(&ctx.peer(node)?, &[group], END_DEADLINE).await;
+    let reported = fetch(&ctx.peer(node)?, &[group], END_DEADLINE).await;
     reported.ok()?.first()?.position.last
 }
 

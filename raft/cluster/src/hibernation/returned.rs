@@ -29,7 +29,7 @@ use crate::api::ReadError;
 use crate::group::storage_error;
 
 /// The maximum number of groups woken concurrently. It is low because they compete with client requests.
-const AT_ONCE_MAX: usize = 8;
+const CONCURRENCY_MAX: usize = 8;
 /// The timeout for a `POSITIONS` request of the maximum size.
 const POSITIONS_DEADLINE: Duration = Duration::from_secs(10);
 /// Bounds of the exponential backoff after a failed request or wake-up.
@@ -38,11 +38,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 impl Hibernation {
     /// Records that a group closed before these peers had caught up.
-    pub(super) fn note_missing(self: &Arc<Self>, group: GroupId, nodes: &[NodeId]) {
+    pub(super) fn record_missing(self: &Arc<Self>, group: GroupId, nodes: &[NodeId]) {
         for node in nodes {
-            self.absences.note(group, *node);
+            self.absences.record_lagging(group, *node);
             // If the peer has already reconnected, its catch-up pass missed this group.
-            if self.ctx.is_whole(*node) {
+            if self.ctx.is_available(*node) {
                 self.returned(*node);
             }
         }
@@ -56,12 +56,12 @@ impl Hibernation {
     /// Starts catching up the groups that hibernated while the peer was unreachable.
     pub(crate) fn returned(self: &Arc<Self>, node: NodeId) {
         if let Some(again) = self.absences.begin(node) {
-            let running = Arc::clone(self).welcome(node, again);
+            let running = Arc::clone(self).run_catch_up(node, again);
             tokio::spawn(vital::task("absences", running));
         }
     }
 
-    async fn welcome(self: Arc<Self>, node: NodeId, again: Arc<Notify>) {
+    async fn run_catch_up(self: Arc<Self>, node: NodeId, again: Arc<Notify>) {
         let ctx = &self.ctx;
         let mut stopping = ctx.stopping.subscribe();
         let mut next_pause = PAUSE_MIN;
@@ -73,10 +73,10 @@ impl Hibernation {
             };
             let took = began.elapsed();
             // If the peer is down again, its next reconnect starts a new task.
-            if (all || !ctx.is_whole(node)) && self.absences.end(node, &again) {
+            if (all || !ctx.is_available(node)) && self.absences.end(node, &again) {
                 return;
             }
-            let fails = !all && ctx.is_whole(node);
+            let fails = !all && ctx.is_available(node);
             tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 () = pause(took.max(PAUSE_MIN)) => {}
@@ -105,7 +105,7 @@ impl Hibernation {
                     tracing::debug!(node, %error, "failed to compare the positions of hibernating groups with a peer");
                     all = false;
                     for id in some {
-                        self.absences.note(*id, node);
+                        self.absences.record_lagging(*id, node);
                     }
                     continue;
                 }
@@ -166,7 +166,7 @@ impl Hibernation {
             return Ok(groups);
         }
         let peer = self.ctx.peer(node).ok_or(ReadError::NoLeader)?;
-        let theirs = positions::ask(&peer, &groups, POSITIONS_DEADLINE).await?;
+        let theirs = positions::fetch(&peer, &groups, POSITIONS_DEADLINE).await?;
         // Read the local positions last, so that entries received during the request do not cause a wake-up.
         let (groups, ours) = positions::own(&self.ctx, &self.recovery, groups).await?;
         if theirs.len() != ours.len() {
@@ -193,31 +193,32 @@ impl Hibernation {
             );
         }
         let woken = futures_util::stream::iter(groups)
-            .map(|id| async move { (id, self.is_woken(id).await) })
-            .buffer_unordered(AT_ONCE_MAX);
-        let failed = woken.filter_map(|(id, is_woken)| async move { (!is_woken).then_some(id) });
+            .map(|id| async move { (id, self.wake_group(id).await) })
+            .buffer_unordered(CONCURRENCY_MAX);
+        let failed =
+            woken.filter_map(|(id, wake_group)| async move { (!wake_group).then_some(id) });
         let failed: Vec<GroupId> = failed.collect().await;
         for id in &failed {
-            self.absences.note(*id, node);
+            self.absences.record_lagging(*id, node);
         }
         failed.is_empty()
     }
 
     /// Wakes a group, catches up the local replica, and makes the leader catch up all reachable followers
     /// before the group hibernates again. Returns whether that succeeded.
-    async fn is_woken(&self, id: GroupId) -> bool {
+    async fn wake_group(&self, id: GroupId) -> bool {
         let group = self.groups.get(id);
         // A group that was hibernating has not loaded its replica list yet.
-        group.learn();
+        group.load_record();
         if group.replicas().is_none() {
             return false;
         }
         // A recovering replica catches up by itself.
-        if !group.serves_here() {
+        if !group.can_serve_locally() {
             return true;
         }
         match group.caught_up(Consistency::Linearizable).await {
-            Ok(replica) => group.have_leader_fall_back(&replica).await,
+            Ok(replica) => group.request_fall_back(&replica).await,
             Err(_) => false,
         }
     }

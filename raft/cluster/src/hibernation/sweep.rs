@@ -17,14 +17,14 @@ use super::close;
 use super::close::Log;
 use super::policy::Awake;
 use super::policy::Decision;
-use super::policy::Facts;
+use super::policy::GroupState;
 use super::policy::Role;
-use super::policy::Rules;
+use super::policy::Timeouts;
 use super::policy::decide;
-use super::policy::pressed_ms;
+use super::policy::evict_before_ms;
 use super::wire;
 use super::wire::CaughtUp;
-use super::wire::Idle;
+use super::wire::IdleGroup;
 use crate::context::Context;
 use crate::group::Group;
 use crate::group::Replica;
@@ -37,11 +37,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = PING_EVERY.saturating_mul(2);
 /// The minimum idle time for eviction, however many groups are open. Closing and reopening three replicas
 /// costs a few milliseconds of CPU time, about as much as keeping them open for a second.
-const IDLE_PRESSED: Duration = Duration::from_secs(1);
+const EVICTION_IDLE: Duration = Duration::from_secs(1);
 /// The timeout for `CAUGHT_UP` and `HIBERNATE` requests.
-const ASK_DEADLINE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of groups that close concurrently.
-const CLOSINGS_AT_ONCE_MAX: usize = 256;
+const CONCURRENT_CLOSES_MAX: usize = 256;
 /// The maximum idle time of a settled group on full Raft, on a node that can reopen it on the fast path.
 const FULL_RAFT_IDLE_MAX: Duration = Duration::from_millis(250);
 
@@ -49,13 +49,13 @@ const FULL_RAFT_IDLE_MAX: Duration = Duration::from_millis(250);
 pub(crate) async fn run(hibernation: Arc<Hibernation>) {
     let (ctx, groups) = (&hibernation.ctx, &hibernation.groups);
     let timing = &ctx.options.timing;
-    let rules = Rules {
+    let rules = Timeouts {
         idle: ctx.options.hibernation.idle,
         full_raft: match ctx.options.fast_path {
             true => FULL_RAFT_IDLE_MAX,
             false => ctx.options.hibernation.idle,
         },
-        idle_pressed: IDLE_PRESSED.min(ctx.options.hibernation.idle),
+        eviction_idle: EVICTION_IDLE.min(ctx.options.hibernation.idle),
         // Heartbeats are sent on the beat, so they can be up to one beat late.
         silence: (timing.heartbeat.saturating_mul(3) / 2).saturating_add(PING_EVERY),
         leaderless: timing.election_timeout.saturating_mul(2),
@@ -74,7 +74,7 @@ pub(crate) async fn run(hibernation: Arc<Hibernation>) {
             rules: &rules,
             now_ms: ctx.now_ms(),
             wall_ms: ctx.clocks.now_ms(),
-            pressed_ms: pressure(groups),
+            evict_before_ms: eviction_threshold(groups),
         };
         sweep.run().await;
         groups.feeds.prune();
@@ -82,7 +82,7 @@ pub(crate) async fn run(hibernation: Arc<Hibernation>) {
 }
 
 /// Returns the eviction threshold: groups last used before this time close early.
-fn pressure(groups: &Groups) -> u64 {
+fn eviction_threshold(groups: &Groups) -> u64 {
     let ctx = &groups.ctx;
     let awake = groups.registry.survey(|group| {
         let stays = group.id == DIRECTORY || group.is_recovering();
@@ -93,7 +93,7 @@ fn pressure(groups: &Groups) -> u64 {
     });
     let awake: Vec<Awake> = awake.into_iter().flatten().collect();
     let awake_max = ctx.options.hibernation.awake_max;
-    pressed_ms(&awake, awake_max, ctx.options.replication)
+    evict_before_ms(&awake, awake_max, ctx.options.replication)
 }
 
 /// Whether another node leads the group on full Raft, and so decides when it closes.
@@ -109,16 +109,16 @@ struct Sweep<'a> {
     hibernation: &'a Arc<Hibernation>,
     ctx: &'a Context,
     groups: &'a Arc<Groups>,
-    rules: &'a Rules,
+    rules: &'a Timeouts,
     now_ms: u64,
     /// The cluster's time, to which the due times of scheduled messages and jobs refer.
     wall_ms: u64,
-    pressed_ms: u64,
+    evict_before_ms: u64,
 }
 
 /// A group that this node leads and is about to close.
-struct Leaving {
-    idle: Idle,
+struct ClosingGroup {
+    idle: IdleGroup,
     followers: Vec<NodeId>,
 }
 
@@ -152,8 +152,8 @@ impl Sweep<'_> {
         };
         let close: Vec<_> = with(Decision::Close).map(|id| (id, None)).collect();
         self.close(&close).await;
-        let ask: Vec<_> = with(Decision::Ask).collect();
-        let caught_up = self.ask(&ask).await;
+        let poll_followers: Vec<_> = with(Decision::PollFollowers).collect();
+        let caught_up = self.poll_followers(&poll_followers).await;
         self.close(&caught_up).await;
     }
 
@@ -181,11 +181,11 @@ impl Sweep<'_> {
                 _ => Role::Leaderless { silent },
             },
         };
-        let pressed = group.used_ms() < self.pressed_ms;
-        let facts = Facts {
+        let under_pressure = group.used_ms() < self.evict_before_ms;
+        let facts = GroupState {
             idle: since(group.used_ms()),
-            quiet: group.is_quiet() && (pressed || !self.is_awaited(group)),
-            pressed,
+            quiet: group.is_quiet() && (under_pressure || !self.has_work_soon(group)),
+            under_pressure,
             role,
         };
         decide(self.rules, &facts)
@@ -194,15 +194,15 @@ impl Sweep<'_> {
     /// Whether this node leads the group, and a job is running or work is due within the idle time. Work that
     /// is overdue by more than the idle time does not keep the group open, because the due-time index wakes
     /// it.
-    fn is_awaited(&self, group: &Group) -> bool {
+    fn has_work_soon(&self, group: &Group) -> bool {
         let leading = group
             .open_replica()
             .filter(|replica| replica.consensus.leadership().is_this_node());
         leading.is_some_and(|replica| {
-            let outlook = replica.consensus.outlook();
+            let agenda_summary = replica.consensus.agenda_summary();
             let idle_ms = u64::try_from(self.rules.idle.as_millis()).unwrap_or(u64::MAX);
             let is_near = |due_ms: u64| due_ms.abs_diff(self.wall_ms) < idle_ms;
-            outlook.runs || outlook.due_ms.is_some_and(is_near)
+            agenda_summary.runs || agenda_summary.due_ms.is_some_and(is_near)
         })
     }
 
@@ -212,7 +212,7 @@ impl Sweep<'_> {
         let followers = self.followers(leader);
         let missing = caught_up.missing(&followers);
         leader.consensus.group().log_state().last == Some(caught_up.last)
-            && !missing.iter().any(|node| self.ctx.is_whole(*node))
+            && !missing.iter().any(|node| self.ctx.is_available(*node))
     }
 
     fn followers(&self, leader: &Replica) -> Vec<NodeId> {
@@ -224,7 +224,7 @@ impl Sweep<'_> {
     /// Closes these groups unless they are in use again. For groups led by this node, requests that the
     /// followers hibernate too.
     async fn close(&self, ids: &[(GroupId, Option<CaughtUpFollowers>)]) {
-        for some in ids.chunks(CLOSINGS_AT_ONCE_MAX) {
+        for some in ids.chunks(CONCURRENT_CLOSES_MAX) {
             let mut leaving = Vec::new();
             let mut closing = Vec::new();
             for (id, caught_up) in some {
@@ -239,7 +239,7 @@ impl Sweep<'_> {
                     true => Log::Purged,
                     false => Log::Kept,
                 };
-                self.hibernation.note_missing(*id, &missing);
+                self.hibernation.record_missing(*id, &missing);
                 leaving.extend(led);
                 closing.push(close::begin(self.groups, retired, log));
             }
@@ -252,7 +252,7 @@ impl Sweep<'_> {
         &self,
         id: GroupId,
         caught_up: Option<&CaughtUpFollowers>,
-    ) -> Option<(Retired, Option<Leaving>)> {
+    ) -> Option<(Retired, Option<ClosingGroup>)> {
         let mut leaving = None;
         let retired = self.groups.registry.retire(id, |group| {
             leaving = self.leaving(group);
@@ -262,15 +262,15 @@ impl Sweep<'_> {
     }
 
     /// Returns the group's leader position and followers, or `None` unless this node leads it on full Raft.
-    fn leaving(&self, group: &Group) -> Option<Leaving> {
+    fn leaving(&self, group: &Group) -> Option<ClosingGroup> {
         let replica = group.open_replica()?;
         if replica.consensus.is_on_fast_path() {
             return None;
         }
         let leads = replica.consensus.leadership().confirmed() == Some(self.ctx.node());
         let place = replica.consensus.place().filter(|_| leads)?;
-        Some(Leaving {
-            idle: Idle::new(group.id.0, place),
+        Some(ClosingGroup {
+            idle: IdleGroup::new(group.id.0, place),
             followers: self.followers(&replica),
         })
     }
@@ -280,9 +280,9 @@ impl Sweep<'_> {
     ///
     /// Also records the followers' idle times, so that both the idle timeout and eviction consider a group's
     /// last use on any node.
-    async fn ask(&self, ids: &[GroupId]) -> Vec<(GroupId, Option<CaughtUpFollowers>)> {
+    async fn poll_followers(&self, ids: &[GroupId]) -> Vec<(GroupId, Option<CaughtUpFollowers>)> {
         let look = |id: &GroupId| self.groups.registry.look(*id, |group| self.leaving(group));
-        let idle: Vec<Leaving> = ids.iter().filter_map(look).flatten().collect();
+        let idle: Vec<ClosingGroup> = ids.iter().filter_map(look).flatten().collect();
         // The value is `None` if a follower is behind.
         let mut by_group: BTreeMap<GroupId, Option<CaughtUpFollowers>> = BTreeMap::new();
         for leaving in &idle {
@@ -292,7 +292,7 @@ impl Sweep<'_> {
             };
             by_group.insert(GroupId(leaving.idle.group), Some(caught_up));
         }
-        for (node, asked, answers) in join_all(self.questions(&idle)).await {
+        for (node, asked, answers) in join_all(self.caught_up_requests(&idle)).await {
             for (position, idle) in asked.iter().enumerate() {
                 let id = GroupId(idle.group);
                 let Some(caught_up) = by_group.get_mut(&id) else {
@@ -300,7 +300,7 @@ impl Sweep<'_> {
                 };
                 let answer = answers.get(position);
                 if let Some(answer) = answer {
-                    let note = |group: &Group| group.used_elsewhere(answer.unused_ms);
+                    let note = |group: &Group| group.record_remote_use(answer.unused_ms);
                     self.groups.registry.look(id, note);
                 }
                 match (answer, caught_up.as_mut()) {
@@ -308,7 +308,7 @@ impl Sweep<'_> {
                         caught_up.nodes.push(node)
                     }
                     // Treat an unavailable follower as down: it does not keep the group open.
-                    _ if !self.ctx.is_whole(node) => {}
+                    _ if !self.ctx.is_available(node) => {}
                     _ => *caught_up = None,
                 }
             }
@@ -317,7 +317,7 @@ impl Sweep<'_> {
         for (id, answered) in by_group {
             match answered {
                 Some(answered) => caught_up.push((id, Some(answered))),
-                None => self.remind(id).await,
+                None => self.send_commit_index(id).await,
             }
         }
         caught_up
@@ -325,19 +325,19 @@ impl Sweep<'_> {
 
     /// Sends each follower `CAUGHT_UP` requests for batches of groups. A failed request yields an empty
     /// response.
-    fn questions(
+    fn caught_up_requests(
         &self,
-        idle: &[Leaving],
-    ) -> Vec<impl Future<Output = (NodeId, Vec<Idle>, Vec<CaughtUp>)> + use<>> {
-        let mut questions = Vec::new();
+        idle: &[ClosingGroup],
+    ) -> Vec<impl Future<Output = (NodeId, Vec<IdleGroup>, Vec<CaughtUp>)> + use<>> {
+        let mut caught_up_requests = Vec::new();
         for (node, idle) in self.by_follower(idle) {
             for some in idle.chunks(wire::IDLE_MAX) {
                 let some = some.to_vec();
                 let call = self
                     .ctx
                     .peer(node)
-                    .map(|peer| peer.call(kind::CAUGHT_UP, wire::encode(&some), ASK_DEADLINE));
-                questions.push(async move {
+                    .map(|peer| peer.call(kind::CAUGHT_UP, wire::encode(&some), REQUEST_TIMEOUT));
+                caught_up_requests.push(async move {
                     let answer = match call {
                         Some(call) => call.await.unwrap_or_default(),
                         None => Bytes::new(),
@@ -350,31 +350,31 @@ impl Sweep<'_> {
                 });
             }
         }
-        questions
+        caught_up_requests
     }
 
     /// Sends the commit index to a group's followers. This wakes any follower that has closed.
-    async fn remind(&self, id: GroupId) {
+    async fn send_commit_index(&self, id: GroupId) {
         let replica = self.groups.registry.look(id, |group| group.open_replica());
         if let Some(replica) = replica.flatten() {
             replica.consensus.heartbeat().await;
         }
     }
 
-    fn hibernate_followers(&self, leaving: &[Leaving]) {
+    fn hibernate_followers(&self, leaving: &[ClosingGroup]) {
         for (node, idle) in self.by_follower(leaving) {
             let Some(peer) = self.ctx.peer(node) else {
                 continue;
             };
             for some in idle.chunks(wire::IDLE_MAX) {
                 // A follower that misses this request closes after it stops receiving heartbeats.
-                drop(peer.call(kind::HIBERNATE, wire::encode(some), ASK_DEADLINE));
+                drop(peer.call(kind::HIBERNATE, wire::encode(some), REQUEST_TIMEOUT));
             }
         }
     }
 
-    fn by_follower(&self, leaving: &[Leaving]) -> BTreeMap<NodeId, Vec<Idle>> {
-        let mut by_follower: BTreeMap<NodeId, Vec<Idle>> = BTreeMap::new();
+    fn by_follower(&self, leaving: &[ClosingGroup]) -> BTreeMap<NodeId, Vec<IdleGroup>> {
+        let mut by_follower: BTreeMap<NodeId, Vec<IdleGroup>> = BTreeMap::new();
         for leaving in leaving {
             let up = leaving.followers.iter();
             for node in up.filter(|node| self.ctx.is_up(**node)) {

@@ -33,7 +33,7 @@ pub(crate) async fn of(group: &Group) -> Option<u64> {
         return None;
     }
     let row = store.state_row(group.id, &channel::head_key());
-    let head = channel::head_of(row.ok()?.as_deref()).ok()?;
+    let head = channel::decode_head(row.ok()?.as_deref()).ok()?;
     // If the replica has opened in the meantime, a snapshot may have replaced the state that was read.
     group.open_replica().is_none().then_some(head.seq)
 }
@@ -50,7 +50,7 @@ async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
     let asked = [group.id];
     let calls = peers
         .iter()
-        .map(|peer| positions::ask(peer, &asked, DEADLINE));
+        .map(|peer| positions::fetch(peer, &asked, DEADLINE));
     let mut answers: FuturesUnordered<_> = calls.collect();
     let mut missing = quorum(voters.len()) - 1;
     while missing > 0 {

@@ -23,7 +23,7 @@ const POSITIONS_BYTES_MAX: usize = POSITIONS_MAX * 40 + 16;
 
 /// An idle group and its leader's log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Idle {
+pub(super) struct IdleGroup {
     pub(super) group: u64,
     term: u64,
     leader: u64,
@@ -31,9 +31,9 @@ pub(super) struct Idle {
     last_index: u64,
 }
 
-impl Idle {
+impl IdleGroup {
     pub(super) fn new(group: u64, place: LeaderPosition) -> Self {
-        Idle {
+        IdleGroup {
             group,
             term: place.term,
             leader: place.leader,
@@ -54,11 +54,11 @@ impl Idle {
     }
 }
 
-pub(super) fn encode(idle: &[Idle]) -> Bytes {
+pub(super) fn encode(idle: &[IdleGroup]) -> Bytes {
     codec::encode(&idle.to_vec()).into()
 }
 
-pub(super) fn decode(body: &[u8]) -> Result<Vec<Idle>, Malformed> {
+pub(super) fn decode(body: &[u8]) -> Result<Vec<IdleGroup>, Malformed> {
     codec::decode::<_, BYTES_MAX>(body)
 }
 
@@ -137,26 +137,26 @@ pub(super) fn decode_positions(body: &[u8]) -> Result<Vec<PositionReport>, Malfo
 /// Entry points for the fuzz targets. See [`crate::fuzzing`].
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing {
-    use accord_transport::fuzzing::settles;
+    use accord_transport::fuzzing::assert_round_trip;
 
     use super::*;
 
     pub(crate) fn idle(body: &[u8]) {
-        settles(body, decode, |idle| encode(&idle));
+        assert_round_trip(body, decode, |idle| encode(&idle));
     }
 
     pub(crate) fn caught_up(body: &[u8]) {
-        settles(body, decode_caught_up, |answers| encode_caught_up(&answers));
+        assert_round_trip(body, decode_caught_up, |answers| encode_caught_up(&answers));
     }
 
     pub(crate) fn groups(body: &[u8]) {
-        settles(body, decode_groups, |groups| {
+        assert_round_trip(body, decode_groups, |groups| {
             encode_groups(groups.into_iter())
         });
     }
 
     pub(crate) fn positions(body: &[u8]) {
-        settles(body, decode_positions, |positions| {
+        assert_round_trip(body, decode_positions, |positions| {
             encode_positions(&positions)
         });
     }
@@ -182,7 +182,7 @@ pub(crate) mod fuzzing {
             is_recovering: true,
         };
         [
-            encode(&[Idle::new(7, place)]),
+            encode(&[IdleGroup::new(7, place)]),
             encode_caught_up(&vec![caught_up]),
             encode_groups([GroupId(7), GroupId(300)].into_iter()),
             encode_positions(&[reported, PositionReport::default()]),
@@ -206,7 +206,7 @@ mod tests {
                 index: u64::MAX,
             },
         };
-        let idle = vec![Idle::new(u64::MAX, place); IDLE_MAX];
+        let idle = vec![IdleGroup::new(u64::MAX, place); IDLE_MAX];
         assert_eq!(decode(&encode(&idle)).unwrap(), idle);
         assert_eq!(idle[0].place(), place);
     }

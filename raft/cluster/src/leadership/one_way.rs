@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 
-const LOOK_EVERY: Duration = PING_EVERY.saturating_mul(5);
+const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(5);
 /// The time allowed for a link to come up in both directions. Each node redials when it sees the other, and
 /// reports the new connection a little later.
-const MUTUAL_WITHIN: Duration = Duration::from_secs(3);
+const ONE_WAY_GRACE: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops.
 pub(crate) async fn run(ctx: Arc<Context>) {
@@ -31,11 +31,11 @@ pub(crate) async fn run(ctx: Arc<Context>) {
         for node in found {
             since.entry(node).or_insert(now);
         }
-        let lasts = |since: Instant| now.saturating_duration_since(since) >= MUTUAL_WITHIN;
+        let lasts = |since: Instant| now.saturating_duration_since(since) >= ONE_WAY_GRACE;
         let lasting = since.iter().filter(|(_, since)| lasts(**since));
         ctx.half_linked
             .set(lasting.map(|(node, _)| *node).collect());
-        tokio::time::sleep_until(ctx.next_beat(LOOK_EVERY)).await;
+        tokio::time::sleep_until(ctx.next_beat(CHECK_INTERVAL)).await;
     }
 }
 
@@ -45,7 +45,7 @@ fn half_linked(ctx: &Context) -> BTreeSet<NodeId> {
         return BTreeSet::new();
     };
     let (nodes, view) = (ctx.nodes(), links.alive());
-    let calls = |node| links.is_called_by(node);
+    let calls = |node| links.has_incoming_link(node);
     let mut found = BTreeSet::new();
     for (place, one) in nodes.iter().enumerate() {
         for other in nodes.iter().skip(place + 1) {

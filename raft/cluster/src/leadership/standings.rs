@@ -16,7 +16,7 @@ use crate::disk_space;
 pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Handicap {
     if node == ctx.node() && ctx.is_draining() {
         Handicap::Draining
-    } else if disk_space::is_short(ctx, node) {
+    } else if disk_space::is_low_on_space(ctx, node) {
         Handicap::LowDiskSpace
     } else if ctx.vitals.slowness(node).is_some() {
         Handicap::Slow
@@ -53,7 +53,7 @@ pub(crate) fn avoided(ctx: &Context) -> Avoided {
         |node| !ctx.is_up(node) && view.as_ref().is_some_and(|view| view.seen_by(node) > 0);
     let nodes = ctx.nodes().into_iter();
     let (mut up, down): (Vec<_>, Vec<_>) =
-        nodes.partition(|node| ctx.is_whole(*node) || is_seen(*node));
+        nodes.partition(|node| ctx.is_available(*node) || is_seen(*node));
     let preferred = policy::preferred(&candidates(ctx, &up, ctx.options.replication));
     up.retain(|node| !preferred.contains(node));
     Avoided {

@@ -20,9 +20,9 @@ use crate::group::GroupHandle;
 use crate::groups::Groups;
 
 /// The time to wait for one successor before trying the next, in milliseconds.
-const TURN_MS: u64 = 1_000;
+const SUCCESSOR_TIMEOUT_MS: u64 = 1_000;
 /// The interval between scans of the groups that this node leads.
-const SCAN_EVERY: Duration = PING_EVERY.saturating_mul(3);
+const SCAN_INTERVAL: Duration = PING_EVERY.saturating_mul(3);
 /// The maximum number of concurrent transfers. Each starts openraft on all replicas of its group.
 const TRANSFERS_MAX: usize = 16;
 /// The time that a resigned node waits before it transfers leadership itself. Its followers can usually
@@ -50,15 +50,15 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
         if is_due {
             transfer_all(&groups, handicap).await;
         }
-        let pause = if is_due { SCAN_EVERY } else { PING_EVERY };
+        let pause = if is_due { SCAN_INTERVAL } else { PING_EVERY };
         tokio::time::sleep_until(ctx.next_beat(pause)).await;
     }
 }
 
 /// Starts a leadership transfer to the best other replica. Returns false if this node is not the leader or
 /// should remain the leader.
-pub(crate) async fn hand_over(group: &Group) -> bool {
-    ask(group, successors(group)).await
+pub(crate) async fn start_transfer(group: &Group) -> bool {
+    request_transfer(group, successors(group)).await
 }
 
 /// Whether any peer is distant enough to justify a transfer. This lets a single-site cluster skip the scan of
@@ -97,13 +97,13 @@ async fn transfer(group: GroupHandle) -> bool {
         return false;
     };
     let mut changes = replica.consensus.leader_changes();
-    if !hand_over(&group).await {
+    if !start_transfer(&group).await {
         return false;
     }
     loop {
         let led = async { while leads(&group) && changes.changed().await {} };
         // On timeout, try another successor.
-        let _ = tokio::time::timeout(Duration::from_millis(TURN_MS), led).await;
+        let _ = tokio::time::timeout(Duration::from_millis(SUCCESSOR_TIMEOUT_MS), led).await;
         if !leads(&group) || group.ctx.is_draining() {
             return true;
         }
@@ -114,7 +114,7 @@ async fn transfer(group: GroupHandle) -> bool {
         if others.iter().any(|node| !behind.contains(node)) {
             others.retain(|node| !behind.contains(node));
         }
-        if !ask(&group, others).await {
+        if !request_transfer(&group, others).await {
             return false;
         }
     }
@@ -157,12 +157,15 @@ fn successors(group: &Group) -> Vec<NodeId> {
     }
 }
 
-async fn ask(group: &Group, successors: Vec<NodeId>) -> bool {
+async fn request_transfer(group: &Group, successors: Vec<NodeId>) -> bool {
     let Some(replica) = group.open_replica().filter(|_| leads(group)) else {
         return false;
     };
     // Spread groups over the successors, and rotate over time in case a successor cannot lead.
-    let turn = group.id.0.wrapping_add(group.ctx.now_ms() / TURN_MS);
+    let turn = group
+        .id
+        .0
+        .wrapping_add(group.ctx.now_ms() / SUCCESSOR_TIMEOUT_MS);
     let index = usize::try_from(turn).unwrap_or(0) % successors.len().max(1);
     let Some(successor) = successors.get(index) else {
         return false;

@@ -13,7 +13,7 @@ use accord_machine::channel::Claim;
 use accord_machine::channel::Command;
 use accord_machine::channel::Fail;
 use accord_machine::channel::JobRejection;
-use accord_machine::channel::Keyed;
+use accord_machine::channel::KeyedRequest;
 use accord_machine::channel::Reply;
 use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
@@ -23,16 +23,15 @@ use accord_storage::GroupId;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::LOOK_AGAIN;
 use super::Node;
+use super::POLL_INTERVAL;
 use super::pending;
-use crate::agenda::attend;
+use crate::agenda::process;
 use crate::agenda::read::find;
 use crate::agenda::wire;
-use crate::agenda::wire::Found;
+use crate::agenda::wire::AgendaQuery;
+use crate::agenda::wire::QueryResult;
 use crate::agenda::wire::Request;
-use crate::agenda::wire::What;
-use crate::api::Appointment;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::Draft;
@@ -49,6 +48,7 @@ use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Scheduled;
 use crate::api::ScheduledCursor;
+use crate::api::ScheduledReceipt;
 use crate::api::Settlement;
 use crate::api::WriteError;
 use crate::group::Group;
@@ -74,8 +74,8 @@ impl Node {
         let group = self.group(channel);
         let replica = group.replica().await.map_err(|_| WriteError::NoLeader)?;
         // A replica that has just woken may have to confirm its leadership first.
-        let led = attend::led(&group, &replica).await;
-        let (node, term) = led
+        let known_leader = process::known_leader(&group, &replica).await;
+        let (node, term) = known_leader
             .filter(|(leader, _)| *leader == self.id())
             .ok_or(WriteError::NoLeader)?;
         let claim = Claim {
@@ -189,13 +189,13 @@ impl Node {
         after: Option<u64>,
         limit: usize,
     ) -> Result<Page<Job>, ReadError> {
-        let what = What::Jobs {
+        let what = AgendaQuery::Jobs {
             kind: kind.map(Into::into),
             after,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
         match self.agenda(channel, consistency, what).await? {
-            Found::Jobs(page) => Ok(page),
+            QueryResult::Jobs(page) => Ok(page),
             _ => Err(ReadError::NoLeader),
         }
     }
@@ -210,11 +210,11 @@ impl Node {
         id: Uuid,
         consistency: Consistency,
     ) -> Result<Option<Job>, ReadError> {
-        let what = What::Job {
+        let what = AgendaQuery::Job {
             id: id.into_bytes(),
         };
         match self.agenda(channel, consistency, what).await? {
-            Found::Jobs(page) => Ok(page.items.into_iter().next()),
+            QueryResult::Jobs(page) => Ok(page.items.into_iter().next()),
             _ => Err(ReadError::NoLeader),
         }
     }
@@ -249,7 +249,7 @@ impl Node {
         channel: &Arc<Channel>,
         draft: Draft,
         deliver_at_ms: u64,
-    ) -> Result<Appointment, ExecuteError<ScheduleRejection>> {
+    ) -> Result<ScheduledReceipt, ExecuteError<ScheduleRejection>> {
         let schedule = Schedule {
             post: pending::post(&draft),
             due_ms: deliver_at_ms,
@@ -260,7 +260,7 @@ impl Node {
             .execute_or_recover(&self.group(channel), &schedule, recover)
             .await?;
         let id = Uuid::from_bytes(scheduled.id);
-        Ok(Appointment {
+        Ok(ScheduledReceipt {
             id,
             deliver_at_ms: scheduled.due_ms,
             repeated: scheduled.repeated && id != draft.id,
@@ -279,12 +279,12 @@ impl Node {
         after: Option<ScheduledCursor>,
         limit: usize,
     ) -> Result<(Vec<Scheduled>, Option<ScheduledCursor>), ReadError> {
-        let what = What::Scheduled {
+        let what = AgendaQuery::Scheduled {
             after: after.map(|after| (after.deliver_at_ms, after.id.into_bytes())),
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
         match self.agenda(channel, consistency, what).await? {
-            Found::Scheduled(messages, next) => Ok((messages, next)),
+            QueryResult::Scheduled(messages, next) => Ok((messages, next)),
             _ => Err(ReadError::NoLeader),
         }
     }
@@ -299,11 +299,11 @@ impl Node {
         id: Uuid,
         consistency: Consistency,
     ) -> Result<Option<Scheduled>, ReadError> {
-        let what = What::ScheduledOne {
+        let what = AgendaQuery::ScheduledOne {
             id: id.into_bytes(),
         };
         match self.agenda(channel, consistency, what).await? {
-            Found::Scheduled(messages, _) => Ok(messages.into_iter().next()),
+            QueryResult::Scheduled(messages, _) => Ok(messages.into_iter().next()),
             _ => Err(ReadError::NoLeader),
         }
     }
@@ -337,20 +337,24 @@ impl Node {
 
     /// Returns the stored result for a command's idempotency key, if there is one. Proposing the command again
     /// would be wrong, because it would run a second time if the key has expired.
-    pub(super) async fn recall<O: Operation>(
+    pub(super) async fn find_stored_response<O: Operation>(
         &self,
         channel: &Arc<Channel>,
         command: &Command<'_>,
     ) -> Result<Option<OpResult<O>>, ReadError> {
-        let Some(keyed) = Keyed::of(command) else {
+        let Some(keyed) = KeyedRequest::of(command) else {
             return Ok(None);
         };
         match self
-            .agenda(channel, Consistency::Linearizable, What::Recall { keyed })
+            .agenda(
+                channel,
+                Consistency::Linearizable,
+                AgendaQuery::Recall { keyed },
+            )
             .await?
         {
-            Found::Recalled(None) => Ok(None),
-            Found::Recalled(Some(Response::Applied(result))) => result
+            QueryResult::Recalled(None) => Ok(None),
+            QueryResult::Recalled(Some(Response::Applied(result))) => result
                 .decode::<O>()
                 .map(Some)
                 .map_err(|_| ReadError::NoLeader),
@@ -366,7 +370,10 @@ impl Node {
         schedule: &Schedule<'a>,
     ) -> ExecuteResult<Schedule<'a>> {
         let command = Command::Schedule(schedule.clone());
-        if let Ok(Some(result)) = self.recall::<Schedule<'_>>(channel, &command).await {
+        if let Ok(Some(result)) = self
+            .find_stored_response::<Schedule<'_>>(channel, &command)
+            .await
+        {
             return result.map_err(ExecuteError::Rejected);
         }
         let id = schedule.post.id;
@@ -388,10 +395,10 @@ impl Node {
         &self,
         channel: &Arc<Channel>,
         consistency: Consistency,
-        what: What,
-    ) -> Result<Found, ReadError> {
+        what: AgendaQuery,
+    ) -> Result<QueryResult, ReadError> {
         let group = self.group(channel);
-        if group.serves_here() {
+        if group.can_serve_locally() {
             let replica = group.caught_up(consistency).await?;
             return find(&replica, &what);
         }
@@ -409,7 +416,7 @@ impl Node {
                 return Err(ReadError::NoLeader);
             }
             turn += 1;
-            pause(LOOK_AGAIN).await;
+            pause(POLL_INTERVAL).await;
         }
     }
 
@@ -420,10 +427,10 @@ impl Node {
         group: &Group,
         request: &Request,
         turn: usize,
-    ) -> Option<Result<Found, ReadError>> {
+    ) -> Option<Result<QueryResult, ReadError>> {
         let peer = self.ctx().peer(group.up(turn)?)?;
         let call = peer.call(kind::AGENDA, request.encode(), kind::CLIENT_DEADLINE);
-        match wire::decode_answer(&call.await.ok()?) {
+        match wire::decode_response(&call.await.ok()?) {
             Ok(found) => Some(Ok(found)),
             Err(ReadError::NotFound) => Some(Err(ReadError::NotFound)),
             Err(error) => {

@@ -15,8 +15,8 @@ use accord_runtime::pause;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::LOOK_AGAIN;
 use super::Node;
+use super::POLL_INTERVAL;
 use crate::api::Channel;
 use crate::api::CreateRejection;
 use crate::api::ExecuteError;
@@ -90,7 +90,7 @@ impl Node {
                     if Instant::now() >= deadline {
                         return Err(WriteError::NoLeader.into());
                     }
-                    pause(LOOK_AGAIN).await;
+                    pause(POLL_INTERVAL).await;
                 }
                 Err(ExecuteError::Write(error)) => return Err(error.into()),
             }

@@ -24,8 +24,8 @@ const CLOCK_OFF_S_MIN: f64 = 0.5;
 impl Node {
     /// Returns the known reason why this node cannot serve a channel, or cannot serve at all. It sends no
     /// request and opens no replica.
-    pub fn obstacle(&self, channel: Option<Uuid>) -> Option<String> {
-        let of_channel = || channel_obstacle(self.services(), channel?);
+    pub fn unavailability_reason(&self, channel: Option<Uuid>) -> Option<String> {
+        let of_channel = || channel_unavailability_reason(self.services(), channel?);
         self.ready()
             .err()
             .map(|why| why.to_string())
@@ -47,7 +47,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     let peers = ctx.peers();
     let short: Vec<NodeId> = peers
         .iter()
-        .filter(|peer| !peer.is_whole())
+        .filter(|peer| !peer.is_available())
         .map(Peer::node)
         .collect();
     problems.extend(without_majority(
@@ -58,12 +58,12 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     for peer in &peers {
         let is_calling = ctx
             .transport()
-            .is_some_and(|links| links.is_called_by(peer.node()));
+            .is_some_and(|links| links.has_incoming_link(peer.node()));
         let state = match peer.away_since_ms() {
             Some(since_ms) => PeerHealth::Away {
                 since_ms,
                 is_calling,
-                why: peer.trouble(),
+                why: peer.last_error(),
             },
             None if peer.recovers() => PeerHealth::Recovers,
             None => continue,
@@ -73,8 +73,8 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     if not_ready.is_none() {
         problems.extend(unreached(ctx, &peers));
     }
-    let is_short = |node: &NodeId| disk_space::is_short(ctx, *node);
-    for node in ctx.nodes().into_iter().filter(is_short) {
+    let is_low_on_space = |node: &NodeId| disk_space::is_low_on_space(ctx, *node);
+    for node in ctx.nodes().into_iter().filter(is_low_on_space) {
         problems.push(match disk_space::is_full(ctx, node) {
             true => format!(
                 "the disk of node {node} is full: {} one replica less",
@@ -94,14 +94,14 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
             .chain([ctx.node()])
             .filter_map(|node| catching_up(services, node, held_by(node))),
     );
-    let clocks = ctx.clocks.ahead().into_iter();
+    let clocks = ctx.clocks.skews().into_iter();
     problems.extend(clocks.filter_map(|(node, ahead_s)| clock_off(node, ahead_s)));
-    problems.extend(other_replication(services));
+    problems.extend(replication_mismatch(services));
     problems
 }
 
 /// Reports a replication factor that differs from that of existing channels, which keep their replicas.
-pub(super) fn other_replication(services: &Services) -> Option<String> {
+pub(super) fn replication_mismatch(services: &Services) -> Option<String> {
     let (channels, held) = services.groups.channels_and_replicas()?;
     let replication = services.ctx.options.replication;
     let copies = channels * u64::try_from(replication).ok()?;
@@ -131,19 +131,19 @@ pub(super) fn unreached_by_majority(services: &Services) -> Option<String> {
 /// on the other nodes.
 pub(super) fn replicas_missing(services: &Services) -> u64 {
     let channels = channels_by_node(services).into_iter();
-    let missing = channels.map(|(node, held)| match is_out(services, node) {
+    let missing = channels.map(|(node, held)| match is_unavailable(services, node) {
         true => held,
         false => replicas_behind(&services.ctx, node).min(held),
     });
     missing.sum()
 }
 
-fn is_out(services: &Services, node: NodeId) -> bool {
+fn is_unavailable(services: &Services, node: NodeId) -> bool {
     let ctx = &services.ctx;
     disk_space::is_full(ctx, node)
         || match node == ctx.node() {
             true => !services.recovery.is_complete(),
-            false => !ctx.is_whole(node),
+            false => !ctx.is_available(node),
         }
 }
 
@@ -158,7 +158,7 @@ fn replicas_behind(ctx: &Context, node: NodeId) -> u64 {
 
 fn catching_up(services: &Services, node: NodeId, held: u64) -> Option<String> {
     let behind = replicas_behind(&services.ctx, node).min(held);
-    (behind > 0 && !is_out(services, node)).then(|| {
+    (behind > 0 && !is_unavailable(services, node)).then(|| {
         let channels = format::channels_have(behind);
         format!("node {node} is catching up: {channels} an incomplete replica there")
     })
@@ -280,7 +280,7 @@ fn cannot_reach(nodes: &[NodeId], address: &str) -> String {
     )
 }
 
-fn channel_obstacle(services: &Services, channel: Uuid) -> Option<String> {
+fn channel_unavailability_reason(services: &Services, channel: Uuid) -> Option<String> {
     let (ctx, groups) = (&services.ctx, &services.groups);
     let directory = groups.directory().open_replica()?;
     let channel = directory::channel(&directory.rows, channel.as_bytes()).ok()??;

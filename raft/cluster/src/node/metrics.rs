@@ -212,7 +212,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         values,
         by_node: by_node(ctx, open),
         peer_refused: refused.collect(),
-        clock_offsets: ctx.clocks.ahead(),
+        clock_offsets: ctx.clocks.skews(),
         fsync_seconds: histogram(&store.fsync_latency),
     }
 }

@@ -37,7 +37,7 @@ use crate::format;
 use crate::group::GroupHandle;
 use crate::groups::Groups;
 use crate::kind;
-use crate::leadership::transfer::hand_over;
+use crate::leadership::transfer::start_transfer;
 use crate::services::Services;
 use crate::witness;
 use crate::witness::ChannelEra;
@@ -52,7 +52,7 @@ pub use repair::RepairError;
 const HANDOVER_TRIES: usize = 8;
 const HANDOVER_PAUSE: Duration = Duration::from_millis(100);
 /// The interval for polling state that another node is about to change.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cheaply cloneable handle to the local node.
 #[derive(Clone)]
@@ -133,7 +133,7 @@ impl Node {
         if let Err(error) = self.admit(&group) {
             return Pending::refused(error);
         }
-        if self.groups().has_to_wait(&group) {
+        if self.groups().is_opening_overloaded(&group) {
             return Pending::refused(WriteError::Busy);
         }
         group.wake();
@@ -187,7 +187,7 @@ impl Node {
         for _ in 0..HANDOVER_TRIES {
             let mut left = 0;
             for group in self.groups().open() {
-                left += usize::from(hand_over(&group).await);
+                left += usize::from(start_transfer(&group).await);
             }
             if left == 0 {
                 return;

@@ -7,7 +7,7 @@ use std::task::Context;
 use std::task::Poll;
 
 use accord_machine::EncodedCommand;
-use accord_machine::channel::Call;
+use accord_machine::channel::AgentCall;
 use accord_machine::channel::Command;
 use accord_machine::channel::Post;
 use accord_machine::channel::PostCall;
@@ -104,7 +104,7 @@ fn command(draft: &Draft) -> Command<'_> {
     let post = post(draft);
     match &draft.call {
         None => Command::Post(post),
-        Some(call) => Command::Call(PostCall {
+        Some(call) => Command::AgentCall(PostCall {
             post,
             call: self::call(call),
         }),
@@ -123,11 +123,11 @@ pub(crate) fn post(draft: &Draft) -> Post<'_> {
     }
 }
 
-pub(crate) fn call(call: &api::Call) -> Call<'_> {
-    Call {
+pub(crate) fn call(call: &api::AgentCall) -> AgentCall<'_> {
+    AgentCall {
         agent: call.agent.as_str(),
         attempts_max: call.attempts_max,
-        is_outward: call.is_outward,
+        is_external: call.is_external,
     }
 }
 
@@ -168,7 +168,7 @@ impl Origin {
         if let Some(draft) = &self.keyed {
             let stored = self
                 .node
-                .recall::<Post<'_>>(&self.channel, &command(draft))
+                .find_stored_response::<Post<'_>>(&self.channel, &command(draft))
                 .await;
             if let Some(result) = stored.map_err(|_| UNKNOWN)? {
                 let position = Position::from(result.map_err(ExecuteError::Rejected)?);

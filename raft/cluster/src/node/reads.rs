@@ -14,8 +14,8 @@ use accord_storage::GroupId;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::LOOK_AGAIN;
 use super::Node;
+use super::POLL_INTERVAL;
 use crate::api::Attachment;
 use crate::api::Channel;
 use crate::api::Consistency;
@@ -110,7 +110,7 @@ impl Node {
         limit: usize,
     ) -> Result<Page<Server>, ReadError> {
         self.groups()
-            .among(ids, after, limit, directory::numbered_server)
+            .page_by_ids(ids, after, limit, directory::numbered_server)
             .await
     }
 
@@ -125,7 +125,7 @@ impl Node {
         after: Option<u64>,
         limit: usize,
     ) -> Result<Page<Channel>, ReadError> {
-        let page = self.groups().among(ids, after, limit, |rows, id| {
+        let page = self.groups().page_by_ids(ids, after, limit, |rows, id| {
             let found = directory::numbered_channel(rows, id)?;
             Ok(found.filter(|(_, channel)| channel.server == *server.as_bytes()))
         });
@@ -175,17 +175,17 @@ impl Node {
         consistency: Consistency,
     ) -> Result<Messages, ReadError> {
         let group = self.group(channel);
-        if self.groups().has_to_wait(&group) {
+        if self.groups().is_opening_overloaded(&group) {
             return Err(ReadError::Busy);
         }
-        if group.serves_here() {
+        if group.can_serve_locally() {
             let replica = group.caught_up(consistency).await?;
             // The local replica may still be behind a remote read that this node has served.
             if consistency == Consistency::Linearizable || self.has_caught_up(&group, &replica) {
                 return history::read(&replica, range);
             }
         }
-        self.read_elsewhere(
+        self.read_remote(
             &group,
             channel,
             ReadRequest::messages(channel.group, range, consistency),
@@ -203,7 +203,7 @@ impl Node {
         consistency: Consistency,
     ) -> Result<u64, ReadError> {
         let group = self.group(channel);
-        if group.serves_here() {
+        if group.can_serve_locally() {
             if let Some(head) = unopened_head::of(&group).await {
                 return Ok(head);
             }
@@ -211,7 +211,7 @@ impl Node {
             return Ok(replica.tap.head());
         }
         let request = ReadRequest::head(channel.group, consistency);
-        self.read_elsewhere(&group, channel, request)
+        self.read_remote(&group, channel, request)
             .await
             .map(|found| found.head)
     }
@@ -224,7 +224,7 @@ impl Node {
 
     /// Tries the remote replicas in turn. It rejects a head below any that this node has returned, so that
     /// reads through one node are monotonic.
-    async fn read_elsewhere(
+    async fn read_remote(
         &self,
         group: &Group,
         channel: &Arc<Channel>,
@@ -245,7 +245,7 @@ impl Node {
             if let Some(peer) = peer {
                 let call = peer.call(kind::READ, request.encode(), kind::CLIENT_DEADLINE);
                 match call.await {
-                    Ok(answer) => match messages::decode_answer(&answer) {
+                    Ok(answer) => match messages::decode_response(&answer) {
                         Err(
                             error @ (ReadError::NoLeader
                             | ReadError::Busy
@@ -274,7 +274,7 @@ impl Node {
                 return Err(ReadError::NoLeader);
             }
             // Back off, so that retries do not add load to busy replicas.
-            pause(LOOK_AGAIN * (1 << tries.saturating_sub(REMOTE_TRIES_MAX).min(3))).await;
+            pause(POLL_INTERVAL * (1 << tries.saturating_sub(REMOTE_TRIES_MAX).min(3))).await;
         }
     }
 
@@ -284,9 +284,9 @@ impl Node {
     /// See [`ReadError`].
     pub async fn attach(&self, channel: &Arc<Channel>) -> Result<Attachment, ReadError> {
         let group = self.group(channel);
-        let serves_here = group.serves_here();
-        let head = match serves_here {
-            true => own_head(&group).await?,
+        let can_serve_locally = group.can_serve_locally();
+        let head = match can_serve_locally {
+            true => local_head(&group).await?,
             false => {
                 let head = self.head(channel, Consistency::Linearizable);
                 match tokio::time::timeout(ATTACH_WAIT, head).await {
@@ -296,7 +296,7 @@ impl Node {
             }
         };
         // A replica on a full disk falls behind once the others continue, so it needs a feed too.
-        if serves_here && !disk_space::is_full(self.ctx(), self.id()) {
+        if can_serve_locally && !disk_space::is_full(self.ctx(), self.id()) {
             return Ok(Attachment { head, _hold: None });
         }
         let (hold, held) = tokio::sync::oneshot::channel();
@@ -310,7 +310,7 @@ impl Node {
 }
 
 /// Returns the `seq` after which the local replica delivers to a new subscriber.
-async fn own_head(group: &GroupHandle) -> Result<u64, ReadError> {
+async fn local_head(group: &GroupHandle) -> Result<u64, ReadError> {
     // Subscribing must not wake a channel.
     if let Some(head) = unopened_head::of(group).await {
         return Ok(head);

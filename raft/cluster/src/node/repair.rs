@@ -13,7 +13,7 @@ use crate::group::storage_error;
 use crate::kind;
 use crate::recovery::plan;
 use crate::recovery::plan::LostChannel;
-use crate::status::StatusAnswer;
+use crate::status::StatusResponse;
 
 /// The reason why channels cannot be repaired now. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +64,7 @@ impl Node {
     pub async fn messages_kept(&self, lost: &LostChannel) -> Option<u64> {
         let group = self.groups().get(GroupId(lost.channel.group));
         match group.ask(lost.source, kind::STATUS, kind::CLIENT_DEADLINE) {
-            Some(call) => Some(StatusAnswer::decode(&call.await.ok()?).ok()?.head),
+            Some(call) => Some(StatusResponse::decode(&call.await.ok()?).ok()?.head),
             None => Some(group.replica().await.ok()?.tap.head()),
         }
     }

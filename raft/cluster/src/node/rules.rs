@@ -36,7 +36,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub async fn fresh_rules(&self, user: &Username) -> Result<Vec<Rule>, ReadError> {
+    pub async fn linearizable_rules(&self, user: &Username) -> Result<Vec<Rule>, ReadError> {
         self.groups().directory().is_caught_up().await?;
         self.rules(user)
     }
@@ -146,7 +146,7 @@ impl Node {
                 is_banned,
             };
             self.execute(&channel, &ban).await.ok()?;
-            let rules = self.fresh_rules(user).await.ok()?;
+            let rules = self.linearizable_rules(user).await.ok()?;
             if is_banned
                 == rules
                     .iter()

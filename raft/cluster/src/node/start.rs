@@ -21,8 +21,8 @@ use accord_transport::PeerAddress;
 use accord_transport::Transport;
 
 use super::Inner;
-use super::LOOK_AGAIN;
 use super::Node;
+use super::POLL_INTERVAL;
 use super::health;
 use super::reads::HeadsSeen;
 use super::state_hash::StateHashes;
@@ -48,8 +48,8 @@ use crate::sequence::Sequences;
 use crate::services::Services;
 use crate::vitals;
 use crate::witness;
-use crate::witness::BeginError;
 use crate::witness::Witness;
+use crate::witness::WitnessStartError;
 
 impl Node {
     /// Opens the store, listens for peers and joins the directory. A new cluster bootstraps itself. A restart
@@ -77,12 +77,12 @@ impl Node {
         stored.free_bytes_min = options.free_bytes_min;
         let store = Store::open(stored)?;
         witness::check_stored_level(&store)?;
-        same_nodes(&options, &store)?;
+        check_same_nodes(&options, &store)?;
         let recovery = Recovery::load(&store).map_err(storage_error)?;
         let ctx = Context::new(options, store, delivery);
         let witness = Witness::begin(&ctx, &recovery).map_err(|error| match error {
-            BeginError::OutOfDate(why) => StartError::OutOfDate(why),
-            BeginError::Storage(error) => storage_error(error).into(),
+            WitnessStartError::OutOfDate(why) => StartError::OutOfDate(why),
+            WitnessStartError::Storage(error) => storage_error(error).into(),
         })?;
         let sequences = Sequences::begin(&ctx.store).map_err(storage_error)?;
         let services = Services::new(recovery, witness, sequences, executor);
@@ -114,7 +114,7 @@ fn begin(services: &Arc<Services>) {
     ctx.lifelong("witness", witness::run::run(witness(), groups()));
     ctx.lifelong("repairs", witness::spread::run(witness()));
     let (peers, hibernation) = (Arc::clone(services), Arc::clone(&services.hibernation));
-    let came_back = move |node| links::came_up(&peers, node);
+    let came_back = move |node| links::on_peer_up(&peers, node);
     let returned = move |node| hibernation.returned(node);
     ctx.lifelong(
         "disk-space",
@@ -138,7 +138,7 @@ fn begin(services: &Arc<Services>) {
 }
 
 /// Rejects a configuration whose nodes differ from those in the stored directory, before any write.
-fn same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartError> {
+fn check_same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartError> {
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);
     let listed = machine::directory::nodes(&rows).map_err(storage_error)?;
     let listed: BTreeSet<NodeId> = listed.into_iter().map(|node| node.id).collect();
@@ -176,7 +176,7 @@ async fn open_directory(services: Arc<Services>) {
             let _ = replica.consensus.initialize(&ctx.nodes()).await;
             return;
         }
-        pause(LOOK_AGAIN).await;
+        pause(POLL_INTERVAL).await;
     }
 }
 
@@ -189,10 +189,10 @@ async fn introduce_nodes(services: Arc<Services>) {
         if let Ok(replica) = caught_up {
             // No earlier incarnation of this disk can have bootstrapped a group from this number on.
             if let Ok(next) = machine::directory::next_group(&replica.rows) {
-                groups.note_next_group(next);
+                groups.record_next_group(next);
             }
             if groups.knows_nodes() {
-                if let Some(difference) = health::other_replication(&services) {
+                if let Some(difference) = health::replication_mismatch(&services) {
                     tracing::warn!("{difference}");
                 }
                 return;
@@ -203,7 +203,7 @@ async fn introduce_nodes(services: Arc<Services>) {
                 let _ = answer.await;
             }
         }
-        pause(LOOK_AGAIN).await;
+        pause(POLL_INTERVAL).await;
     }
 }
 
@@ -301,7 +301,7 @@ mod tests {
         let (first, second) = (dir.path().join("first"), dir.path().join("second"));
         let node = start(&first).await.unwrap();
         while node.ready().is_err() {
-            pause(LOOK_AGAIN).await;
+            pause(POLL_INTERVAL).await;
         }
         assert_eq!(node.feature_level(), witness::OURS.highest);
         // As a later program finalizes its upgrade.

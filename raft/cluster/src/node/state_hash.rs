@@ -23,14 +23,14 @@ use crate::history;
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The maximum number of concurrent hash computations. Each reads a channel's whole history.
-const AT_ONCE_MAX: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 
 /// Limits concurrent hash computations.
 pub(super) struct StateHashes(Arc<Semaphore>);
 
 impl Default for StateHashes {
     fn default() -> StateHashes {
-        StateHashes(Arc::new(Semaphore::new(AT_ONCE_MAX)))
+        StateHashes(Arc::new(Semaphore::new(CONCURRENT_MAX)))
     }
 }
 

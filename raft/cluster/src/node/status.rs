@@ -17,7 +17,7 @@ use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::api::Status;
 use crate::kind;
-use crate::status::StatusAnswer;
+use crate::status::StatusResponse;
 
 impl Node {
     pub fn status(&self) -> Status {
@@ -50,7 +50,7 @@ impl Node {
     /// See [`ReadError`].
     pub async fn channel_status(&self, channel: &Arc<Channel>) -> Result<ChannelStatus, ReadError> {
         let group = self.group(channel);
-        if group.serves_here() {
+        if group.can_serve_locally() {
             let replica = group.replica().await?;
             return Ok(ChannelStatus {
                 channel: Arc::clone(channel),
@@ -66,7 +66,7 @@ impl Node {
             .and_then(|node| group.ask(*node, kind::STATUS, kind::CLIENT_DEADLINE))
             .ok_or(ReadError::NoLeader)?;
         let answer = call.await.map_err(|_| ReadError::NoLeader)?;
-        let answer = StatusAnswer::decode(&answer).map_err(|_| ReadError::NoLeader)?;
+        let answer = StatusResponse::decode(&answer).map_err(|_| ReadError::NoLeader)?;
         Ok(ChannelStatus {
             channel: Arc::clone(channel),
             raft: answer.status(),
@@ -89,7 +89,7 @@ impl Node {
     /// Returns the offset of each node's clock from the median, in seconds. The list is empty until a peer's
     /// clock is known.
     pub fn clock_offsets(&self) -> Vec<(NodeId, f64)> {
-        self.ctx().clocks.ahead()
+        self.ctx().clocks.skews()
     }
 
     /// Returns the most recent leader changes that this node has observed, oldest first.

@@ -9,11 +9,11 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_later;
 use super::replica::open_for_read;
+use super::respond_async;
 use crate::agenda::read::find;
 use crate::agenda::wire;
-use crate::agenda::wire::Found;
+use crate::agenda::wire::QueryResult;
 use crate::api::ReadError;
 use crate::kind;
 use crate::services::Services;
@@ -30,15 +30,15 @@ impl Request for Agenda {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let services = Arc::clone(services);
-        answer_later(reply, async move {
+        respond_async(reply, async move {
             let request = wire::Request::decode(&body).map_err(Rejection::of)?;
-            Ok(wire::encode_answer(read(&services, &request).await))
+            Ok(wire::encode_response(read(&services, &request).await))
         });
         Ok(())
     }
 }
 
-async fn read(services: &Arc<Services>, request: &wire::Request) -> Result<Found, ReadError> {
+async fn read(services: &Arc<Services>, request: &wire::Request) -> Result<QueryResult, ReadError> {
     let (group, _) = open_for_read(services, GroupId(request.group)).await?;
     let replica = group.caught_up(request.consistency()).await?;
     find(&replica, &request.what)

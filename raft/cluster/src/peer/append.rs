@@ -52,12 +52,13 @@ pub(super) fn append(
     // Accept blank entries and duplicates even on a full disk. A new leader sends both, and serves no reads
     // until a majority has accepted them.
     let is_new = |index: u64| index > services.groups.get(group).status().last;
-    if !disk_space::takes_entries(ctx, group) && request.last_payload_index().is_some_and(is_new) {
+    if !disk_space::accepts_entries(ctx, group) && request.last_payload_index().is_some_and(is_new)
+    {
         reply.refuse(TOO_FULL);
         return Ok(());
     }
     // A leader sees only its own group's backlog on this node, so the follower must enforce the total.
-    if !request.is_empty() && ctx.store.has_back_pressure() {
+    if !request.is_empty() && ctx.store.is_over_hard_limit() {
         reply.refuse("too many entries wait for this node's disk");
         return Ok(());
     }

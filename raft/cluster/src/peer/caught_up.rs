@@ -8,7 +8,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::give;
+use super::send_response;
 use crate::kind;
 use crate::services::Services;
 
@@ -23,8 +23,8 @@ impl Request for CaughtUp {
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
-        let answer = services.hibernation.have_caught_up(&body);
-        give(reply, answer.map_err(Rejection::of));
+        let answer = services.hibernation.handle_caught_up(&body);
+        send_response(reply, answer.map_err(Rejection::of));
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_blocking;
+use super::respond_blocking;
 use crate::kind;
 use crate::services::Services;
 use crate::witness::differences;
@@ -25,7 +25,7 @@ impl Request for Differs {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let store = services.ctx.store.clone();
-        answer_blocking(reply, move || {
+        respond_blocking(reply, move || {
             differences::answer(&store, &body).map_err(Rejection::of)
         });
         Ok(())

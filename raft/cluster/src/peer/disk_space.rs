@@ -25,7 +25,7 @@ impl Request for DiskSpace {
         reply: Reply,
     ) -> Result<(), Rejection> {
         if disk_space::receive_report(&services.ctx, from, &body) {
-            links::came_up(services, from);
+            links::on_peer_up(services, from);
         }
         reply.ok(Bytes::new());
         Ok(())

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
-use super::replica::only_group;
-use crate::elections::Line;
+use super::replica::parse_group;
+use crate::elections::CampaignQueue;
 use crate::kind;
 
 pub(super) struct FallBack;
@@ -18,14 +18,14 @@ impl ReplicaRequest for FallBack {
     const KIND: u8 = kind::FALL_BACK;
 
     fn group(body: &Bytes) -> Result<u64, Rejection> {
-        only_group(body)
+        parse_group(body)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         let consensus = &asked.replica.consensus;
         // The fast path sends nothing to a node that it considers down. Only openraft can bring that node up
         // to date.
-        let fell_back = match asked.services.ctx.is_whole(asked.from) {
+        let fell_back = match asked.services.ctx.is_available(asked.from) {
             true => consensus.fall_back_if_overdue().await,
             false => consensus.fall_back().await,
         };
@@ -33,7 +33,7 @@ impl ReplicaRequest for FallBack {
         if !consensus.leadership().is_this_node() {
             // The sender may be the leader itself, which lost its leadership in a restart.
             let elections = Arc::clone(&asked.services.groups.elections);
-            tokio::spawn(elections.first_leader(asked.group.clone(), Line::Asked));
+            tokio::spawn(elections.elect_leader(asked.group.clone(), CampaignQueue::Incoming));
         }
         Ok(Bytes::new())
     }

@@ -10,7 +10,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_later;
+use super::respond_async;
 use crate::api::ReadError;
 use crate::group::GroupHandle;
 use crate::kind;
@@ -30,7 +30,7 @@ impl Request for FastVote {
         let (group, request) =
             consensus::FastVoteRequest::decode(from, &body).map_err(Rejection::of)?;
         let group = services.groups.get(GroupId(group));
-        answer_later(reply, async move { vote_for(&group, request).await });
+        respond_async(reply, async move { vote_for(&group, request).await });
         Ok(())
     }
 }
@@ -51,7 +51,7 @@ async fn vote_for(
         if vote.is_ok_and(|vote| vote.is_some_and(|vote| vote.node == ctx.node())) {
             return Err("this replica votes for itself".into());
         }
-        group.want();
+        group.mark_wanted();
     }
     let replica = group.replica().await.map_err(Rejection::of)?;
     let is_dead = |leader| !ctx.may_lead(group.id, leader);

@@ -10,8 +10,8 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_later;
 use super::replica::open_for_read;
+use super::respond_async;
 use crate::api::Consistency;
 use crate::api::Messages;
 use crate::api::Range;
@@ -38,9 +38,9 @@ impl Request for Feed {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let services = Arc::clone(services);
-        answer_later(reply, async move {
+        respond_async(reply, async move {
             let request = FeedRequest::decode(&body).map_err(Rejection::of)?;
-            Ok(messages::encode_answer(feed(&services, request).await))
+            Ok(messages::encode_response(feed(&services, request).await))
         });
         Ok(())
     }

@@ -8,7 +8,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_blocking;
+use super::respond_blocking;
 use crate::kind;
 use crate::services::Services;
 
@@ -25,8 +25,8 @@ impl Request for Introduce {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let witness = Arc::clone(&services.witness);
-        answer_blocking(reply, move || {
-            if let Err(error) = witness.meet(from, &body) {
+        respond_blocking(reply, move || {
+            if let Err(error) = witness.accept_introduction(from, &body) {
                 // The peer detects the same mismatch in the response, and logs it.
                 tracing::debug!(node = from, %error, "rejected a peer's introduction");
             }

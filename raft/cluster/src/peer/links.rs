@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use accord_transport::NodeId;
 
-use crate::elections::Line;
+use crate::elections::CampaignQueue;
 use crate::readmission;
 use crate::recovery::news;
 use crate::services::Services;
 
 /// Handles a peer that has become reachable or can replicate again.
-pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
+pub(crate) fn on_peer_up(services: &Arc<Services>, node: NodeId) {
     let (ctx, groups) = (&services.ctx, &services.groups);
     news::report(&services.recovery, &services.witness, node);
-    if ctx.is_whole(node) {
+    if ctx.is_available(node) {
         services.hibernation.returned(node);
     }
     for group in groups.all() {
-        group.look();
+        group.check_leader();
         if !ctx.takes_part(group.id, node) {
             continue;
         }
@@ -28,7 +28,7 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
             // Re-admissions share the campaign permits, so that not all groups run at once.
             let elections = Arc::clone(&groups.elections);
             tokio::spawn(async move {
-                let _turn = elections.turn(Line::Lost).await;
+                let _turn = elections.turn(CampaignQueue::LeaderLost).await;
                 readmission::readmit(group, node).await;
             });
             continue;
@@ -36,7 +36,9 @@ pub(crate) fn came_up(services: &Arc<Services>, node: NodeId) {
         let leader = replica.consensus.leadership().confirmed();
         // The group may have a quorum again.
         if !leader.is_some_and(|leader| ctx.may_lead(group.id, leader)) {
-            groups.elections.ensure_leader(&group, Line::Lost);
+            groups
+                .elections
+                .ensure_leader(&group, CampaignQueue::LeaderLost);
         }
     }
 }
@@ -50,7 +52,7 @@ pub(crate) fn went_down(services: &Arc<Services>, node: NodeId) {
 /// Starts elections in the open groups that `node` leads.
 pub(super) fn replace_leader(services: &Arc<Services>, node: NodeId) {
     for group in services.groups.all() {
-        group.look();
+        group.check_leader();
         let led = group
             .open_replica()
             .is_some_and(|replica| replica.consensus.leadership().likely() == Some(node));

@@ -148,22 +148,24 @@ fn serve<R: Request>(services: &Arc<Services>, from: NodeId, body: Bytes, reply:
 }
 
 /// Spawns a task that computes and sends the response.
-fn answer_later(
+fn respond_async(
     reply: Reply,
     answer: impl Future<Output = Result<Bytes, Rejection>> + Send + 'static,
 ) {
-    tokio::spawn(async move { give(reply, answer.await) });
+    tokio::spawn(async move { send_response(reply, answer.await) });
 }
 
 /// Computes and sends the response on a blocking thread, for handlers that do disk I/O.
-fn answer_blocking(
+fn respond_blocking(
     reply: Reply,
     answer: impl FnOnce() -> Result<Bytes, Rejection> + Send + 'static,
 ) {
-    drop(accord_runtime::blocking(move || give(reply, answer())));
+    drop(accord_runtime::blocking(move || {
+        send_response(reply, answer())
+    }));
 }
 
-fn give(reply: Reply, answer: Result<Bytes, Rejection>) {
+fn send_response(reply: Reply, answer: Result<Bytes, Rejection>) {
     match answer {
         Ok(body) => reply.ok(body),
         Err(why) => reply.refuse(&why.to_string()),
@@ -194,7 +196,7 @@ impl Service for PeerService {
         let name = disk_fact(node);
         let known = ctx.store.fact(&name).map_err(Rejection::of)?;
         let known = known.as_deref().map(Disk::decode).transpose()?;
-        match disk.judged(node, known)? {
+        match disk.check_against(node, known)? {
             Admitted::Known => Ok(()),
             // A copy of a node that rejoins from another machine must not lock out the running node.
             Admitted::New if known.is_some() && ctx.is_up(node) => Err(format!(
@@ -223,11 +225,13 @@ impl Service for PeerService {
     }
 
     fn introduced(&self, node: NodeId, answer: Result<Bytes, CallError>) -> Result<(), Rejection> {
-        self.services.witness.answered(node, answer.as_deref())
+        self.services
+            .witness
+            .handle_introduction_response(node, answer.as_deref())
     }
 
     fn peer_up(&self, node: NodeId) {
-        links::came_up(&self.services, node);
+        links::on_peer_up(&self.services, node);
     }
 
     fn peer_down(&self, node: NodeId) {

@@ -8,7 +8,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_later;
+use super::respond_async;
 use crate::hibernation::positions;
 use crate::kind;
 use crate::services::Services;
@@ -25,7 +25,7 @@ impl Request for Positions {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let (ctx, recovery) = (Arc::clone(&services.ctx), Arc::clone(&services.recovery));
-        answer_later(reply, async move {
+        respond_async(reply, async move {
             let answer = positions::answer(&ctx, &recovery, &body).await;
             answer.map_err(Rejection::of)
         });

@@ -3,22 +3,22 @@
 use accord_transport::Rejection;
 use bytes::Bytes;
 
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
-use super::vote::candidate_in;
+use super::vote::vote_request_group;
 use crate::kind;
 
 pub(super) struct PreVote;
 
 impl ReplicaRequest for PreVote {
     const KIND: u8 = kind::PRE_VOTE;
-    const NEEDS_MEMORY: bool = true;
+    const NEEDS_RECOVERED_STATE: bool = true;
 
     fn group(body: &Bytes) -> Result<u64, Rejection> {
-        candidate_in(body)
+        vote_request_group(body)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         asked.replica.consensus.on_pre_vote(&asked.body).await
     }
 }

@@ -9,8 +9,8 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_later;
 use super::replica::open_for_read;
+use super::respond_async;
 use crate::api::Messages;
 use crate::api::ReadError;
 use crate::history;
@@ -31,9 +31,9 @@ impl Request for Read {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let services = Arc::clone(services);
-        answer_later(reply, async move {
+        respond_async(reply, async move {
             let request = ReadRequest::decode(&body).map_err(Rejection::of)?;
-            Ok(messages::encode_answer(read(&services, request).await))
+            Ok(messages::encode_response(read(&services, request).await))
         });
         Ok(())
     }

@@ -3,22 +3,22 @@
 use accord_transport::Rejection;
 use bytes::Bytes;
 
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
-use super::replica::only_group;
+use super::replica::parse_group;
 use crate::kind;
 
 pub(super) struct ReadIndex;
 
 impl ReplicaRequest for ReadIndex {
     const KIND: u8 = kind::READ_INDEX;
-    const NEEDS_MEMORY: bool = true;
+    const NEEDS_RECOVERED_STATE: bool = true;
 
     fn group(body: &Bytes) -> Result<u64, Rejection> {
-        only_group(body)
+        parse_group(body)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         let index = asked.group.confirm().await.map_err(Rejection::of)?;
         // The requester must apply up to this index, so send it the commit index now.
         asked.replica.consensus.flush_commit_index();

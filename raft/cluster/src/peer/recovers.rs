@@ -31,7 +31,7 @@ impl Request for Recovers {
                 node = from,
                 "a peer has recovered from the loss of its disk"
             );
-            links::came_up(services, from);
+            links::on_peer_up(services, from);
         }
         reply.ok(Bytes::new());
         Ok(())

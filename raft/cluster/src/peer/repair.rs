@@ -8,7 +8,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_blocking;
+use super::respond_blocking;
 use crate::kind;
 use crate::services::Services;
 
@@ -24,7 +24,7 @@ impl Request for Repair {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let witness = Arc::clone(&services.witness);
-        answer_blocking(reply, move || {
+        respond_blocking(reply, move || {
             witness.receive_repair(from, &body).map(|()| Bytes::new())
         });
         Ok(())

@@ -9,7 +9,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::answer_later;
+use super::respond_async;
 use crate::api::ReadError;
 use crate::group::GroupHandle;
 use crate::group::Replica;
@@ -21,9 +21,9 @@ pub(super) trait ReplicaRequest: 'static {
     const KIND: u8;
     /// Whether the response depends on the replica's past votes and acknowledgements. A recovering replica
     /// rejects such requests.
-    const NEEDS_MEMORY: bool = false;
+    const NEEDS_RECOVERED_STATE: bool = false;
     /// Whether the request counts as use, which delays hibernation.
-    const IS_USE: bool = true;
+    const COUNTS_AS_USE: bool = true;
 
     /// Parses the group id from the request body.
     ///
@@ -35,11 +35,11 @@ pub(super) trait ReplicaRequest: 'static {
     ///
     /// # Errors
     /// Fails if the replica rejects the request.
-    fn answer(asked: Asked<'_>) -> impl Future<Output = Result<Bytes, Rejection>> + Send;
+    fn answer(asked: Incoming<'_>) -> impl Future<Output = Result<Bytes, Rejection>> + Send;
 }
 
 /// A request, with the group and replica that serve it.
-pub(super) struct Asked<'a> {
+pub(super) struct Incoming<'a> {
     pub(super) services: &'a Arc<Services>,
     pub(super) from: NodeId,
     pub(super) group: &'a GroupHandle,
@@ -57,7 +57,7 @@ impl<R: ReplicaRequest> Request for R {
         reply: Reply,
     ) -> Result<(), Rejection> {
         let services = Arc::clone(services);
-        answer_later(
+        respond_async(
             reply,
             async move { answer::<R>(&services, from, body).await },
         );
@@ -71,12 +71,12 @@ pub(super) async fn answer<R: ReplicaRequest>(
     body: Bytes,
 ) -> Result<Bytes, Rejection> {
     let group = &services.groups.get(GroupId(R::group(&body)?));
-    if R::IS_USE {
+    if R::COUNTS_AS_USE {
         group.touch();
     }
-    group.want();
+    group.mark_wanted();
     // In recovery from quorum loss, a recovering replica may vote for the only node that still has the data.
-    let is_source = R::NEEDS_MEMORY && services.witness.sole_source() == Some(from);
+    let is_source = R::NEEDS_RECOVERED_STATE && services.witness.sole_source() == Some(from);
     // The same holds for a channel under repair. The replica then also confirms reads for any leader,
     // because the repair's source need not be the leader. It is open once it has queried its peers.
     let is_repaired = || {
@@ -84,7 +84,7 @@ pub(super) async fn answer<R: ReplicaRequest>(
         group.open_replica().is_some()
             && source.is_some_and(|source| source == from || R::KIND == kind::TERM)
     };
-    if R::NEEDS_MEMORY && group.is_recovering() && !is_source && !is_repaired() {
+    if R::NEEDS_RECOVERED_STATE && group.is_recovering() && !is_source && !is_repaired() {
         return Err(DISK_LOST.into());
     }
     let replica = match is_source {
@@ -92,7 +92,7 @@ pub(super) async fn answer<R: ReplicaRequest>(
         false => group.replica().await,
     };
     let replica = &replica.map_err(Rejection::of)?;
-    R::answer(Asked {
+    R::answer(Incoming {
         services,
         from,
         group,
@@ -103,27 +103,27 @@ pub(super) async fn answer<R: ReplicaRequest>(
 }
 
 /// Parses a body that contains only a group id.
-pub(super) fn only_group(body: &Bytes) -> Result<u64, Rejection> {
+pub(super) fn parse_group(body: &Bytes) -> Result<u64, Rejection> {
     match body.as_ref().try_into() {
         Ok(bytes) => Ok(u64::from_le_bytes(bytes)),
         Err(_) => Err("a request without a group".into()),
     }
 }
 
-/// Returns the group and its [`serving`] replica for a read, which counts as use of the group.
+/// Returns the group and its [`serving_replica`] replica for a read, which counts as use of the group.
 pub(super) async fn open_for_read(
     services: &Services,
     id: GroupId,
 ) -> Result<(GroupHandle, Arc<Replica>), ReadError> {
     let group = services.groups.get(id);
     group.touch();
-    let replica = serving(&group).await?;
+    let replica = serving_replica(&group).await?;
     Ok((group, replica))
 }
 
 /// Returns the replica for a forwarded client request, opening it if necessary. Fails while the replica is
 /// recovering.
-pub(super) async fn serving(group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
+pub(super) async fn serving_replica(group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
     match group.is_recovering() {
         true => Err(ReadError::Recovering),
         false => group.replica().await,

@@ -5,7 +5,7 @@ use accord_transport::Rejection;
 use bytes::Bytes;
 
 use super::TOO_FULL;
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
 use crate::disk_space;
 use crate::kind;
@@ -22,7 +22,7 @@ impl ReplicaRequest for Begin {
         Ok(begin.group)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         check_disk_space(&asked)?;
         asked.replica.consensus.on_snapshot_begin(&asked.body)
     }
@@ -37,7 +37,7 @@ impl ReplicaRequest for Chunk {
         Ok(header.group)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         check_disk_space(&asked)?;
         asked.replica.consensus.on_snapshot_chunk(asked.body).await
     }
@@ -51,13 +51,13 @@ impl ReplicaRequest for End {
         Ok(end.group)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         asked.replica.consensus.on_snapshot_end(&asked.body).await
     }
 }
 
-fn check_disk_space(asked: &Asked<'_>) -> Result<(), Rejection> {
-    match disk_space::takes_entries(&asked.services.ctx, asked.group.id) {
+fn check_disk_space(asked: &Incoming<'_>) -> Result<(), Rejection> {
+    match disk_space::accepts_entries(&asked.services.ctx, asked.group.id) {
         true => Ok(()),
         false => Err(TOO_FULL.into()),
     }

@@ -11,7 +11,7 @@ use bytes::Buf;
 use bytes::Bytes;
 
 use super::Request;
-use super::replica::serving;
+use super::replica::serving_replica;
 use crate::group::GroupHandle;
 use crate::group::submit::Submitted;
 use crate::kind;
@@ -64,8 +64,8 @@ fn wake(group: &GroupHandle) {
     if group.open_replica().is_none() && !group.is_recovering() {
         let group = group.clone();
         tokio::spawn(async move {
-            let opened = serving(&group).await;
-            group.look();
+            let opened = serving_replica(&group).await;
+            group.check_leader();
             opened.map(drop)
         });
     }

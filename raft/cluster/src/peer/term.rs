@@ -3,22 +3,22 @@
 use accord_transport::Rejection;
 use bytes::Bytes;
 
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
-use super::replica::only_group;
+use super::replica::parse_group;
 use crate::kind;
 
 pub(super) struct Term;
 
 impl ReplicaRequest for Term {
     const KIND: u8 = kind::TERM;
-    const NEEDS_MEMORY: bool = true;
+    const NEEDS_RECOVERED_STATE: bool = true;
 
     fn group(body: &Bytes) -> Result<u64, Rejection> {
-        only_group(body)
+        parse_group(body)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         let term = asked.replica.consensus.term();
         Ok(Bytes::copy_from_slice(&term.to_le_bytes()))
     }

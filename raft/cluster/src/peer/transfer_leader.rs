@@ -4,7 +4,7 @@ use accord_consensus::wire;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
 use crate::kind;
 
@@ -12,14 +12,14 @@ pub(super) struct TransferLeader;
 
 impl ReplicaRequest for TransferLeader {
     const KIND: u8 = kind::TRANSFER_LEADER;
-    const NEEDS_MEMORY: bool = true;
+    const NEEDS_RECOVERED_STATE: bool = true;
 
     fn group(body: &Bytes) -> Result<u64, Rejection> {
         let transfer: wire::Transfer = wire::decode(body).map_err(Rejection::of)?;
         Ok(transfer.group)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         if asked.services.ctx.is_draining() {
             return Err("this node is shutting down".into());
         }

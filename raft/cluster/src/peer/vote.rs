@@ -4,7 +4,7 @@ use accord_consensus::decode_vote_request;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
-use super::replica::Asked;
+use super::replica::Incoming;
 use super::replica::ReplicaRequest;
 use crate::kind;
 
@@ -12,13 +12,13 @@ pub(super) struct Vote;
 
 impl ReplicaRequest for Vote {
     const KIND: u8 = kind::VOTE;
-    const NEEDS_MEMORY: bool = true;
+    const NEEDS_RECOVERED_STATE: bool = true;
 
     fn group(body: &Bytes) -> Result<u64, Rejection> {
-        candidate_in(body)
+        vote_request_group(body)
     }
 
-    async fn answer(asked: Asked<'_>) -> Result<Bytes, Rejection> {
+    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
         let consensus = &asked.replica.consensus;
         // Include an unconfirmed leader: a replica that just woke has had no request from it yet.
         let leader = consensus.leadership().likely();
@@ -29,7 +29,7 @@ impl ReplicaRequest for Vote {
 }
 
 /// Parses the group id from a vote request.
-pub(super) fn candidate_in(body: &Bytes) -> Result<u64, Rejection> {
+pub(super) fn vote_request_group(body: &Bytes) -> Result<u64, Rejection> {
     let (group, _) = decode_vote_request(body).map_err(Rejection::of)?;
     Ok(group)
 }

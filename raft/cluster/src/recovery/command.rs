@@ -62,9 +62,9 @@ pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
     })?;
     Ok(Rejoined {
         old: match old {
-            storage::Aside::Nothing => OldData::Nothing,
-            storage::Aside::Moved(path) => OldData::MovedTo(path),
-            storage::Aside::Deleted => OldData::Deleted,
+            storage::SetAsideOutcome::Nothing => OldData::Nothing,
+            storage::SetAsideOutcome::Moved(path) => OldData::MovedTo(path),
+            storage::SetAsideOutcome::Deleted => OldData::Deleted,
         },
         incarnation,
     })

@@ -18,7 +18,7 @@ use crate::witness;
 
 /// A channel with a replica in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct StoredChannel {
     pub channel: Uuid,
     pub name: String,
     /// The seq of the last acknowledged message known to this replica.
@@ -35,11 +35,11 @@ pub fn holdings(
     cluster: &str,
     node: NodeId,
     max: usize,
-) -> Result<Option<Vec<Holding>>, StartError> {
+) -> Result<Option<Vec<StoredChannel>>, StartError> {
     if !storage::check_data_dir(dir, cluster, node)? {
         return Ok(None);
     }
-    let store = Store::open(storage::Options::to_look(dir, cluster, node))?;
+    let store = Store::open(storage::Options::for_inspection(dir, cluster, node))?;
     witness::check_stored_level(&store)?;
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);
     let mut holdings = Vec::new();
@@ -53,10 +53,10 @@ pub fn holdings(
             continue;
         };
         let row = store.state_row(GroupId(group), &channel::head_key());
-        let head = channel::head_of(row.map_err(storage_error)?.as_deref());
+        let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
         let head = head.map_err(storage_error)?.seq;
         if head > 0 {
-            holdings.push(Holding {
+            holdings.push(StoredChannel {
                 channel: Uuid::from_bytes(found.id),
                 name: found.name,
                 head,

@@ -380,7 +380,7 @@ impl World {
                 RecoveryPhase::CatchingUp(0, None)
             }
             Err(Undecided::Silent(_)) => RecoveryPhase::Inquiring(round),
-            Err(Undecided::AskAgain(known_lost)) => RecoveryPhase::Inquiring(Round {
+            Err(Undecided::NeedsSecondRound(known_lost)) => RecoveryPhase::Inquiring(Round {
                 known_lost,
                 ..Round::default()
             }),

@@ -29,10 +29,11 @@ pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: Nod
         while let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
             // After `accord recover`, the source node needs this node to form a quorum.
             let is_needed = witness.sole_source().is_some();
-            let is_out = !is_needed && recovery.is_out();
-            let body = Bytes::copy_from_slice(&[u8::from(is_out)]);
+            let is_excluded = !is_needed && recovery.is_excluded();
+            let body = Bytes::copy_from_slice(&[u8::from(is_excluded)]);
             let reported = peer.call(kind::RECOVERS, body, REPORT_DEADLINE);
-            let is_delivered = reported.await.is_ok() && (is_needed || is_out == recovery.is_out());
+            let is_delivered =
+                reported.await.is_ok() && (is_needed || is_excluded == recovery.is_excluded());
             if is_delivered {
                 return;
             }

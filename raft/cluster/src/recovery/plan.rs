@@ -35,7 +35,7 @@ pub struct LostChannel {
 
 /// The state of one replica.
 #[derive(Clone, Copy, Debug)]
-struct Standing {
+struct ReplicaState {
     node: NodeId,
     last: Option<LogId>,
     is_intact: bool,
@@ -63,9 +63,9 @@ pub(crate) async fn lost_channels(
                 never_lost.count() < quorum(channel.replicas.len())
             }));
         }
-        let standings = standings(ctx, recovery, &suspects).await?;
+        let replica_states = replica_states(ctx, recovery, &suspects).await?;
         lost.extend(suspects.into_iter().filter_map(|channel| {
-            let source = source_of(standings.get(&GroupId(channel.group))?)?;
+            let source = source_of(replica_states.get(&GroupId(channel.group))?)?;
             Some(LostChannel {
                 channel,
                 source: source.node,
@@ -77,12 +77,12 @@ pub(crate) async fn lost_channels(
 }
 
 /// Requests the log position of every replica of these channels, without waking them.
-async fn standings(
+async fn replica_states(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
     channels: &[Channel],
-) -> Result<BTreeMap<GroupId, Vec<Standing>>, ReadError> {
-    let mut standings: BTreeMap<_, Vec<_>> = BTreeMap::new();
+) -> Result<BTreeMap<GroupId, Vec<ReplicaState>>, ReadError> {
+    let mut replica_states: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for node in ctx.nodes() {
         let held = channels.iter().filter(|it| it.replicas.contains(&node));
         let groups: Vec<_> = held.map(|channel| GroupId(channel.group)).collect();
@@ -90,7 +90,7 @@ async fn standings(
             continue;
         }
         let reports = match ctx.peer(node) {
-            Some(peer) => positions::ask(&peer, &groups, PAGE_DEADLINE).await?,
+            Some(peer) => positions::fetch(&peer, &groups, PAGE_DEADLINE).await?,
             None => positions::own(ctx, recovery, groups.clone()).await?.1,
         };
         if reports.len() != groups.len() {
@@ -99,26 +99,26 @@ async fn standings(
             )));
         }
         for (group, report) in groups.into_iter().zip(reports) {
-            standings.entry(group).or_default().push(Standing {
+            replica_states.entry(group).or_default().push(ReplicaState {
                 node,
                 last: report.position.last,
                 is_intact: !report.is_recovering,
             });
         }
     }
-    Ok(standings)
+    Ok(replica_states)
 }
 
 /// Returns the replica to repair from, or `None` if a majority is intact.
 ///
 /// A replica that was still catching up is eligible too. It may have applied entries that no intact replica
 /// has, and a log without those entries must not overwrite it.
-fn source_of(replicas: &[Standing]) -> Option<Standing> {
+fn source_of(replicas: &[ReplicaState]) -> Option<ReplicaState> {
     let intact = replicas.iter().filter(|replica| replica.is_intact);
     if intact.count() >= quorum(replicas.len()) {
         return None;
     }
-    let rank = |replica: &Standing| (replica.last, replica.is_intact, replica.node);
+    let rank = |replica: &ReplicaState| (replica.last, replica.is_intact, replica.node);
     replicas.iter().copied().max_by_key(rank)
 }
 
@@ -130,12 +130,15 @@ mod tests {
 
     /// Each replica is whether it is intact, and the term and index of its last entry. Nodes count from 1.
     fn source(replicas: &[(bool, Option<(u64, u64)>)]) -> Option<NodeId> {
-        let standings = replicas.iter().zip(1..).map(|(replica, node)| Standing {
-            node,
-            last: replica.1.map(|(term, index)| LogId { term, index }),
-            is_intact: replica.0,
-        });
-        source_of(&standings.collect::<Vec<_>>()).map(|source| source.node)
+        let replica_states = replicas
+            .iter()
+            .zip(1..)
+            .map(|(replica, node)| ReplicaState {
+                node,
+                last: replica.1.map(|(term, index)| LogId { term, index }),
+                is_intact: replica.0,
+            });
+        source_of(&replica_states.collect::<Vec<_>>()).map(|source| source.node)
     }
 
     #[test]

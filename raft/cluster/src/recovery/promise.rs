@@ -43,7 +43,7 @@ pub(crate) async fn promise(
     let away: Vec<NodeId> = others.iter().copied().filter(is_away).collect();
     if !away.is_empty() {
         // An inquiry opens the group on the peers, which is wasted work while any voter is down.
-        return Err(waits(recovery, group, &Undecided::Silent(away)));
+        return Err(log_blocked(recovery, group, &Undecided::Silent(away)));
     }
     if group.id == DIRECTORY && witness.repairs.are_incomplete() {
         // Clients can find channels as soon as the directory has recovered, and must then see the correct
@@ -56,13 +56,13 @@ pub(crate) async fn promise(
         source: witness.repair_source(group.id),
     };
     let decided = match inquire(group, inquiry).await {
-        Err(Undecided::AskAgain(lost)) => {
+        Err(Undecided::NeedsSecondRound(lost)) => {
             inquiry.known_lost = &lost;
             inquire(group, inquiry).await
         }
         decided => decided,
     };
-    let term = decided.map_err(|why| waits(recovery, group, &why))?;
+    let term = decided.map_err(|why| log_blocked(recovery, group, &why))?;
     let vote = storage::Vote {
         term,
         node: ctx.node(),
@@ -105,10 +105,10 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, Undecided> 
 }
 
 /// Logs, with a rate limit, why a group cannot recover yet. Returns `Recovering`.
-fn waits(recovery: &Recovery, group: &Group, why: &Undecided) -> ReadError {
+fn log_blocked(recovery: &Recovery, group: &Group, why: &Undecided) -> ReadError {
     match why {
-        Undecided::AskAgain(_) => {}
-        _ if !recovery.may_say() => {}
+        Undecided::NeedsSecondRound(_) => {}
+        _ if !recovery.should_log() => {}
         Undecided::Silent(nodes) => tracing::warn!(
             group = group.id.0,
             waits_for = ?nodes,

@@ -17,12 +17,12 @@ use accord_transport::NodeId;
 
 use super::state::COMPLETE_FACT;
 use super::state::Recovery;
-use super::state::mark_of;
+use super::state::recovered_fact;
 use crate::api::StartError;
 use crate::witness;
 
 /// The maximum number of missing channels listed by name. The rest are only counted.
-const NAMED_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 /// The options of `accord recover`.
 #[derive(Clone, Debug)]
@@ -79,13 +79,13 @@ impl Recoverable {
         if !storage::check_data_dir(dir, &options.cluster, options.node)? {
             return Err(RecoverError::Nothing(dir.clone()));
         }
-        let store = Store::open(storage::Options::to_look(
+        let store = Store::open(storage::Options::for_inspection(
             dir,
             &options.cluster,
             options.node,
         ))?;
         witness::check_stored_level(&store)?;
-        let inventory = look(&store, &options)?;
+        let inventory = take_inventory(&store, &options)?;
         Ok(Recoverable {
             options,
             store,
@@ -110,9 +110,9 @@ impl Recoverable {
     }
 }
 
-fn look(store: &Store, options: &RecoverOptions) -> Result<Inventory, RecoverError> {
+fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, RecoverError> {
     let recovery = Recovery::load(store).map_err(unreadable)?;
-    if recovery.concerns(DIRECTORY) {
+    if recovery.may_affect(DIRECTORY) {
         return Err(RecoverError::Incomplete("the directory".into()));
     }
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(unreadable)?);
@@ -127,11 +127,14 @@ fn look(store: &Store, options: &RecoverOptions) -> Result<Inventory, RecoverErr
             continue;
         };
         let id = GroupId(group);
-        let is_forgotten =
-            recovery.concerns(id) && store.fact(&mark_of(id)).map_err(unreadable)?.is_none();
+        let is_forgotten = recovery.may_affect(id)
+            && store
+                .fact(&recovered_fact(id))
+                .map_err(unreadable)?
+                .is_none();
         if !found.replicas.contains(&options.node) || is_forgotten {
             inventory.missing += 1;
-            if inventory.missing_names.len() < NAMED_MAX {
+            if inventory.missing_names.len() < LISTED_MAX {
                 inventory.missing_names.push(found.name);
             }
             continue;
@@ -139,7 +142,7 @@ fn look(store: &Store, options: &RecoverOptions) -> Result<Inventory, RecoverErr
         let head = store
             .state_row(id, &channel::head_key())
             .map_err(unreadable)?;
-        let head = channel::head_of(head.as_deref()).map_err(unreadable)?;
+        let head = channel::decode_head(head.as_deref()).map_err(unreadable)?;
         inventory.channels += 1;
         inventory.messages += head.seq;
         let written = Some(head.clock_ms).filter(|_| head.seq > 0);

@@ -26,7 +26,7 @@ pub(crate) enum Undecided {
     Silent(Vec<NodeId>),
     /// These voters lost their disks. A second round is needed, because only terms reported after a loss are
     /// safe.
-    AskAgain(Vec<NodeId>),
+    NeedsSecondRound(Vec<NodeId>),
     /// Too few voters are intact. Only an operator can accept the possible loss of data.
     MajorityLost,
 }
@@ -76,7 +76,7 @@ impl Inquiry<'_> {
         }
         match lost.iter().all(|node| self.known_lost.contains(node)) {
             true => Ok(highest),
-            false => Err(Undecided::AskAgain(lost)),
+            false => Err(Undecided::NeedsSecondRound(lost)),
         }
     }
 }
@@ -121,7 +121,10 @@ mod tests {
     #[test]
     fn another_lost_disk_needs_an_intact_majority_that_is_asked_afterwards() {
         let five = [LOST, term(4), term(9), term(5)];
-        assert_eq!(decide(&five, &[], None), Err(Undecided::AskAgain(vec![0])));
+        assert_eq!(
+            decide(&five, &[], None),
+            Err(Undecided::NeedsSecondRound(vec![0]))
+        );
         assert_eq!(decide(&five, &[0], None), Ok(9));
         for too_few in [&five[..2], &five[..3]] {
             assert_eq!(decide(too_few, &[0], None), Err(Undecided::MajorityLost));

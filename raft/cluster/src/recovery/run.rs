@@ -29,12 +29,12 @@ use crate::group::Replica;
 use crate::group::storage_error;
 use crate::groups::Groups;
 use crate::kind;
-use crate::status::StatusAnswer;
+use crate::status::StatusResponse;
 use crate::witness::Witness;
 
 /// The maximum number of groups that recover concurrently: enough to hide network latency, and few enough
 /// that each receives its snapshot soon.
-const GROUPS_AT_ONCE_MAX: usize = 16;
+const CONCURRENT_GROUPS_MAX: usize = 16;
 /// Bounds of the timeout for one catch-up attempt, which doubles on each retry. The first timeout is short: a
 /// woken leader makes contact sooner than that, and otherwise another node must be tried. Later timeouts
 /// leave time to fetch a large backlog.
@@ -44,9 +44,9 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 /// moves to the back of the queue.
 const TRIES_MAX: usize = 4;
 /// The delay before retrying a step that depends on another node.
-const TRY_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The interval between progress messages in the log.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Recovers all groups. Returns early if the node stops or its store fails.
 pub(crate) async fn run(groups: Arc<Groups>, recovery: Arc<Recovery>, witness: Arc<Witness>) {
@@ -94,21 +94,21 @@ impl Rejoin {
             }
         };
         if recovers {
-            let spared_from = directory::next_group(&replica.rows).map_err(storage_error)?;
-            self.note(move |recovery| recovery.spare(spared_from))
+            let unaffected_from = directory::next_group(&replica.rows).map_err(storage_error)?;
+            self.persist(move |recovery| recovery.mark_directory_recovered(unaffected_from))
                 .await?;
-            become_ordinary(&directory, &replica);
+            become_voter(&directory, &replica);
         }
-        let here = self.groups_here(&replica).await?;
+        let here = self.groups_to_recover(&replica).await?;
         let total = here.len();
         self.recovery.set_groups_left(total as u64);
         tracing::info!(groups = total, "the directory has recovered");
         let mut waiting = VecDeque::from(here);
         let mut recovering = FuturesUnordered::new();
-        let mut said = Instant::now();
-        let mut in_vain = 0;
+        let mut logged_at = Instant::now();
+        let mut blocked_in_a_row = 0;
         loop {
-            while recovering.len() < GROUPS_AT_ONCE_MAX
+            while recovering.len() < CONCURRENT_GROUPS_MAX
                 && let Some(id) = waiting.pop_front()
             {
                 recovering.push(async move { (id, self.recover(id).await) });
@@ -119,30 +119,30 @@ impl Rejoin {
                 // groups can proceed.
                 Some((id, Err(ReadError::Recovering))) => {
                     waiting.push_back(id);
-                    in_vain += 1;
+                    blocked_in_a_row += 1;
                     // All remaining groups are blocked, so start participating in the recovered groups.
-                    if in_vain > waiting.len() + recovering.len() {
-                        self.come_back();
+                    if blocked_in_a_row > waiting.len() + recovering.len() {
+                        self.resume_participation();
                     }
                     continue;
                 }
                 Some((_, recovered)) => recovered?,
             }
-            in_vain = 0;
-            let left = self.recovery.note_recovered();
-            if said.elapsed() >= SAY_AGAIN {
-                said = Instant::now();
+            blocked_in_a_row = 0;
+            let left = self.recovery.count_recovered();
+            if logged_at.elapsed() >= LOG_INTERVAL {
+                logged_at = Instant::now();
                 tracing::info!(left, total, "groups are recovering");
             }
         }
-        self.note(Recovery::complete).await?;
-        self.come_back();
+        self.persist(Recovery::complete).await?;
+        self.resume_participation();
         Ok(total)
     }
 
     /// Notifies the peers that this node participates in channels again.
-    fn come_back(&self) {
-        if self.recovery.come_back() {
+    fn resume_participation(&self) {
+        if self.recovery.resume_participation() {
             for node in self.ctx.nodes() {
                 news::report(&self.recovery, &self.witness, node);
             }
@@ -151,16 +151,17 @@ impl Rejoin {
 
     /// Lists the local groups that still need recovery. Returns only ids, because the list can be very long
     /// and few groups are processed at a time.
-    async fn groups_here(&self, replica: &Arc<Replica>) -> Result<Vec<GroupId>, ReadError> {
+    async fn groups_to_recover(&self, replica: &Arc<Replica>) -> Result<Vec<GroupId>, ReadError> {
         let (recovery, replica) = (Arc::clone(&self.recovery), Arc::clone(replica));
         let this_node = self.ctx.node();
         let scan = move || {
             let mut here = Vec::new();
-            for id in 1..recovery.spared_from() {
+            for id in 1..recovery.unaffected_from() {
                 let found =
                     directory::channel_of_group(&replica.rows, id).map_err(storage_error)?;
-                let is_here = found.is_some_and(|found| found.replicas.contains(&this_node));
-                if is_here && !recovery.is_marked(GroupId(id)) {
+                let has_local_replica =
+                    found.is_some_and(|found| found.replicas.contains(&this_node));
+                if has_local_replica && !recovery.is_marked(GroupId(id)) {
                     here.push(GroupId(id));
                 }
             }
@@ -172,30 +173,30 @@ impl Rejoin {
 
     async fn recover(&self, id: GroupId) -> Result<(), ReadError> {
         let group = &self.groups.get(id);
-        group.learn();
+        group.load_record();
         if self.witness.sole_source().is_some() && others(&self.witness, group).is_empty() {
             // The group's data is lost, and all of its replicas start empty.
-            self.note(move |recovery| recovery.mark(id)).await?;
+            self.persist(move |recovery| recovery.mark(id)).await?;
             group.set_recovered();
             return Ok(());
         }
         if let Some(source) = self.witness.repair_source(id) {
             // The source needs this node's vote.
-            self.come_back();
+            self.resume_participation();
             if source == self.ctx.node() {
                 // This node is the source: no replica has more than it has already fetched, which may be
                 // nothing.
-                self.note(move |recovery| recovery.mark(id)).await?;
+                self.persist(move |recovery| recovery.mark(id)).await?;
                 group.set_recovered();
                 if let Some(replica) = group.open_replica() {
-                    become_ordinary(group, &replica);
+                    become_voter(group, &replica);
                 }
                 return Ok(());
             }
         }
         let replica = self.catch_up(group).await?;
-        self.note(move |recovery| recovery.mark(id)).await?;
-        become_ordinary(group, &replica);
+        self.persist(move |recovery| recovery.mark(id)).await?;
+        become_voter(group, &replica);
         tracing::debug!(group = group.id.0, "a group has recovered");
         Ok(())
     }
@@ -210,7 +211,7 @@ impl Rejoin {
             Ok(replica) => replica,
             Err(ReadError::Stopping) => return Err(ReadError::Stopping),
             Err(error) => {
-                if error != ReadError::Recovering && self.recovery.may_say() {
+                if error != ReadError::Recovering && self.recovery.should_log() {
                     tracing::warn!(group = group.id.0, %error, "a group cannot recover yet");
                 }
                 self.pause().await?;
@@ -236,7 +237,7 @@ impl Rejoin {
             };
             tries += 1;
             within = (within * 2).min(CATCH_UP_MAX);
-            if self.recovery.may_say() {
+            if self.recovery.should_log() {
                 tracing::warn!(group = group.id.0, %error, "a group is still catching up");
             }
             if tries == TRIES_MAX {
@@ -253,7 +254,7 @@ impl Rejoin {
     async fn wake_leader(&self, group: &Group) {
         let mut asked = others(&self.witness, group);
         asked.retain(|node| self.ctx.is_up(*node));
-        if let Some(leader) = leader_by(group, &asked).await {
+        if let Some(leader) = find_leader(group, &asked).await {
             asked = vec![leader];
         }
         // If no peer knows a leader, send the request to all of them, so that they elect one.
@@ -264,19 +265,19 @@ impl Rejoin {
     }
 
     /// Persists recovery progress on a blocking thread, because the write waits for an fsync.
-    async fn note(
+    async fn persist(
         &self,
-        note: impl FnOnce(&Recovery) -> Result<(), storage::Error> + Send + 'static,
+        persist: impl FnOnce(&Recovery) -> Result<(), storage::Error> + Send + 'static,
     ) -> Result<(), ReadError> {
         let recovery = Arc::clone(&self.recovery);
-        let noted = accord_runtime::blocking(move || note(&recovery)).await;
+        let noted = accord_runtime::blocking(move || persist(&recovery)).await;
         noted.map_or(Err(ReadError::Stopping), |noted| {
             noted.map_err(storage_error)
         })
     }
 
     async fn pause(&self) -> Result<(), ReadError> {
-        pause(TRY_AGAIN).await;
+        pause(RETRY_DELAY).await;
         match self.ctx.is_stopping() {
             true => Err(ReadError::Stopping),
             false => Ok(()),
@@ -284,17 +285,17 @@ impl Rejoin {
     }
 }
 
-fn become_ordinary(group: &Group, replica: &Replica) {
+fn become_voter(group: &Group, replica: &Replica) {
     group.set_recovered();
     replica.consensus.allow_elections();
-    group.look();
+    group.check_leader();
 }
 
 /// Returns the peer that leads the group, according to the peer with the highest term.
-async fn leader_by(group: &Group, others: &[NodeId]) -> Option<NodeId> {
+async fn find_leader(group: &Group, others: &[NodeId]) -> Option<NodeId> {
     let calls = others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::STATUS, INQUIRY_DEADLINE)?;
-        Some(async move { StatusAnswer::decode(&call.await.ok()?).ok() })
+        Some(async move { StatusResponse::decode(&call.await.ok()?).ok() })
     });
     let answers = futures_util::future::join_all(calls).await;
     let answers = answers.into_iter().flatten().map(|answer| answer.status());

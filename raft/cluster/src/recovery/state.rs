@@ -22,24 +22,24 @@ const SPARED_FACT: &str = "rejoin spares groups from";
 /// Set once every group that this node replicates has recovered.
 pub(super) const COMPLETE_FACT: &str = "rejoin complete";
 
-/// The value of `spared_from` until the directory has recovered.
+/// The value of `unaffected_from` until the directory has recovered.
 const NONE_SPARED: u64 = u64::MAX;
 /// The interval between warnings about a blocked recovery, and the delay before the first of them.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
-const SAY_AFTER: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 
 /// The progress of this node's recovery. It is complete from the start on a node that never rejoined.
 pub(crate) struct Recovery {
     store: Store,
     incarnation: u64,
-    spared_from: AtomicU64,
+    unaffected_from: AtomicU64,
     complete: AtomicBool,
     /// Whether peers should treat this node as down in all channels.
-    is_out: AtomicBool,
+    is_excluded: AtomicBool,
     /// The number of groups known to be queued or recovering.
     groups_left: AtomicU64,
     /// The earliest time for the next warning about a blocked recovery.
-    say_at: Mutex<Option<Instant>>,
+    next_log_at: Mutex<Option<Instant>>,
 }
 
 impl Recovery {
@@ -57,11 +57,11 @@ impl Recovery {
         Ok(Arc::new(Recovery {
             store: store.clone(),
             incarnation,
-            spared_from: AtomicU64::new(number(SPARED_FACT)?.unwrap_or(NONE_SPARED)),
+            unaffected_from: AtomicU64::new(number(SPARED_FACT)?.unwrap_or(NONE_SPARED)),
             complete: AtomicBool::new(complete),
-            is_out: AtomicBool::new(!complete),
+            is_excluded: AtomicBool::new(!complete),
             groups_left: AtomicU64::new(u64::from(!complete)),
-            say_at: Mutex::new(None),
+            next_log_at: Mutex::new(None),
         }))
     }
 
@@ -76,25 +76,25 @@ impl Recovery {
 
     /// Whether the disk loss may have affected the group, ignoring the group's own recovery mark. A group
     /// created after the directory recovered on this node postdates the loss, and is unaffected.
-    pub(crate) fn concerns(&self, group: GroupId) -> bool {
-        let spared_from = self.spared_from();
+    pub(crate) fn may_affect(&self, group: GroupId) -> bool {
+        let unaffected_from = self.unaffected_from();
         !self.is_complete()
             && if group == DIRECTORY {
-                spared_from == NONE_SPARED
+                unaffected_from == NONE_SPARED
             } else {
-                group.0 < spared_from
+                group.0 < unaffected_from
             }
     }
 
     /// Whether the group has a durable recovery mark, possibly from before a restart. An unreadable mark
     /// counts as absent, which is safe.
     pub(crate) fn is_marked(&self, group: GroupId) -> bool {
-        self.concerns(group) && matches!(self.store.fact(&mark_of(group)), Ok(Some(_)))
+        self.may_affect(group) && matches!(self.store.fact(&recovered_fact(group)), Ok(Some(_)))
     }
 
     /// Whether the replica, open or closed, lost its state and has not recovered yet.
-    pub(crate) fn may_have_forgotten(&self, group: GroupId) -> bool {
-        self.concerns(group) && !self.is_marked(group)
+    pub(crate) fn may_have_lost_state(&self, group: GroupId) -> bool {
+        self.may_affect(group) && !self.is_marked(group)
     }
 
     /// Returns the number of groups known to need recovery.
@@ -107,13 +107,13 @@ impl Recovery {
     }
 
     /// Counts one group as recovered, and returns the number that remain.
-    pub(super) fn note_recovered(&self) -> u64 {
+    pub(super) fn count_recovered(&self) -> u64 {
         self.groups_left.fetch_sub(1, Ordering::Relaxed) - 1
     }
 
     /// Returns the lowest group id that the disk loss cannot have affected.
-    pub(super) fn spared_from(&self) -> u64 {
-        self.spared_from.load(Ordering::Acquire)
+    pub(super) fn unaffected_from(&self) -> u64 {
+        self.unaffected_from.load(Ordering::Acquire)
     }
 
     /// Records that the directory has recovered, and that groups with ids of at least `from` need no
@@ -121,9 +121,9 @@ impl Recovery {
     ///
     /// # Errors
     /// If the store cannot be written.
-    pub(super) fn spare(&self, from: u64) -> Result<(), storage::Error> {
+    pub(super) fn mark_directory_recovered(&self, from: u64) -> Result<(), storage::Error> {
         self.store.set_fact(SPARED_FACT, &from.to_le_bytes())?;
-        self.spared_from.store(from, Ordering::Release);
+        self.unaffected_from.store(from, Ordering::Release);
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl Recovery {
     /// # Errors
     /// If the store cannot be written.
     pub(super) fn mark(&self, group: GroupId) -> Result<(), storage::Error> {
-        self.store.set_fact(&mark_of(group), &[1])
+        self.store.set_fact(&recovered_fact(group), &[1])
     }
 
     /// Records that all groups have recovered. Blocks until the fsync completes.
@@ -146,28 +146,28 @@ impl Recovery {
     }
 
     /// Whether peers should treat this node as down in all channels.
-    pub(super) fn is_out(&self) -> bool {
-        self.is_out.load(Ordering::Acquire)
+    pub(super) fn is_excluded(&self) -> bool {
+        self.is_excluded.load(Ordering::Acquire)
     }
 
     /// Marks this node as participating in channels again. Returns true if it was excluded until now.
-    pub(super) fn come_back(&self) -> bool {
-        self.is_out.swap(false, Ordering::AcqRel)
+    pub(super) fn resume_participation(&self) -> bool {
+        self.is_excluded.swap(false, Ordering::AcqRel)
     }
 
     /// Whether a warning about a blocked recovery is due. All groups share this rate limit.
-    pub(super) fn may_say(&self) -> bool {
-        let mut say_at = lock(&self.say_at);
-        let say_at = say_at.get_or_insert_with(|| Instant::now() + SAY_AFTER);
-        let may_say = Instant::now() >= *say_at;
-        if may_say {
-            *say_at = Instant::now() + SAY_AGAIN;
+    pub(super) fn should_log(&self) -> bool {
+        let mut next_log_at = lock(&self.next_log_at);
+        let next_log_at = next_log_at.get_or_insert_with(|| Instant::now() + FIRST_LOG_DELAY);
+        let should_log = Instant::now() >= *next_log_at;
+        if should_log {
+            *next_log_at = Instant::now() + LOG_INTERVAL;
         }
-        may_say
+        should_log
     }
 }
 
 /// Returns the name of the fact that marks a group as recovered.
-pub(super) fn mark_of(group: GroupId) -> String {
+pub(super) fn recovered_fact(group: GroupId) -> String {
     format!("rejoin recovered group {group}")
 }

@@ -14,7 +14,7 @@ use super::report::micros;
 const ROUND_TRIPS: usize = 8;
 /// The rate, in bytes per second, above which a longer round trip may be queueing delay. Such samples are
 /// discarded; otherwise a busy leader would look distant, and so would each of its successors.
-const CALM_RATE_MAX: u64 = 125_000;
+const UNLOADED_RATE_MAX: u64 = 125_000;
 /// The number of periods for which a peak rate is reported.
 const PEAK_PERIODS: usize = 6;
 /// The number of consecutive periods after which a link is reported as saturated or busy.
@@ -37,7 +37,7 @@ impl LinkGauge {
     /// Records a round-trip sample. `reverse_rate` is the rate at which the peer sends to this node.
     pub(super) fn record_round_trip(&mut self, round_trip: Duration, reverse_rate: u64) {
         self.latest_round_trip = round_trip;
-        let is_calm = self.rate.max(reverse_rate) <= CALM_RATE_MAX;
+        let is_calm = self.rate.max(reverse_rate) <= UNLOADED_RATE_MAX;
         if is_calm || self.distance().is_none_or(|known| round_trip < known) {
             push_bounded(&mut self.round_trips, round_trip, ROUND_TRIPS);
         }
@@ -51,7 +51,7 @@ impl LinkGauge {
         let is_saturated = load.backlogged > period / 2;
         let queued = self.distance().map(|it| it * 3 / 2 + QUEUE_DELAY_MIN);
         let is_delayed = queued.is_some_and(|queued| self.latest_round_trip > queued);
-        let is_busy = is_saturated || is_delayed && self.rate > CALM_RATE_MAX;
+        let is_busy = is_saturated || is_delayed && self.rate > UNLOADED_RATE_MAX;
         let count = |periods: u32, goes_on| {
             if goes_on {
                 periods.saturating_add(1)

@@ -113,13 +113,13 @@ pub(crate) async fn run(
         if beat == 0 {
             monitor.measure_links(now);
         }
-        if monitor.judge(&ctx, now) || beat == 0 {
+        if monitor.update_verdict(&ctx, now) || beat == 0 {
             monitor.publish(&ctx);
         }
         if beat == 0 {
             monitor.probe(&ctx, now);
         }
-        monitor.attend_to_resigned_peers(&ctx);
+        monitor.handle_resigned_peers(&ctx);
     }
 }
 
@@ -152,7 +152,7 @@ impl Monitor {
     }
 
     /// Updates the verdict, and resigns or resumes accordingly. Returns whether to send a report immediately.
-    fn judge(&mut self, ctx: &Context, now: Instant) -> bool {
+    fn update_verdict(&mut self, ctx: &Context, now: Instant) -> bool {
         let reports: Vec<_> = self
             .peers
             .iter()
@@ -160,11 +160,14 @@ impl Monitor {
             .collect();
         let reports: Vec<&Report> = reports.iter().map(Arc::as_ref).collect();
         let slowness = self.verdict.update(ctx.node(), &self.report, &reports, now);
-        let resigns = slowness.is_some() && self.is_dispensable(ctx);
+        let resigns = slowness.is_some() && self.can_be_replaced(ctx);
         self.resigned_at = resigns.then(|| self.resigned_at.unwrap_or(now));
         if resigns != ctx.vitals.has_resigned() {
             ctx.vitals.set_resigned(resigns);
-            self.groups.all().iter().for_each(|group| group.look());
+            self.groups
+                .all()
+                .iter()
+                .for_each(|group| group.check_leader());
         }
         match slowness {
             _ if slowness == self.report.slowness => {}
@@ -181,10 +184,10 @@ impl Monitor {
 
     /// Whether every group has a majority that can replace this node as leader. A peer without a report does
     /// not count: it runs an older version, which ignores resignations.
-    fn is_dispensable(&self, ctx: &Context) -> bool {
+    fn can_be_replaced(&self, ctx: &Context) -> bool {
         let fit_report = |peer: &Peer| {
             let report = ctx.vitals.of(peer.node())?;
-            (peer.is_whole() && report.slowness.is_none()).then(|| (peer.node(), report))
+            (peer.is_available() && report.slowness.is_none()).then(|| (peer.node(), report))
         };
         let fit: Vec<_> = self.peers.iter().filter_map(fit_report).collect();
         let are_linked = fit.iter().all(|(node, report)| {
@@ -251,12 +254,12 @@ impl Monitor {
 
     /// Clears resignations whose report has expired, and re-admits resigned peers to the groups that elected
     /// a leader without them.
-    fn attend_to_resigned_peers(&mut self, ctx: &Context) {
+    fn handle_resigned_peers(&mut self, ctx: &Context) {
         let mut resigned = Vec::new();
         for peer in self.peers.iter().filter(|peer| peer.has_resigned()) {
             match ctx.vitals.of(peer.node()) {
                 None => drop(peer.set_resigned(false)),
-                Some(_) => resigned.extend(peer.is_whole().then(|| peer.node())),
+                Some(_) => resigned.extend(peer.is_available().then(|| peer.node())),
             }
         }
         let is_idle = self

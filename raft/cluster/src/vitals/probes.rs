@@ -14,7 +14,7 @@ pub(super) const BYTES_MAX: usize = 4 << 20;
 /// The number of probes per round, one per report period. Several are sent because a busy machine may delay
 /// one.
 const PROBES: u32 = 3;
-const ROUND_EVERY: Duration = Duration::from_secs(60);
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Probes {
@@ -29,7 +29,7 @@ impl Probes {
     pub(super) fn due(&mut self, rates: impl Iterator<Item = u64>, now: Instant) -> Option<u64> {
         if let Some(rate) = rates.filter(|rate| (1..RATE_MAX).contains(rate)).min() {
             // A halved rate may mean that a link has just lost bandwidth, so start a new round early.
-            let is_due = |(began, known)| now - began >= ROUND_EVERY || rate < known / 2;
+            let is_due = |(began, known)| now - began >= ROUND_INTERVAL || rate < known / 2;
             if self.round.is_none_or(is_due) {
                 (self.round, self.left) = (Some((now, rate)), PROBES);
             }

@@ -21,7 +21,7 @@ use accord_transport::codec::Malformed;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::INTRODUCED_WITHIN;
+use super::INTRODUCTION_TIMEOUT;
 use super::Witness;
 use crate::api::Channel;
 use crate::context::Context;
@@ -29,31 +29,31 @@ use crate::hibernation::positions;
 use crate::kind;
 
 /// The maximum number of channels per request. Their positions take at most 100 KiB.
-const AT_ONCE_MAX: usize = 4_096;
+const PAGE_CHANNELS: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
 /// The timeout for a request. The peer reads one log entry per channel.
 const DEADLINE: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of channels listed by name. The rest are only counted.
-const NAMED_MAX: usize = 50;
+const LISTED_MAX: usize = 50;
 
 /// A position in a group's log: group id, term and index.
 type Position = (u64, u64, u64);
 
 /// Compares this node's applied entries with those of its peers, and logs the diverged channels. A node that
 /// has just started opens no replica until this finishes.
-pub(super) async fn report(witness: Arc<Witness>, gone_back: NodeId) {
+pub(super) async fn report(witness: Arc<Witness>, rolled_back: NodeId) {
     let ctx = &witness.ctx;
     let rows = UnopenedRows::new(ctx.store.clone(), DIRECTORY);
-    compare(ctx, &rows, gone_back).await;
+    compare(ctx, &rows, rolled_back).await;
     let gate = &witness.gate;
     gate.send_modify(|gate| gate.is_comparing = false);
 }
 
-async fn compare(ctx: &Context, rows: &UnopenedRows, gone_back: NodeId) {
+async fn compare(ctx: &Context, rows: &UnopenedRows, rolled_back: NodeId) {
     let (mut count, mut names) = (0_u64, Vec::new());
     for node in ctx.nodes() {
-        if node == ctx.node() || node == gone_back || !is_reached(ctx, node).await {
+        if node == ctx.node() || node == rolled_back || !wait_for_link(ctx, node).await {
             continue;
         }
         let mut from = 1;
@@ -61,7 +61,7 @@ async fn compare(ctx: &Context, rows: &UnopenedRows, gone_back: NodeId) {
             from = next;
             for channel in differing(ctx, node, &channels).await {
                 count += 1;
-                if names.len() < NAMED_MAX {
+                if names.len() < LISTED_MAX {
                     names.push(format!(
                         "{:?} ({})",
                         channel.name,
@@ -74,7 +74,7 @@ async fn compare(ctx: &Context, rows: &UnopenedRows, gone_back: NodeId) {
     if count > 0 {
         tracing::error!(
             "the histories of {count} channels differ between this node and the others, which continued with the \
-             old copy of node {gone_back}'s data: {}. Keep the data directories of all nodes, and use \
+             old copy of node {rolled_back}'s data: {}. Keep the data directories of all nodes, and use \
              `accord recover` to choose the authoritative copy",
             names.join(", ")
         );
@@ -83,10 +83,10 @@ async fn compare(ctx: &Context, rows: &UnopenedRows, gone_back: NodeId) {
 
 /// Waits briefly for a link to the peer, since this node may have just started. Returns whether the link is
 /// up.
-async fn is_reached(ctx: &Context, node: NodeId) -> bool {
-    let end = Instant::now() + INTRODUCED_WITHIN;
+async fn wait_for_link(ctx: &Context, node: NodeId) -> bool {
+    let end = Instant::now() + INTRODUCTION_TIMEOUT;
     while !ctx.is_up(node) && Instant::now() < end {
-        pause(LOOK_AGAIN).await;
+        pause(POLL_INTERVAL).await;
     }
     ctx.is_up(node)
 }
@@ -100,11 +100,15 @@ async fn channels_with(
     from: u64,
 ) -> Option<(Vec<Channel>, u64)> {
     let (rows, this_node) = (rows.clone(), ctx.node());
-    let look = move || look(&rows, &[this_node, node], from);
-    accord_runtime::blocking(look).await.ok()?.ok().flatten()
+    let read_channel_page = move || read_channel_page(&rows, &[this_node, node], from);
+    accord_runtime::blocking(read_channel_page)
+        .await
+        .ok()?
+        .ok()
+        .flatten()
 }
 
-fn look(
+fn read_channel_page(
     rows: &UnopenedRows,
     nodes: &[NodeId],
     from: u64,
@@ -112,7 +116,7 @@ fn look(
     let end = directory::next_group(rows)?;
     let mut channels = Vec::new();
     let mut group = from;
-    while group < end && channels.len() < AT_ONCE_MAX {
+    while group < end && channels.len() < PAGE_CHANNELS {
         let found = directory::channel_of_group(rows, group)?;
         channels
             .extend(found.filter(|found| nodes.iter().all(|node| found.replicas.contains(node))));
@@ -131,7 +135,7 @@ async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> 
     let Some(peer) = ctx.peer(node) else {
         return Vec::new();
     };
-    let Ok(reported) = positions::ask(&peer, &groups, DEADLINE).await else {
+    let Ok(reported) = positions::fetch(&peer, &groups, DEADLINE).await else {
         return Vec::new();
     };
     let (mut found, mut asked, mut positions) = (Vec::new(), Vec::new(), Vec::new());
@@ -149,7 +153,7 @@ async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> 
         if theirs.index > ours.index {
             asked.push(channel);
             positions.push((channel.group, ours.term, ours.index));
-        } else if holds_other(&ctx.store, group, theirs).unwrap_or(false) {
+        } else if has_conflicting_entry(&ctx.store, group, theirs).unwrap_or(false) {
             found.push(channel);
         }
     }
@@ -169,7 +173,7 @@ async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> 
 }
 
 /// Whether the local log has an entry with a different term at this index.
-fn holds_other(store: &Store, group: GroupId, at: LogId) -> Result<bool, storage::Error> {
+fn has_conflicting_entry(store: &Store, group: GroupId, at: LogId) -> Result<bool, storage::Error> {
     let held = store.term_at(group, at.index)?;
     Ok(held.is_some_and(|held| held != at.term))
 }
@@ -183,7 +187,7 @@ pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferError> {
     let positions: Vec<Position> = codec::decode::<_, BYTES_MAX>(body)?;
     let mut answer = Vec::with_capacity(positions.len());
     for (group, term, index) in positions {
-        let differs = holds_other(store, GroupId(group), LogId { term, index })?;
+        let differs = has_conflicting_entry(store, GroupId(group), LogId { term, index })?;
         answer.push(u8::from(differs));
     }
     Ok(answer.into())

@@ -31,7 +31,7 @@ pub(crate) struct History {
 
 /// A disk's high-water mark, as last reported by its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Reached {
+pub(crate) struct HighWaterMark {
     /// The index of the start during which the mark was reported.
     start: u64,
     /// The number of the last synced record.
@@ -39,8 +39,8 @@ pub(crate) struct Reached {
     tag: u64,
 }
 
-impl Reached {
-    pub(crate) fn is_same_start(self, other: Reached) -> bool {
+impl HighWaterMark {
+    pub(crate) fn is_same_start(self, other: HighWaterMark) -> bool {
         (self.start, self.tag) == (other.start, other.tag)
     }
 }
@@ -56,9 +56,9 @@ impl History {
 
     /// Returns the high-water mark for peers to remember once `records` records are synced. Returns `None`
     /// before the first start.
-    pub(crate) fn reached(&self, records: u64) -> Option<Reached> {
+    pub(crate) fn reached(&self, records: u64) -> Option<HighWaterMark> {
         let start = self.starts.last()?;
-        Some(Reached {
+        Some(HighWaterMark {
             start: self.forgotten + self.starts.len() as u64 - 1,
             tag: start.tag,
             records: records.max(start.found),
@@ -69,7 +69,7 @@ impl History {
     ///
     /// For the current start, only the tag is compared. A disk cannot roll back while its node runs, and the
     /// node's own report may be older than a mark relayed by a peer.
-    pub(crate) fn holds(&self, seen: Reached) -> bool {
+    pub(crate) fn holds(&self, seen: HighWaterMark) -> bool {
         let Some(place) = seen.start.checked_sub(self.forgotten) else {
             // The start was dropped from the list. The oldest listed start must have found at least as many
             // records.
@@ -133,7 +133,7 @@ pub(super) mod tests {
         }
         assert_eq!(history.starts.len(), STARTS_MAX);
         assert!(history.holds(seen));
-        let further = Reached {
+        let further = HighWaterMark {
             records: 61,
             ..seen
         };

@@ -8,22 +8,22 @@ use accord_transport::Disk;
 use bincode::Decode;
 use bincode::Encode;
 
+use super::history::HighWaterMark;
 use super::history::History;
-use super::history::Reached;
 
 /// The maximum number of marks per disk. Relayed marks accumulate when a peer restarts repeatedly while this
 /// node cannot reach it.
 const MARKS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Memory {
+pub(super) struct DiskRecord {
     pub(super) disk: Disk,
-    marks: Vec<Reached>,
+    marks: Vec<HighWaterMark>,
 }
 
 /// The change that a relayed report caused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum MergeResult {
     Nothing,
     /// The disk has synced more records.
     Records,
@@ -31,16 +31,16 @@ pub(super) enum News {
     Start,
 }
 
-impl Memory {
+impl DiskRecord {
     /// Creates a record of a disk with a single high-water mark.
-    pub(super) fn new(disk: Disk, reached: Reached) -> Self {
+    pub(super) fn new(disk: Disk, reached: HighWaterMark) -> Self {
         Self {
             disk,
             marks: vec![reached],
         }
     }
 
-    pub(super) fn marks(&self) -> impl Iterator<Item = Reached> + '_ {
+    pub(super) fn marks(&self) -> impl Iterator<Item = HighWaterMark> + '_ {
         self.marks.iter().copied()
     }
 
@@ -51,28 +51,28 @@ impl Memory {
     }
 
     /// Merges a mark reported by another node.
-    pub(super) fn merge(&mut self, disk: Disk, reached: Reached) -> News {
+    pub(super) fn merge(&mut self, disk: Disk, reached: HighWaterMark) -> MergeResult {
         if disk.incarnation > self.disk.incarnation {
             *self = Self::new(disk, reached);
-            return News::Start;
+            return MergeResult::Start;
         }
         if disk != self.disk {
-            return News::Nothing;
+            return MergeResult::Nothing;
         }
         let known = self
             .marks
             .iter_mut()
             .find(|mark| mark.is_same_start(reached));
         match known {
-            Some(mark) if *mark >= reached => News::Nothing,
+            Some(mark) if *mark >= reached => MergeResult::Nothing,
             Some(mark) => {
                 *mark = reached;
-                News::Records
+                MergeResult::Records
             }
             None => {
                 self.marks.truncate(MARKS_MAX - 1);
                 self.marks.push(reached);
-                News::Start
+                MergeResult::Start
             }
         }
     }
@@ -94,11 +94,11 @@ mod tests {
     fn a_report_of_a_copy_does_not_admit_it() {
         let original = history(&[(1, 0), (2, 10)]);
         let copy = history(&[(1, 0), (3, 10), (4, 500)]);
-        let mut memory = Memory::new(disk(1, 0), original.reached(90).unwrap());
+        let mut memory = DiskRecord::new(disk(1, 0), original.reached(90).unwrap());
         // By a node that met the copy while this one was away.
         assert_eq!(
             memory.merge(disk(1, 0), copy.reached(700).unwrap()),
-            News::Start
+            MergeResult::Start
         );
         assert!(!memory.admits(disk(1, 0), &copy));
         assert!(!memory.admits(disk(1, 0), &original));
@@ -109,23 +109,23 @@ mod tests {
     fn news_are_told_apart() {
         let history = history(&[(1, 0)]);
         let reached = |records| history.reached(records).unwrap();
-        let mut memory = Memory::new(disk(1, 0), reached(10));
-        assert_eq!(memory.merge(disk(1, 0), reached(10)), News::Nothing);
-        assert_eq!(memory.merge(disk(1, 0), reached(5)), News::Nothing);
-        assert_eq!(memory.merge(disk(1, 0), reached(11)), News::Records);
-        assert_eq!(memory.merge(disk(9, 0), reached(99)), News::Nothing);
-        assert_eq!(memory.merge(disk(2, 7), reached(1)), News::Start);
-        assert_eq!(memory.merge(disk(1, 0), reached(99)), News::Nothing);
-        assert_eq!(memory, Memory::new(disk(2, 7), reached(1)));
+        let mut memory = DiskRecord::new(disk(1, 0), reached(10));
+        assert_eq!(memory.merge(disk(1, 0), reached(10)), MergeResult::Nothing);
+        assert_eq!(memory.merge(disk(1, 0), reached(5)), MergeResult::Nothing);
+        assert_eq!(memory.merge(disk(1, 0), reached(11)), MergeResult::Records);
+        assert_eq!(memory.merge(disk(9, 0), reached(99)), MergeResult::Nothing);
+        assert_eq!(memory.merge(disk(2, 7), reached(1)), MergeResult::Start);
+        assert_eq!(memory.merge(disk(1, 0), reached(99)), MergeResult::Nothing);
+        assert_eq!(memory, DiskRecord::new(disk(2, 7), reached(1)));
     }
 
     #[test]
     fn marks_are_bounded_and_the_first_one_stays() {
         let first = history(&[(1, 0)]).reached(10).unwrap();
-        let mut memory = Memory::new(disk(1, 0), first);
+        let mut memory = DiskRecord::new(disk(1, 0), first);
         for tag in 2..50 {
             let reported = history(&[(1, 0), (tag, 10)]).reached(20).unwrap();
-            assert_eq!(memory.merge(disk(1, 0), reported), News::Start);
+            assert_eq!(memory.merge(disk(1, 0), reported), MergeResult::Start);
         }
         assert_eq!(memory.marks().count(), MARKS_MAX);
         assert_eq!(memory.marks().next(), Some(first));

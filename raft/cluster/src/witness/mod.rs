@@ -14,10 +14,10 @@
 //!
 //! `history`, `era` and `levels` are pure.
 
+mod active_level;
 pub(crate) mod differences;
 mod era;
 mod history;
-mod in_force;
 mod levels;
 mod memory;
 mod repairs;
@@ -51,18 +51,18 @@ use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::recovery::state::Recovery;
+pub(crate) use active_level::check_stored_level;
 pub use era::ChannelEra;
 use era::Era;
 use era::Outvoted;
 use history::History;
-pub(crate) use in_force::check_stored_level;
 pub use levels::Levels;
 pub(crate) use levels::OURS;
-use memory::Memory;
-use memory::News;
+use memory::DiskRecord;
+use memory::MergeResult;
 use repairs::Repairs;
 use wire::Introduction;
-use wire::Seen;
+use wire::ReportedMark;
 
 /// The start history of this disk.
 const HISTORY_FACT: &str = "starts";
@@ -81,14 +81,14 @@ const FACT_BYTES_MAX: usize = 64 << 10;
 /// The time that a starting node waits for its peers to validate its disk. A running peer responds within
 /// milliseconds, and a peer that is also starting responds within the first few dials. If a peer stays down,
 /// each restart is delayed by this much.
-const INTRODUCED_WITHIN: Duration = Duration::from_secs(2);
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time for which a node with a rejected disk keeps responding to introductions before it exits.
 const EXIT_DELAY: Duration = Duration::from_millis(500);
 
 /// The details from a peer's latest introduction since this node started.
 #[derive(Clone, Copy, Debug)]
-struct Met {
+struct PeerInfo {
     levels: Levels,
     has_directory: bool,
     /// This node had a different disk earlier in the peer's era.
@@ -97,7 +97,7 @@ struct Met {
 
 /// The conditions that replicas wait for before they open.
 #[derive(Clone, Copy, Debug)]
-struct Gate {
+struct OpenConditions {
     /// The peers have validated this node's disk, or the wait has timed out.
     has_waited: bool,
     /// A search for diverged histories is running. An open replica could overwrite the diverged entries.
@@ -108,11 +108,11 @@ struct Gate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Refusal {
     /// The peer is at fault. Both nodes reach that conclusion from the same data.
-    Theirs(Rejection),
+    PeerAtFault(Rejection),
     /// The peer's disk was rolled back, and may have participated in replication since.
     OutOfDate(Rejection),
     /// This node's disk was rolled back, so this node exits.
-    Ours(Rejection),
+    SelfOutOfDate(Rejection),
     /// This node exits because the cluster is in another era. Its disk is intact, so it may restart.
     Outvoted(Rejection),
 }
@@ -148,14 +148,14 @@ pub(crate) struct Witness {
     /// The active feature level, as last read from the directory.
     level: AtomicU32,
     /// Whether level-1 peers are rejected. They cannot introduce their disks.
-    wants_introductions: AtomicBool,
-    seen: Mutex<BTreeMap<NodeId, Memory>>,
+    requires_introductions: AtomicBool,
+    seen: Mutex<BTreeMap<NodeId, DiskRecord>>,
     replaced: Mutex<Vec<NodeId>>,
-    met: watch::Sender<BTreeMap<NodeId, Met>>,
-    gate: watch::Sender<Gate>,
+    met: watch::Sender<BTreeMap<NodeId, PeerInfo>>,
+    gate: watch::Sender<OpenConditions>,
     /// Held while a peer's disk is validated and recorded, including the fsync. If two copies of a disk
     /// connect at once, only one is admitted.
-    judging: Mutex<()>,
+    validation_lock: Mutex<()>,
     /// This node has learned of a start that its peers may not know about.
     has_news: AtomicBool,
     /// The search for diverged histories has started. It runs at most once per process.
@@ -166,7 +166,7 @@ pub(crate) struct Witness {
 
 /// The reason why a node cannot start on a store.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BeginError {
+pub(crate) enum WitnessStartError {
     #[error("{0}")]
     OutOfDate(String),
     #[error("{0}")]
@@ -181,20 +181,20 @@ impl Witness {
     pub(crate) fn begin(
         ctx: &Arc<Context>,
         recovery: &Arc<Recovery>,
-    ) -> Result<Arc<Witness>, BeginError> {
+    ) -> Result<Arc<Witness>, WitnessStartError> {
         let store = &ctx.store;
         if let Some(why) = store.fact(VERDICT_FACT)? {
             let why = String::from_utf8_lossy(&why).into_owned();
-            return Err(BeginError::OutOfDate(why));
+            return Err(WitnessStartError::OutOfDate(why));
         }
         let mut history: History = fact(store, HISTORY_FACT)?.unwrap_or_default();
-        history.begin(accord_runtime::random(), store.records_found());
+        history.begin(accord_runtime::random(), store.recovered_sequence());
         store.set_fact(HISTORY_FACT, &codec::encode(&history))?;
         let mut others = BTreeSet::from_iter(ctx.nodes());
         others.remove(&ctx.node());
         let mut seen = BTreeMap::new();
         for node in &others {
-            if let Some(found) = fact::<Memory>(store, &seen_fact(*node))? {
+            if let Some(found) = fact::<DiskRecord>(store, &seen_fact(*node))? {
                 seen.insert(*node, found);
             }
         }
@@ -203,7 +203,7 @@ impl Witness {
             ctx: Arc::clone(ctx),
             recovery: Arc::clone(recovery),
             node: ctx.node(),
-            gate: watch::Sender::new(Gate {
+            gate: watch::Sender::new(OpenConditions {
                 has_waited: others.is_empty(),
                 is_comparing: false,
             }),
@@ -220,16 +220,16 @@ impl Witness {
             repairs: Repairs::load(store, era)?,
             repairs_changed: Notify::new(),
             level: AtomicU32::new(FIRST_LEVEL),
-            wants_introductions: AtomicBool::new(false),
+            requires_introductions: AtomicBool::new(false),
             seen: Mutex::new(seen),
             replaced: Mutex::new(fact(store, REPLACED_FACT)?.unwrap_or_default()),
             met: watch::Sender::default(),
-            judging: Mutex::default(),
+            validation_lock: Mutex::default(),
             has_news: AtomicBool::new(false),
             has_compared: AtomicBool::new(false),
             is_out_of_date: AtomicBool::new(false),
         };
-        witness.look_at_strangers();
+        witness.update_introduction_requirement();
         Ok(Arc::new(witness))
     }
 
@@ -300,7 +300,7 @@ impl Witness {
 
     /// Whether a peer may send requests. A peer that never introduced itself is assumed to be at level 1.
     pub(crate) fn admits(&self, node: NodeId) -> bool {
-        !self.wants_introductions.load(Ordering::Relaxed) || self.has_met(node)
+        !self.requires_introductions.load(Ordering::Relaxed) || self.has_met(node)
     }
 
     fn has_met(&self, node: NodeId) -> bool {
@@ -316,7 +316,7 @@ impl Witness {
     pub(crate) fn introduce(&self) -> Result<Vec<u8>, storage::Error> {
         let store = &self.ctx.store;
         // Read this first: the count must not claim more than the state that is read below.
-        let records = store.records_synced();
+        let records = store.synced_sequence();
         let introduction = Introduction {
             levels: levels::OURS,
             level: self.level(),
@@ -335,20 +335,24 @@ impl Witness {
     ///
     /// # Errors
     /// The reason for rejecting the link. If this node's own disk is at fault, the process also exits.
-    pub(crate) fn meet(self: &Arc<Self>, node: NodeId, said: &[u8]) -> Result<(), Rejection> {
-        self.meet_from(Origin::Accepted, node, said)
+    pub(crate) fn accept_introduction(
+        self: &Arc<Self>,
+        node: NodeId,
+        received: &[u8],
+    ) -> Result<(), Rejection> {
+        self.handle_introduction(Origin::Accepted, node, received)
     }
 
-    fn meet_from(
+    fn handle_introduction(
         self: &Arc<Self>,
         origin: Origin,
         node: NodeId,
-        said: &[u8],
+        received: &[u8],
     ) -> Result<(), Rejection> {
-        let (said, repairs) = Introduction::decode(said).map_err(Rejection::of)?;
+        let (received, repairs) = Introduction::decode(received).map_err(Rejection::of)?;
         let judged = {
-            let _alone = lock(&self.judging);
-            self.judge(origin, node, &said)
+            let _alone = lock(&self.validation_lock);
+            self.validate_peer(origin, node, &received)
         };
         if matches!(judged, Err(Refusal::OutOfDate(_)))
             && !self.has_compared.swap(true, Ordering::AcqRel)
@@ -357,15 +361,15 @@ impl Witness {
             let reporting = differences::report(Arc::clone(self), node);
             tokio::spawn(vital::task("differences", reporting));
         }
-        self.conclude(judged)?;
+        self.stop_if_at_fault(judged)?;
         self.repairs.set_held(node, repairs);
         self.repairs_changed.notify_one();
-        self.note_met(
+        self.record_peer(
             node,
-            Met {
-                levels: said.levels,
-                has_directory: said.has_directory,
-                was_here: said.replaced.contains(&self.node),
+            PeerInfo {
+                levels: received.levels,
+                has_directory: received.has_directory,
+                was_here: received.replaced.contains(&self.node),
             },
         );
         Ok(())
@@ -375,22 +379,22 @@ impl Witness {
     /// a rejection from a version that does not support introductions.
     ///
     /// # Errors
-    /// The same as [`Witness::meet`].
-    pub(crate) fn answered(
+    /// The same as [`Witness::accept_introduction`].
+    pub(crate) fn handle_introduction_response(
         self: &Arc<Self>,
         node: NodeId,
         answer: Result<&[u8], &CallError>,
     ) -> Result<(), Rejection> {
         match answer {
-            Ok(said) => self.meet_from(Origin::Dialled, node, said),
+            Ok(received) => self.handle_introduction(Origin::Dialled, node, received),
             Err(CallError::Refused(why)) if why == NO_SUCH_REQUEST => {
                 levels::admit(node, levels::FIRST, self.level())?;
                 if self.era() != Era::default() {
                     return Err(of_earlier_era(node));
                 }
-                self.note_met(
+                self.record_peer(
                     node,
-                    Met {
+                    PeerInfo {
                         levels: levels::FIRST,
                         // If the peer has a directory, its leader replicates it to this node. Both versions
                         // bootstrap identically.
@@ -408,75 +412,88 @@ impl Witness {
     ///
     /// # Errors
     /// If the report is malformed, or shows that this node's disk was rolled back.
-    pub(crate) fn receive_report(&self, said: &[u8]) -> Result<(), Rejection> {
-        let said = wire::decode_seen(said).map_err(Rejection::of)?;
-        let judged = self.learn(&said);
-        self.conclude(judged)
+    pub(crate) fn receive_report(&self, received: &[u8]) -> Result<(), Rejection> {
+        let received = wire::decode_seen(received).map_err(Rejection::of)?;
+        let judged = self.merge_marks(&received);
+        self.stop_if_at_fault(judged)
     }
 
-    fn judge(&self, origin: Origin, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
-        self.judge_levels(node, said)?;
-        self.judge_era(origin, node, said)?;
+    fn validate_peer(
+        &self,
+        origin: Origin,
+        node: NodeId,
+        received: &Introduction,
+    ) -> Result<(), Refusal> {
+        self.validate_levels(node, received)?;
+        self.validate_era(origin, node, received)?;
         let known = lock(&self.seen).get(&node).cloned();
-        let is_whole = |known: &Memory| known.admits(said.disk, &said.history);
+        let is_whole = |known: &DiskRecord| known.admits(received.disk, &received.history);
         if !known.as_ref().is_none_or(is_whole) {
             let how = "this node has seen a later state of it";
             return Err(Refusal::OutOfDate(out_of_date(node, how)));
         }
-        self.learn(&said.seen)?;
-        let Some(reached) = said.history.reached(said.records) else {
-            return Err(Refusal::Theirs(
+        self.merge_marks(&received.seen)?;
+        let Some(reached) = received.history.reached(received.records) else {
+            return Err(Refusal::PeerAtFault(
                 format!("node {node} reports no start").into(),
             ));
         };
-        if known.as_ref().is_some_and(|known| known.disk != said.disk) {
-            self.note_replaced(node)?;
+        if known
+            .as_ref()
+            .is_some_and(|known| known.disk != received.disk)
+        {
+            self.record_replaced_disk(node)?;
         }
         let is_known = known.is_some_and(|known| {
-            known.disk == said.disk && known.marks().all(|mark| mark.is_same_start(reached))
+            known.disk == received.disk && known.marks().all(|mark| mark.is_same_start(reached))
         });
-        let seen = Memory::new(said.disk, reached);
+        let seen = DiskRecord::new(received.disk, reached);
         if !is_known {
             // Persist the mark before the peer can send any request on this link.
             self.ctx
                 .store
                 .set_fact(&seen_fact(node), &codec::encode(&seen))
-                .map_err(not_noted)?;
+                .map_err(storage_refusal)?;
         }
         lock(&self.seen).insert(node, seen);
         Ok(())
     }
 
-    fn note_replaced(&self, node: NodeId) -> Result<(), Refusal> {
+    fn record_replaced_disk(&self, node: NodeId) -> Result<(), Refusal> {
         let mut replaced = lock(&self.replaced).clone();
         if !replaced.contains(&node) {
             replaced.push(node);
             self.ctx
                 .store
                 .set_fact(REPLACED_FACT, &codec::encode(&replaced))
-                .map_err(not_noted)?;
+                .map_err(storage_refusal)?;
             *lock(&self.replaced) = replaced;
         }
         Ok(())
     }
 
-    fn judge_levels(&self, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
+    fn validate_levels(&self, node: NodeId, received: &Introduction) -> Result<(), Refusal> {
         let level = self.level();
-        levels::admit(node, said.levels, level).map_err(Refusal::Theirs)?;
-        levels::admit(self.node, levels::OURS, said.level).map_err(Refusal::Theirs)
+        levels::admit(node, received.levels, level).map_err(Refusal::PeerAtFault)?;
+        levels::admit(self.node, levels::OURS, received.level).map_err(Refusal::PeerAtFault)
     }
 
-    fn judge_era(&self, origin: Origin, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
+    fn validate_era(
+        &self,
+        origin: Origin,
+        node: NodeId,
+        received: &Introduction,
+    ) -> Result<(), Refusal> {
         if origin == Origin::Dialled {
-            self.weigh_claim(node, said)?;
+            self.handle_era_claim(node, received)?;
         }
         let ours = self.era();
-        if said.era == ours {
+        if received.era == ours {
             return Ok(());
         }
-        Err(Refusal::Theirs(if said.era > ours {
+        Err(Refusal::PeerAtFault(if received.era > ours {
             of_later_era(node)
-        } else if said.has_directory {
+        } else if received.has_directory {
             of_earlier_era(node)
         } else {
             format!("node {node} has no data and has not yet learned of the recovery").into()
@@ -484,16 +501,16 @@ impl Witness {
     }
 
     /// Adopts the era that a peer claims, or counts the claim and decides whether this node must stop.
-    fn weigh_claim(&self, node: NodeId, said: &Introduction) -> Result<(), Refusal> {
+    fn handle_era_claim(&self, node: NodeId, received: &Introduction) -> Result<(), Refusal> {
         // A node that lost its disk belongs to no era until it has recovered the directory.
-        if said.era > self.era() && self.recovery.concerns(DIRECTORY) {
+        if received.era > self.era() && self.recovery.may_affect(DIRECTORY) {
             self.ctx
                 .store
-                .set_fact(ERA_FACT, &codec::encode(&said.era))
-                .map_err(not_noted)?;
-            *lock(&self.era) = said.era;
+                .set_fact(ERA_FACT, &codec::encode(&received.era))
+                .map_err(storage_refusal)?;
+            *lock(&self.era) = received.era;
             self.repairs.forget_all();
-            self.look_at_strangers();
+            self.update_introduction_requirement();
             // The peers connected so far belong to the old era, and must not replicate to this node.
             self.met.send_modify(BTreeMap::clear);
             if let Some(links) = self.ctx.transport() {
@@ -502,8 +519,8 @@ impl Witness {
         }
         let ours = self.era();
         let mut claims = lock(&self.claims);
-        match said.has_directory || said.era > ours {
-            true => claims.insert(node, said.era),
+        match received.has_directory || received.era > ours {
+            true => claims.insert(node, received.era),
             false => claims.remove(&node),
         };
         let claims: Vec<Era> = claims.values().copied().collect();
@@ -517,13 +534,13 @@ impl Witness {
     }
 
     /// Merges reported high-water marks. Fails if this node's disk does not contain a mark reported for it.
-    fn learn(&self, said: &[Seen]) -> Result<(), Refusal> {
-        for reported in said {
+    fn merge_marks(&self, received: &[ReportedMark]) -> Result<(), Refusal> {
+        for reported in received {
             if reported.node == self.node {
                 let is_ours = reported.disk == self.disk;
                 if is_ours && !self.history.holds(reported.reached) {
                     let why = out_of_date(self.node, "its peers have seen a later state of it");
-                    return Err(Refusal::Ours(why));
+                    return Err(Refusal::SelfOutOfDate(why));
                 }
                 continue;
             }
@@ -536,11 +553,14 @@ impl Witness {
             let news = match known {
                 Some(known) => known.merge(reported.disk, reported.reached),
                 None => {
-                    seen.insert(reported.node, Memory::new(reported.disk, reported.reached));
-                    News::Start
+                    seen.insert(
+                        reported.node,
+                        DiskRecord::new(reported.disk, reported.reached),
+                    );
+                    MergeResult::Start
                 }
             };
-            if news == News::Nothing {
+            if news == MergeResult::Nothing {
                 continue;
             }
             let memory = seen
@@ -549,13 +569,13 @@ impl Witness {
                 .unwrap_or_default();
             drop(seen);
             let store = &self.ctx.store;
-            store.note_fact(&seen_fact(reported.node), memory);
+            store.set_fact_unsynced(&seen_fact(reported.node), memory);
             if was_disk.is_some_and(|was| was != reported.disk) {
                 // Reject the peer's old disk from now on, even though this node did not witness the
                 // replacement.
-                store.note_fact(&disk_fact(reported.node), reported.disk.encode());
+                store.set_fact_unsynced(&disk_fact(reported.node), reported.disk.encode());
             }
-            if news == News::Start {
+            if news == MergeResult::Start {
                 self.has_news.store(true, Ordering::Relaxed);
             }
         }
@@ -563,11 +583,11 @@ impl Witness {
     }
 
     /// Converts a validation result to a rejection, and schedules the process exit if this node must stop.
-    fn conclude(&self, judged: Result<(), Refusal>) -> Result<(), Rejection> {
+    fn stop_if_at_fault(&self, judged: Result<(), Refusal>) -> Result<(), Rejection> {
         let (why, is_final) = match judged {
             Ok(()) => return Ok(()),
-            Err(Refusal::Theirs(why) | Refusal::OutOfDate(why)) => return Err(why),
-            Err(Refusal::Ours(why)) => (why, true),
+            Err(Refusal::PeerAtFault(why) | Refusal::OutOfDate(why)) => return Err(why),
+            Err(Refusal::SelfOutOfDate(why)) => (why, true),
             Err(Refusal::Outvoted(why)) => (why, false),
         };
         if self.is_out_of_date.swap(true, Ordering::AcqRel) {
@@ -580,11 +600,11 @@ impl Witness {
             tracing::error!(%error, "failed to mark the data directory as out of date");
         }
         self.ctx.stopping.send_replace(true);
-        tokio::spawn(end_soon());
+        tokio::spawn(exit_after_delay());
         Err(why)
     }
 
-    fn note_met(&self, node: NodeId, met: Met) {
+    fn record_peer(&self, node: NodeId, met: PeerInfo) {
         self.met.send_modify(|all| {
             all.insert(node, met);
         });
@@ -598,8 +618,8 @@ impl Witness {
     }
 
     /// Returns the known high-water marks of all disks, including this node's.
-    fn all_seen(&self, records: u64) -> Vec<Seen> {
-        let own = self.history.reached(records).map(|reached| Seen {
+    fn all_seen(&self, records: u64) -> Vec<ReportedMark> {
+        let own = self.history.reached(records).map(|reached| ReportedMark {
             node: self.node,
             disk: self.disk,
             reached,
@@ -607,10 +627,10 @@ impl Witness {
         own.into_iter().chain(self.others_seen()).collect()
     }
 
-    fn others_seen(&self) -> Vec<Seen> {
+    fn others_seen(&self) -> Vec<ReportedMark> {
         let seen = lock(&self.seen);
         let all = seen.iter().flat_map(|(node, memory)| {
-            memory.marks().map(|reached| Seen {
+            memory.marks().map(|reached| ReportedMark {
                 node: *node,
                 disk: memory.disk,
                 reached,
@@ -631,10 +651,10 @@ pub(crate) fn begin_era(
     since_ms: u64,
 ) -> Result<(), storage::Error> {
     for other in others {
-        store.forget_fact(&seen_fact(*other))?;
+        store.delete_fact(&seen_fact(*other))?;
     }
-    store.forget_fact(REPLACED_FACT)?;
-    store.forget_fact(VERDICT_FACT)?;
+    store.delete_fact(REPLACED_FACT)?;
+    store.delete_fact(VERDICT_FACT)?;
     let previous: Era = fact(store, ERA_FACT)?.unwrap_or_default();
     let era = Era {
         // Later than the previous era even if the clock went back.
@@ -646,12 +666,12 @@ pub(crate) fn begin_era(
     store.set_fact(ERA_FACT, &codec::encode(&era))
 }
 
-fn not_noted(error: storage::Error) -> Refusal {
-    Refusal::Theirs(Rejection::of(error))
+fn storage_refusal(error: storage::Error) -> Refusal {
+    Refusal::PeerAtFault(Rejection::of(error))
 }
 
 /// Exits the process after a delay that lets the peers learn the reason.
-async fn end_soon() {
+async fn exit_after_delay() {
     accord_runtime::pause(EXIT_DELAY).await;
     accord_runtime::end_process(storage::EXIT_CODE_FATAL);
 }

@@ -160,7 +160,7 @@ impl Repairs {
     }
 
     /// Marks a record as stored by a peer.
-    pub(super) fn note_held(&self, node: NodeId, id: RepairId) {
+    pub(super) fn mark_held(&self, node: NodeId, id: RepairId) {
         if let Some(held) = lock(&self.state).held_by.get_mut(&node) {
             held.insert(id);
         }
@@ -284,7 +284,7 @@ mod tests {
         };
         assert_eq!(source(5, 0), None);
         assert_eq!(repairs.missing_on(3).unwrap().0, record.id);
-        repairs.note_held(3, record.id);
+        repairs.mark_held(3, record.id);
         assert_eq!(source(5, 0), Some(2));
         assert_eq!((source(6, 0), source(5, 6)), (None, None));
     }

@@ -10,7 +10,7 @@ use accord_transport::PING_EVERY;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::INTRODUCED_WITHIN;
+use super::INTRODUCTION_TIMEOUT;
 use super::Witness;
 use super::wire;
 use crate::groups::Groups;
@@ -19,10 +19,10 @@ use crate::kind;
 /// The timeout for sending a report. The response is ignored.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 /// The interval between reads of the active feature level from the directory.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which all nodes must support a higher level before it is activated. An upgrade can be rolled
 /// back until then.
-const RISES_AFTER: Duration = Duration::from_secs(600);
+const LEVEL_RAISE_DELAY: Duration = Duration::from_secs(600);
 
 /// Runs until the node stops. Reports this node's high-water mark to its peers whenever the mark advances.
 pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
@@ -32,17 +32,17 @@ pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
     let mut looked = started;
     let mut rising: Option<(u32, Instant)> = None;
     while !ctx.is_stopping() {
-        if started.elapsed() >= INTRODUCED_WITHIN && !witness.gate.borrow().has_waited {
+        if started.elapsed() >= INTRODUCTION_TIMEOUT && !witness.gate.borrow().has_waited {
             witness.gate.send_modify(|gate| gate.has_waited = true);
         }
-        let records = ctx.store.records_synced();
+        let records = ctx.store.synced_sequence();
         if records != reported_records || witness.has_news.swap(false, Ordering::Relaxed) {
             reported_records = records;
             report(&witness, records);
         }
-        if looked.elapsed() >= LOOK_EVERY {
+        if looked.elapsed() >= CHECK_INTERVAL {
             looked = Instant::now();
-            rising = look_at_level(&witness, &groups, rising);
+            rising = check_level(&witness, &groups, rising);
         }
         tokio::time::sleep_until(ctx.next_beat(PING_EVERY)).await;
     }
@@ -63,7 +63,7 @@ fn report(witness: &Witness, records: u64) {
 
 /// Refreshes the active level, and raises it once all nodes have supported a higher level for long enough.
 /// Returns the pending level and the time since which all nodes have supported it.
-fn look_at_level(
+fn check_level(
     witness: &Witness,
     groups: &Groups,
     rising: Option<(u32, Instant)>,
@@ -87,7 +87,7 @@ fn look_at_level(
         _ => Instant::now(),
     };
     let leads = replica.consensus.leadership().confirmed() == Some(ctx.node());
-    if leads && since.elapsed() >= RISES_AFTER {
+    if leads && since.elapsed() >= LEVEL_RAISE_DELAY {
         tracing::info!(
             level = next,
             "all nodes support a higher feature level: activating it"

@@ -37,7 +37,7 @@ pub(crate) async fn run(witness: Arc<Witness>) {
                     must_retry = true;
                     break;
                 }
-                repairs.note_held(node, id);
+                repairs.mark_held(node, id);
             }
         }
         tokio::select! {
@@ -71,7 +71,7 @@ impl Witness {
         for sources in sources.chunks(CHANNELS_MAX) {
             // Later than every earlier repair even if the clock went back.
             let earliest_ms = self.repairs.ids().last().map_or(0, |id| id.at_ms + 1);
-            self.keep_repair(Repair {
+            self.store_repair(Repair {
                 id: RepairId {
                     at_ms: self.ctx.clocks.now_ms().max(earliest_ms),
                     node: self.node,
@@ -93,11 +93,11 @@ impl Witness {
         if repair.era != self.era() {
             return Err("the channel repair belongs to another era".into());
         }
-        self.repairs.note_held(from, repair.id);
-        self.keep_repair(repair).map_err(Rejection::of)
+        self.repairs.mark_held(from, repair.id);
+        self.store_repair(repair).map_err(Rejection::of)
     }
 
-    fn keep_repair(&self, repair: Repair) -> Result<(), storage::Error> {
+    fn store_repair(&self, repair: Repair) -> Result<(), storage::Error> {
         let changed = self.repairs.add(repair)?;
         if !changed.is_empty() {
             tracing::warn!(

@@ -8,8 +8,8 @@ use bincode::Decode;
 use bincode::Encode;
 
 use super::era::Era;
+use super::history::HighWaterMark;
 use super::history::History;
-use super::history::Reached;
 use super::levels::Levels;
 use super::repairs::RepairId;
 
@@ -18,10 +18,10 @@ const BYTES_MAX: usize = 256 << 10;
 
 /// A reported high-water mark of one node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Seen {
+pub(super) struct ReportedMark {
     pub(super) node: NodeId,
     pub(super) disk: Disk,
-    pub(super) reached: Reached,
+    pub(super) reached: HighWaterMark,
 }
 
 /// The handshake message that each end sends on a new link. Later versions may append fields.
@@ -36,7 +36,7 @@ pub(super) struct Introduction {
     pub(super) disk: Disk,
     pub(super) history: History,
     pub(super) records: u64,
-    pub(super) seen: Vec<Seen>,
+    pub(super) seen: Vec<ReportedMark>,
     /// The nodes that have replaced their disk since the sender's era began.
     pub(super) replaced: Vec<NodeId>,
 }
@@ -53,20 +53,20 @@ impl Introduction {
     /// # Errors
     /// If the bytes do not start with a valid introduction.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Introduction, Option<Vec<RepairId>>), Malformed> {
-        match codec::decode_beginning::<_, BYTES_MAX>(bytes) {
+        match codec::decode_extensible::<_, BYTES_MAX>(bytes) {
             Ok((introduction, repairs)) => Ok((introduction, Some(repairs))),
-            Err(_) => Ok((codec::decode_beginning::<_, BYTES_MAX>(bytes)?, None)),
+            Err(_) => Ok((codec::decode_extensible::<_, BYTES_MAX>(bytes)?, None)),
         }
     }
 }
 
-pub(super) fn encode_seen(seen: &[Seen]) -> Vec<u8> {
+pub(super) fn encode_seen(seen: &[ReportedMark]) -> Vec<u8> {
     codec::encode(&seen)
 }
 
 /// # Errors
 /// If the bytes are malformed.
-pub(super) fn decode_seen(bytes: &[u8]) -> Result<Vec<Seen>, Malformed> {
+pub(super) fn decode_seen(bytes: &[u8]) -> Result<Vec<ReportedMark>, Malformed> {
     codec::decode::<_, BYTES_MAX>(bytes)
 }
 
@@ -95,7 +95,7 @@ mod tests {
             disk,
             history,
             records,
-            seen: vec![Seen {
+            seen: vec![ReportedMark {
                 node: 2,
                 disk,
                 reached,

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_raft::Call;
+use accord_raft::AgentCall;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Draft;
@@ -199,11 +199,11 @@ async fn command(common: &Common, node: &Node, channel: &Arc<Channel>) {
     }
 }
 
-fn call() -> Call {
-    Call {
+fn call() -> AgentCall {
+    AgentCall {
         agent: AgentName::parse("ask").expect("letters are a name"),
         attempts_max: 3,
-        is_outward: true,
+        is_external: true,
     }
 }
 

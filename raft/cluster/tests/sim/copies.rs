@@ -23,7 +23,7 @@ const REFUSED: &str = "a node ends itself with exit code 70";
 #[test]
 fn an_old_copy_is_refused_before_it_does_harm() {
     for seed in SEEDS {
-        let ended = put_back(seed);
+        let ended = restore_backup(seed);
         let refused = ended.as_ref().is_err_and(|ended| ended.contains(REFUSED));
         assert!(refused, "seed {seed}: {ended:?}");
     }
@@ -31,7 +31,7 @@ fn an_old_copy_is_refused_before_it_does_harm() {
 
 /// A copy of one node's disk is made while it runs or is stopped, and put back later, while another node was away or
 /// is just starting.
-fn put_back(seed: u64) -> Result<(), String> {
+fn restore_backup(seed: u64) -> Result<(), String> {
     let mut world = World::new(Shape {
         nodes: 3,
         replication: 3,
@@ -64,7 +64,7 @@ fn put_back(seed: u64) -> Result<(), String> {
     if random().is_multiple_of(2) {
         restart_other(&mut world, other)?;
     }
-    world.put_back(node, &copy);
+    world.restore_backup(node, &copy);
     world.restart(node);
     world.acknowledge(WRITES, WAIT_MS_MAX)?;
     world.until("all replicas are even", WAIT_MS_MAX, World::is_even)

@@ -63,9 +63,9 @@ fn every_promise_holds_whatever_goes_wrong() {
 fn the_same_seed_gives_the_same_life() {
     let mut traces = Vec::new();
     for seed in TWICE {
-        let outcomes = [run::run(seed), run::run(seed)].map(|outcome| outcome.map(|it| it.trace));
-        assert_eq!(outcomes[0], outcomes[1], "seed {seed}");
-        traces.push(outcomes[0].clone());
+        let responses = [run::run(seed), run::run(seed)].map(|outcome| outcome.map(|it| it.trace));
+        assert_eq!(responses[0], responses[1], "seed {seed}");
+        traces.push(responses[0].clone());
     }
     traces.dedup();
     assert_eq!(traces.len() as u64, TWICE.end, "other seeds, other lives");

@@ -25,7 +25,7 @@ const REOPENED: Range<u64> = 0..8;
 fn a_disk_that_says_synced_and_has_not_is_caught() {
     let mut world = World::new(shape(0));
     for disk in world.disks.values().take(2) {
-        disk.lie();
+        disk.ignore_fsyncs();
     }
     let result = world.until("something is acknowledged", WAIT_MS_MAX, |world| {
         world.common.checker.borrow().coverage.acknowledged > 10

@@ -29,8 +29,8 @@ use accord_raft::machine::Committed;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_storage::Space;
-use accord_storage::sim::Copied;
 use accord_storage::sim::Disk;
+use accord_storage::sim::DiskBackup;
 use accord_storage::sim::Loss;
 use accord_storage::sim::mount;
 use bytes::Bytes;
@@ -500,7 +500,7 @@ impl World {
     }
 
     /// Puts an older copy in the place of a node's disk, which does not run.
-    pub fn put_back(&mut self, node: NodeId, copy: &Copied) {
+    pub fn restore_backup(&mut self, node: NodeId, copy: &DiskBackup) {
         self.note(format_args!("put back {node}"));
         // What the others hold, and what is lost with this disk.
         self.common
@@ -508,7 +508,7 @@ impl World {
             .borrow_mut()
             .went_back(node, &self.disks);
         if let Some(disk) = self.disks.get(&node) {
-            disk.put_back(copy);
+            disk.restore_backup(copy);
         }
     }
 
@@ -687,7 +687,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
 
 /// What runs on a node's machine: the node, and the clients that talk to it. They end with it.
 async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
-    accord_raft::sim::runs_here(id);
+    accord_raft::sim::register_node(id);
     let recorder = DeliveryRecorder {
         node: id,
         delivered: Arc::clone(&common.delivered),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Driver;
 use super::Locked;
-use crate::applier::after_the_woken;
+use crate::applier::spawn_deferred;
 use crate::core::Action;
 use crate::core::Core;
 use crate::core::Deferred;
@@ -44,14 +44,14 @@ const APPENDED: Step = Step::Appended {
 };
 
 /// What lasts from one action of an event to the next.
-struct Carried {
+struct ActionState {
     /// Answers the request that the event was.
     answer: Option<storage::Done>,
     /// Kept until a leader's entry is sent: the way to a follower's disk is the longer one, so it begins first.
     wake_up: Option<storage::WriterWakeUp>,
 }
 
-impl Carried {
+impl ActionState {
     fn answer(&mut self) -> storage::Done {
         self.answer
             .take()
@@ -61,12 +61,12 @@ impl Carried {
 
 impl Driver {
     /// Gives the lock back, unless the store has refused entries: the fast path has ended then.
-    pub(super) fn carry_out<'a>(
+    pub(super) fn execute<'a>(
         self: &Arc<Self>,
         mut locked: MutexGuard<'a, Locked>,
         answer: Option<storage::Done>,
     ) -> Option<MutexGuard<'a, Locked>> {
-        let mut carried = Carried {
+        let mut carried = ActionState {
             answer,
             wake_up: None,
         };
@@ -88,7 +88,7 @@ impl Driver {
         self: &Arc<Self>,
         action: Action,
         locked: &mut Locked,
-        carried: &mut Carried,
+        carried: &mut ActionState,
     ) -> Result<(), (storage::Error, storage::Done)> {
         let (parts, group) = (&self.parts, &self.parts.group);
         match action {
@@ -105,7 +105,7 @@ impl Driver {
             }
             Action::Answer => {
                 let answer = carried.answer();
-                after_the_woken(|| answer(Ok(())));
+                spawn_deferred(|| answer(Ok(())));
             }
             Action::Send { request, to, sent } => self.send(&request, to, sent, locked),
             Action::Follow(vote) => {
@@ -209,11 +209,11 @@ impl Driver {
             }
         };
         // A failure is left to a task, since it needs the lock that is held here.
-        let Some(peer) = self.surroundings.peer(node) else {
+        let Some(peer) = self.environment.peer(node) else {
             return self.spawn(async move { then(Err(CallError::Down)) });
         };
         if let Err(unsent) = peer.call_then(traffic, kind, body, deadline, then) {
-            self.spawn(async move { unsent.tell() });
+            self.spawn(async move { unsent.deliver_error() });
         }
     }
 

@@ -37,11 +37,11 @@ impl Driver {
     pub(super) fn read_for(self: &Arc<Self>, node: NodeId, after: LogId) {
         // The turn may take long, and a replica that has ended must let go of its storage.
         let driver = Arc::downgrade(self);
-        let Some(peer) = self.surroundings.peer(node).cloned() else {
+        let Some(peer) = self.environment.peer(node).cloned() else {
             return;
         };
         self.spawn(async move {
-            let turn = peer.bulk_turn().await;
+            let turn = peer.acquire_bulk_permit().await;
             if let Some(driver) = driver.upgrade() {
                 driver.catch_up(node, after, turn.bytes).await;
             }

@@ -49,7 +49,7 @@ impl Replica {
         let peers = vec![Peer::silent(1), Peer::silent(3)];
         let links = peers.clone();
         let peer = Arc::new(move |node| links.iter().find(|it| it.node() == node).cloned());
-        let parts = Parts::new(
+        let parts = ReplicaParts::new(
             &options,
             Kind::Channel,
             group.clone(),

@@ -37,7 +37,7 @@ use crate::core::FastAppend;
 use crate::core::FastVoteRequest;
 use crate::core::FullRaftView;
 use crate::core::LearnsOfCommits;
-use crate::parts::Parts;
+use crate::parts::ReplicaParts;
 use crate::proposal::Proposal;
 use crate::proposal::ProposeError;
 use crate::proposal::Responder;
@@ -50,7 +50,7 @@ pub(crate) struct FullRaft(Raft<TypeConfig, StateMachine>);
 impl FullRaft {
     /// # Errors
     /// If the group's state cannot be read.
-    pub(crate) async fn start(parts: &Parts, may_campaign: bool) -> io::Result<FullRaft> {
+    pub(crate) async fn start(parts: &ReplicaParts, may_campaign: bool) -> io::Result<FullRaft> {
         let group = parts.group.id().0;
         let machine = StateMachine::new(parts.load_applier()?)?;
         let mut config = config(&parts.options, group)?;

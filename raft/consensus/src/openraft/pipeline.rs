@@ -8,8 +8,8 @@
 
 use std::collections::VecDeque;
 
-use accord_transport::Call;
 use accord_transport::Peer;
+use accord_transport::ResponseFuture;
 use accord_transport::Traffic;
 use futures_util::Stream;
 use futures_util::StreamExt;
@@ -51,7 +51,7 @@ pub(super) struct Pipeline<S> {
 
 /// An append request in flight.
 pub(super) struct Sent {
-    call: Call,
+    call: ResponseFuture,
     prev: Option<LogId>,
     last: Option<LogId>,
     bytes: usize,
@@ -128,7 +128,10 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
         // No client waits for entries that are committed already.
         let is_catch_up = is_large && last_of(&request) <= request.leader_commit;
         let (traffic, _turn) = match is_catch_up {
-            true => (Traffic::Bulk(self.group), Some(self.peer.bulk_turn().await)),
+            true => (
+                Traffic::Bulk(self.group),
+                Some(self.peer.acquire_bulk_permit().await),
+            ),
             false => (Traffic::Live(self.group), None),
         };
         let sent = Sent::new(self.group, &self.peer, traffic, request);

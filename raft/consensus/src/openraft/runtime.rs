@@ -49,7 +49,7 @@ impl AsyncRuntime for Runtime {
 
     /// Only openraft's clock, which ticks a few times a second, and its wait for more writes end like this.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let Some(beat) = Beat::of_runtime() else {
+        let Some(beat) = Beat::process_wide() else {
             return TokioRuntime::sleep_until(deadline);
         };
         let left = deadline - Self::Instant::now();

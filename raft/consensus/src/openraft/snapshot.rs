@@ -82,7 +82,7 @@ pub async fn send_snapshot(
             number,
         };
         let parts = wire::encode_parts(&header, chunk);
-        let turn = peer.bulk_turn().await;
+        let turn = peer.acquire_bulk_permit().await;
         let call = peer.call_parts(
             Traffic::Bulk(group),
             kind::SNAPSHOT_CHUNK,

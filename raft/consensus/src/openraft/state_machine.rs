@@ -21,8 +21,8 @@ use super::types::StoredMembership;
 use super::types::TypeConfig;
 use crate::applier::Applier;
 use crate::payload::ENTRIES_PER_WRITE_MAX;
-use crate::proposal::Outcomes;
 use crate::proposal::Respond;
+use crate::proposal::Responses;
 use crate::store::completion;
 
 pub struct StateMachine {
@@ -73,8 +73,8 @@ impl StateMachine {
 }
 
 impl Respond for ApplyResponder<TypeConfig> {
-    fn respond(self, outcomes: Outcomes) {
-        self.send(outcomes);
+    fn respond(self, responses: Responses) {
+        self.send(responses);
     }
 }
 

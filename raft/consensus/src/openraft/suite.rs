@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::OnceLock;
 
+use accord_machine::AgendaSummary;
 use accord_machine::Batch;
 use accord_machine::Committed;
 use accord_machine::Kind;
-use accord_machine::Outlook;
 use accord_machine::Post;
 use accord_machine::SessionId;
 use accord_machine::channel::Command;
@@ -217,7 +217,7 @@ impl Commits for HeadFirst {
         self.skips.lock().unwrap().push((head, published));
     }
 
-    fn outlook(&self, _: &Outlook) {}
+    fn agenda_summary(&self, _: &AgendaSummary) {}
 
     fn cancelled(&self, _: &[[u8; 16]]) {}
     fn has_listeners(&self) -> bool {

@@ -21,7 +21,7 @@ use super::runtime::Runtime;
 use crate::payload::BLANK;
 use crate::payload::KIND_BLANK;
 use crate::payload::KIND_MEMBERSHIP;
-use crate::proposal::Outcomes;
+use crate::proposal::Responses;
 
 /// More bytes than any membership needs: 1,000 voters of 9 bytes each, twice, and learners.
 const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
@@ -32,7 +32,7 @@ pub struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type D = BatchBytes;
-    type R = Outcomes;
+    type R = Responses;
     type NodeId = u64;
     type Node = EmptyNode;
     type Term = u64;

@@ -14,7 +14,7 @@
 //! | Index | first seq u64 BE | index row |
 //!
 //! Keys in `Table::State` that start with `00` are reserved for the Raft layer. Storage rewrites the rows
-//! with tags up to `02` on every change to the channel (`accord_storage::FRONT_TAG_MAX`).
+//! with tags up to `02` on every change to the channel (`accord_storage::INLINE_TAG_MAX`).
 //!
 //! Invariant: numbers are big-endian, so keys sort in numeric order.
 
@@ -23,15 +23,15 @@ use std::ops::Bound;
 use crate::session::SESSION_TAG;
 
 const HEAD_TAG: u8 = 0x01;
-const REMEMBERED_TAG: u8 = 0x03;
+const KEY_RECORD_TAG: u8 = 0x03;
 const EXPIRY_TAG: u8 = 0x04;
-const PLACE_TAG: u8 = 0x05;
+const DUE_INDEX_TAG: u8 = 0x05;
 const SCHEDULED_TAG: u8 = 0x06;
 const JOB_TAG: u8 = 0x07;
 const BAN_TAG: u8 = 0x08;
 
 /// The hash of a username and an idempotency key.
-pub(super) type Scope = [u8; 16];
+pub(super) type KeyHash = [u8; 16];
 
 /// Whether a key belongs to the Raft layer, the head, a session or the expiry index. These rows depend on how
 /// commands reached the log, so the logical hash skips them.
@@ -43,8 +43,8 @@ pub(super) fn head() -> Vec<u8> {
     vec![HEAD_TAG]
 }
 
-pub(super) fn remembered(scope: &Scope) -> Vec<u8> {
-    tagged(REMEMBERED_TAG, scope)
+pub(super) fn key_record(key_hash: &KeyHash) -> Vec<u8> {
+    tagged(KEY_RECORD_TAG, key_hash)
 }
 
 pub(super) fn ban(user: &str) -> Vec<u8> {
@@ -66,19 +66,19 @@ pub(super) fn parse_expiry(key: &[u8]) -> Option<u64> {
     matches!(id.len(), 0 | 16).then_some(seq)
 }
 
-pub(super) fn place(due_ms: u64, id: &[u8; 16]) -> Vec<u8> {
-    numbered(PLACE_TAG, due_ms, id)
+pub(super) fn due_key(due_ms: u64, id: &[u8; 16]) -> Vec<u8> {
+    numbered(DUE_INDEX_TAG, due_ms, id)
 }
 
-pub(super) fn parse_place(key: &[u8]) -> Option<(u64, [u8; 16])> {
-    let (due_ms, id) = parse_number(PLACE_TAG, key)?;
+pub(super) fn parse_due_key(key: &[u8]) -> Option<(u64, [u8; 16])> {
+    let (due_ms, id) = parse_number(DUE_INDEX_TAG, key)?;
     Some((due_ms, id.try_into().ok()?))
 }
 
 /// The key range of the due-time index.
-pub(super) const ALL_PLACES: (Bound<&[u8]>, Bound<&[u8]>) = (
-    Bound::Included(&[PLACE_TAG]),
-    Bound::Excluded(&[PLACE_TAG + 1]),
+pub(super) const ALL_DUE_INDEX: (Bound<&[u8]>, Bound<&[u8]>) = (
+    Bound::Included(&[DUE_INDEX_TAG]),
+    Bound::Excluded(&[DUE_INDEX_TAG + 1]),
 );
 
 pub(super) fn scheduled(id: &[u8; 16]) -> Vec<u8> {
@@ -99,8 +99,8 @@ pub(super) const ALL_JOBS: (Bound<&[u8]>, Bound<&[u8]>) =
     (Bound::Included(&[JOB_TAG]), Bound::Excluded(&[JOB_TAG + 1]));
 
 #[cfg(feature = "planted-bugs")]
-pub fn is_remembered_key(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(REMEMBERED_TAG | EXPIRY_TAG)))
+pub fn is_idempotency_row(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(KEY_RECORD_TAG | EXPIRY_TAG)))
 }
 
 /// The key range of the expiry index.
@@ -145,8 +145,8 @@ mod tests {
     #[test]
     fn golden() {
         assert_eq!(head(), [1]);
-        assert_eq!(remembered(&[9; 16])[..3], [3, 9, 9]);
-        assert_eq!(remembered(&[9; 16]).len(), 17);
+        assert_eq!(key_record(&[9; 16])[..3], [3, 9, 9]);
+        assert_eq!(key_record(&[9; 16]).len(), 17);
         assert_eq!(expiry(0x0102), [4, 0, 0, 0, 0, 0, 0, 1, 2]);
         let with_id = |start: [u8; 9]| [&start[..], &[9; 16]].concat();
         assert_eq!(
@@ -154,7 +154,7 @@ mod tests {
             with_id([4, 0, 0, 0, 0, 0, 0, 1, 2])
         );
         assert_eq!(
-            place(0x0102, &[9; 16]),
+            due_key(0x0102, &[9; 16]),
             with_id([5, 0, 0, 0, 0, 0, 0, 1, 2])
         );
         assert_eq!(scheduled(&[9; 16]), [&[6][..], &[9; 16]].concat());
@@ -170,15 +170,15 @@ mod tests {
             prop_assert_eq!(expiry(a).cmp(&expiry(b)), a.cmp(&b));
             prop_assert_eq!(index(a).cmp(&index(b)), a.cmp(&b));
             prop_assert_eq!(parse_expiry(&expiry_of_scheduled(a, &id)), Some(a));
-            prop_assert_eq!(parse_place(&place(a, &id)), Some((a, id)));
+            prop_assert_eq!(parse_due_key(&due_key(a, &id)), Some((a, id)));
             prop_assert_eq!(parse_job(&job(a)), Some(a));
-            prop_assert_eq!(place(a, &id).cmp(&place(b, &id)), a.cmp(&b));
+            prop_assert_eq!(due_key(a, &id).cmp(&due_key(b, &id)), a.cmp(&b));
             prop_assert_eq!(job(a).cmp(&job(b)), a.cmp(&b));
             if let Some(seq) = parse_expiry(&bytes) {
                 prop_assert!(bytes.starts_with(&expiry(seq)));
             }
-            if let Some((due_ms, id)) = parse_place(&bytes) {
-                prop_assert_eq!(place(due_ms, &id), &*bytes);
+            if let Some((due_ms, id)) = parse_due_key(&bytes) {
+                prop_assert_eq!(due_key(due_ms, &id), &*bytes);
             }
             if let Some(seq) = parse_job(&bytes) {
                 prop_assert_eq!(job(seq), &*bytes);

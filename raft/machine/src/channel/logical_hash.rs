@@ -10,7 +10,7 @@
 
 use sha2::{Digest as _, Sha256};
 
-use super::{Message, agenda, head_of, keys};
+use super::{Message, agenda, decode_head, keys};
 use crate::{MachineError, codec};
 
 /// Computes the hash. Add all state rows in key order, then the messages up to [`head`](Self::head) in
@@ -28,7 +28,7 @@ impl LogicalHash {
     /// If the row is damaged.
     pub fn add_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), MachineError> {
         if key == keys::head() {
-            self.head = head_of(Some(value))?.seq;
+            self.head = decode_head(Some(value))?.seq;
         } else if keys::parse_job(key).is_some() {
             let job = agenda::without_claimant(value).ok_or(MachineError::Row("job"))?;
             self.add(ROW, &(key, job));
@@ -80,7 +80,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::channel::{Ban, Call, Claim, Command, Post, PostCall, Schedule};
+    use crate::channel::{AgentCall, Ban, Claim, Command, Post, PostCall, Schedule};
     use crate::testing::Replicas;
     use crate::{Batch, Kind, SessionId, digest, encode_part};
 
@@ -98,17 +98,17 @@ mod tests {
     }
 
     fn commands(term: u64, node: u64) -> Vec<Command<'static>> {
-        let call = Call {
+        let call = AgentCall {
             agent: "ask",
             attempts_max: 3,
-            is_outward: false,
+            is_external: false,
         };
         vec![
             Command::Post(Post {
                 key: Some("key"),
                 ..post(1, "one")
             }),
-            Command::Call(PostCall {
+            Command::AgentCall(PostCall {
                 post: post(2, "/ask why"),
                 call,
             }),

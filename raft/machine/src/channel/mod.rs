@@ -32,20 +32,20 @@ use agenda::Agenda;
 use history::AcceptedSlots;
 
 pub use agenda::{
-    CallRow, JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_LIVE_MAX, JOBS_OUTWARD_MAX, JobRow,
-    Outlook, REASON_BYTES_MAX, SCHEDULED_MAX, ScheduledRow, Stage, first_scheduled, job, jobs,
-    scheduled, scheduled_after, scheduled_until,
+    AgendaSummary, AgentCallRow, JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX,
+    JOBS_LIVE_MAX, JobRow, REASON_BYTES_MAX, SCHEDULED_MAX, ScheduledRow, Stage, job, jobs,
+    next_scheduled_time, scheduled, scheduled_after, scheduled_until,
 };
 pub use history::{Accepted, IndexRow, committed, index_at, index_from, index_up_to};
 #[cfg(feature = "planted-bugs")]
-pub use keys::is_remembered_key;
+pub use keys::is_idempotency_row;
 pub use logical_hash::LogicalHash;
 pub use ops::*;
-pub use window::{KEY_AGE_MS_MAX, KEY_MESSAGES_MAX, Keyed, recall};
+pub use window::{KEY_AGE_MS_MAX, KEY_MESSAGES_MAX, KeyedRequest, find_stored_response};
 
 const HEAD_VERSION: u8 = 1;
 /// Adds the counts of jobs and scheduled messages.
-const BUSY_HEAD_VERSION: u8 = 2;
+const AGENDA_HEAD_VERSION: u8 = 2;
 /// Adds the count of bans to version 2.
 const BANS_HEAD_VERSION: u8 = 3;
 
@@ -69,7 +69,7 @@ pub struct Head {
 
 /// Version 1 of the head row, which has no counts. Later versions start with these fields.
 #[derive(Encode, Decode)]
-struct PlainHead {
+struct HeadV1 {
     seq: u64,
     clock_ms: u64,
     oldest_key: Option<(u64, u64)>,
@@ -77,7 +77,7 @@ struct PlainHead {
 
 impl Head {
     fn encode(&self) -> Vec<u8> {
-        let plain = PlainHead {
+        let plain = HeadV1 {
             seq: self.seq,
             clock_ms: self.clock_ms,
             oldest_key: self.oldest_key,
@@ -87,14 +87,14 @@ impl Head {
                 codec::encode_record(BANS_HEAD_VERSION, &((plain, counts), self.bans))
             }
             (0, 0) => codec::encode_record(HEAD_VERSION, &plain),
-            counts => codec::encode_record(BUSY_HEAD_VERSION, &(plain, counts)),
+            counts => codec::encode_record(AGENDA_HEAD_VERSION, &(plain, counts)),
         }
     }
 
     fn decode(row: &[u8]) -> Result<Self, DecodeError> {
-        let ((plain, (jobs, scheduled)), bans): ((PlainHead, _), _) = match row.first() {
+        let ((plain, (jobs, scheduled)), bans): ((HeadV1, _), _) = match row.first() {
             Some(&BANS_HEAD_VERSION) => codec::decode_record(BANS_HEAD_VERSION, row)?,
-            Some(&BUSY_HEAD_VERSION) => (codec::decode_record(BUSY_HEAD_VERSION, row)?, 0),
+            Some(&AGENDA_HEAD_VERSION) => (codec::decode_record(AGENDA_HEAD_VERSION, row)?, 0),
             _ => ((codec::decode_record(HEAD_VERSION, row)?, (0, 0)), 0),
         };
         Ok(Self {
@@ -165,8 +165,8 @@ impl ChannelMachine {
 
     /// Returns a summary of the channel's agenda.
     #[must_use]
-    pub fn outlook(&self) -> Outlook {
-        self.agenda.outlook()
+    pub fn agenda_summary(&self) -> AgendaSummary {
+        self.agenda.agenda_summary()
     }
 
     /// Applies the next entry; see [`super::Machine::apply`].
@@ -189,32 +189,34 @@ impl ChannelMachine {
         let mut keys_added = 0;
         let mut cancelled = Vec::new();
         let mut accepted = AcceptedSlots::default();
-        let mut applied = self.sessions.take(overlay, &batch, |rows, slot, command| {
-            keys_added += usize::from(has_key(&command));
-            let seq_before = head.seq;
-            let cancelled = &mut cancelled;
-            let response = command.apply(&mut State {
-                rows,
-                head,
-                agenda,
-                cancelled,
+        let mut applied = self
+            .sessions
+            .apply_batch(overlay, &batch, |rows, slot, command| {
+                keys_added += usize::from(has_key(&command));
+                let seq_before = head.seq;
+                let cancelled = &mut cancelled;
+                let response = command.apply(&mut State {
+                    rows,
+                    head,
+                    agenda,
+                    cancelled,
+                })?;
+                if head.seq > seq_before {
+                    let content = command
+                        .content()
+                        .expect("an operation that advances the head returns its message");
+                    messages.push(message(payload, head, &content));
+                    accepted.push(slot);
+                }
+                Ok(response)
             })?;
-            if head.seq > seq_before {
-                let content = command
-                    .content()
-                    .expect("an operation that advances the head returns its message");
-                messages.push(message(payload, head, &content));
-                accepted.push(slot);
-            }
-            Ok(response)
-        })?;
         applied.cancelled = cancelled;
-        window::forget(overlay, head, keys_added)?;
-        agenda.jobs.forget(overlay, head.clock_ms);
+        window::delete_expired(overlay, head, keys_added)?;
+        agenda.jobs.delete_expired(overlay, head.clock_ms);
         (head.jobs, head.scheduled) = (agenda.jobs.len(), agenda.scheduled.len());
         overlay.put(Table::State, keys::head(), head.encode());
         if !messages.is_empty() {
-            let row = IndexRow::new(log_index, head.clock_ms, accepted, applied.outcomes.len());
+            let row = IndexRow::new(log_index, head.clock_ms, accepted, applied.responses.len());
             overlay.put(Table::Index, keys::index(first_seq), row.encode());
             applied.committed = Some(Committed {
                 first_seq,
@@ -231,7 +233,7 @@ impl ChannelMachine {
 /// # Errors
 /// If the rows cannot be read.
 pub fn head(view: &dyn View) -> Result<Head, MachineError> {
-    head_of(view.get(Table::State, &keys::head())?.as_deref())
+    decode_head(view.get(Table::State, &keys::head())?.as_deref())
 }
 
 /// Returns the key of the head row in `Table::State`.
@@ -244,7 +246,7 @@ pub fn head_key() -> Vec<u8> {
 ///
 /// # Errors
 /// If the row is damaged.
-pub fn head_of(row: Option<&[u8]>) -> Result<Head, MachineError> {
+pub fn decode_head(row: Option<&[u8]>) -> Result<Head, MachineError> {
     match row {
         Some(row) => Head::decode(row).map_err(|_| MachineError::Row("channel head")),
         None => Ok(Head::default()),

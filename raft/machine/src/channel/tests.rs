@@ -8,7 +8,7 @@ use accord_types::{Order, Table};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::window::{Expiry, Remembered};
+use super::window::{Expiry, KeyRecord};
 use super::*;
 use crate::testing::{Replicas, Rows};
 use crate::{Kind, Machine, SessionId, encode_part};
@@ -50,7 +50,7 @@ impl Poster {
     fn post(&mut self, timestamp_ms: u64, posts: &[Post<'_>]) -> Vec<Response> {
         let payload = payload(timestamp_ms, 1, self.sent + 1, posts);
         self.sent += posts.len() as u64;
-        self.replicas.apply(&payload).outcomes
+        self.replicas.apply(&payload).responses
     }
 }
 
@@ -129,7 +129,9 @@ fn a_ban_holds_from_its_place_in_the_log() {
         )
         .unwrap();
         assert_eq!(
-            replicas.apply(&Batch::concat(5, &[part]).unwrap()).outcomes,
+            replicas
+                .apply(&Batch::concat(5, &[part]).unwrap())
+                .responses,
             [outcome]
         );
         replicas.join();
@@ -230,9 +232,9 @@ fn one_racer_wins() {
     poster.post(1, &[post("a", "b")]);
     let mut racer = post("a", "mine");
     racer.expected_head = Some(1);
-    let outcomes = poster.post(2, &vec![racer; 100]);
-    assert_eq!(outcomes[0], posted(2, 2));
-    assert_eq!(outcomes[1..], vec![expect::head_mismatch(2); 99]);
+    let responses = poster.post(2, &vec![racer; 100]);
+    assert_eq!(responses[0], posted(2, 2));
+    assert_eq!(responses[1..], vec![expect::head_mismatch(2); 99]);
 }
 
 #[test]
@@ -250,7 +252,7 @@ fn the_key_comes_before_the_expected_head() {
     other_user.username = "bob";
     let mut other_id = first.clone();
     other_id.id = [1; 16];
-    let outcomes = poster.post(2, &[first, other_body, other_reply, other_user, other_id]);
+    let responses = poster.post(2, &[first, other_body, other_reply, other_user, other_id]);
     let expected = [
         repeated(1, 1),
         expect::key_reused(),
@@ -258,7 +260,7 @@ fn the_key_comes_before_the_expected_head() {
         expect::head_mismatch(1),
         repeated(1, 1),
     ];
-    assert_eq!(outcomes, expected);
+    assert_eq!(responses, expected);
 }
 
 #[test]
@@ -302,7 +304,7 @@ fn a_key_is_forgotten_after_so_many_messages() {
         let applied = machine.apply(&mut overlay, sent, &payload).unwrap();
         let writes = overlay.into_writes();
         rows.apply(writes);
-        applied.outcomes
+        applied.responses
     };
     let mut keyed = post("ada", "b");
     keyed.key = Some("k");
@@ -376,20 +378,20 @@ fn check_window(rows: &Rows) -> usize {
         let seq = keys::parse_expiry(key).unwrap();
         let expiry: Expiry = codec::decode_record(1, value).unwrap();
         let row = rows
-            .get(Table::State, &keys::remembered(&expiry.scope))
+            .get(Table::State, &keys::key_record(&expiry.key_hash))
             .unwrap()
             .unwrap();
-        let remembered = Remembered::decode(&row).unwrap();
+        let key_record = KeyRecord::decode(&row).unwrap();
         assert_eq!(
-            (remembered.seq, remembered.timestamp_ms),
+            (key_record.seq, key_record.timestamp_ms),
             (seq, expiry.timestamp_ms)
         );
     }
     let (from, to) = (Bound::Included(&[3][..]), Bound::Excluded(&[4][..]));
-    let remembered = rows
+    let key_record = rows
         .scan(Table::State, from, to, Order::Ascending, usize::MAX)
         .unwrap();
-    assert_eq!(remembered.len(), expiries.len());
+    assert_eq!(key_record.len(), expiries.len());
     if let Some(oldest) = head(rows).unwrap().oldest_key {
         let first = expiries
             .first()
@@ -703,7 +705,7 @@ proptest! {
             };
             let before = replicas_head(&replicas);
             let applied = replicas.apply(&payload);
-            prop_assert_eq!(&applied.outcomes, &expected);
+            prop_assert_eq!(&applied.responses, &expected);
             let new = &model.messages[before as usize..];
             match &applied.committed {
                 None => prop_assert!(new.is_empty()),
@@ -731,7 +733,7 @@ proptest! {
         let mut replicas = Replicas::new(Kind::Channel);
         for bytes in payloads {
             let applied = replicas.apply(&Bytes::from(bytes.clone()));
-            prop_assert!(!applied.outcomes.is_empty());
+            prop_assert!(!applied.responses.is_empty());
             let mut part = vec![2];
             part.extend_from_slice(&7_u64.to_le_bytes());
             part.extend_from_slice(&1_u128.to_le_bytes());
@@ -739,7 +741,7 @@ proptest! {
             part.extend_from_slice(&count.to_le_bytes());
             part.extend_from_slice(&bytes);
             let applied = replicas.apply(&frame(1, &[part.into()]));
-            prop_assert_eq!(applied.outcomes.len(), usize::from(count));
+            prop_assert_eq!(applied.responses.len(), usize::from(count));
         }
     }
 

@@ -19,7 +19,7 @@ use bincode::{Decode, Encode};
 use sha2::{Digest as _, Sha256};
 
 use super::Head;
-use super::keys::{self, Scope};
+use super::keys::{self, KeyHash};
 use super::ops::{Command, Post};
 use super::ops::{PostRejection, Posted, Schedule, Scheduled};
 use crate::{MachineError, Overlay, Response, Row, View, codec};
@@ -30,19 +30,19 @@ pub const KEY_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 pub const KEY_MESSAGES_MAX: u64 = 100_000;
 
 /// The number of expired keys that any batch may delete, even if it added no keys.
-const FORGET_MIN: usize = 64;
+const DELETE_BUDGET_MIN: usize = 64;
 /// The number of expired keys that a batch may delete for each key that it added. Above 1, so that deletion
 /// catches up.
-const FORGET_PER_ADDED: usize = 2;
+const DELETE_BUDGET_PER_KEY: usize = 2;
 
-const REMEMBERED_VERSION: u8 = 1;
+const KEY_RECORD_VERSION: u8 = 1;
 /// The row version for the key of a scheduled message, which adds the due time.
 const SCHEDULED_VERSION: u8 = 2;
 const EXPIRY_VERSION: u8 = 1;
 
 /// The stored record of an idempotency key: the first request's result and fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Remembered {
+pub(super) struct KeyRecord {
     pub(super) seq: u64,
     pub(super) timestamp_ms: u64,
     pub(super) id: [u8; 16],
@@ -54,7 +54,7 @@ pub(super) struct Remembered {
 /// A hash of a request's content. It distinguishes a retry from another request with the same key.
 pub(super) type Fingerprint = [u8; 16];
 
-impl Remembered {
+impl KeyRecord {
     /// Returns the key of this record's expiry row.
     fn expiry_key(&self) -> Vec<u8> {
         match self.due_ms {
@@ -66,7 +66,7 @@ impl Remembered {
     fn encode(&self) -> Vec<u8> {
         let all = (self.seq, self.timestamp_ms, self.id, self.fingerprint);
         match self.due_ms {
-            None => codec::encode_record(REMEMBERED_VERSION, &all),
+            None => codec::encode_record(KEY_RECORD_VERSION, &all),
             Some(due_ms) => codec::encode_record(SCHEDULED_VERSION, &(all, due_ms)),
         }
     }
@@ -81,7 +81,7 @@ impl Remembered {
                 (all, Some(due_ms))
             }
             _ => {
-                let all = codec::decode_record(REMEMBERED_VERSION, row).map_err(damaged)?;
+                let all = codec::decode_record(KEY_RECORD_VERSION, row).map_err(damaged)?;
                 (all, None)
             }
         };
@@ -100,17 +100,17 @@ impl Remembered {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Expiry {
     pub(super) timestamp_ms: u64,
-    pub(super) scope: Scope,
+    pub(super) key_hash: KeyHash,
 }
 
 /// The hashes of an idempotency key and of its request. Their size is fixed, whatever the client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Keyed {
-    scope: Scope,
+pub struct KeyedRequest {
+    key_hash: KeyHash,
     fingerprint: Fingerprint,
 }
 
-impl Keyed {
+impl KeyedRequest {
     /// Hashes a command's idempotency key and content. Returns `None` if the command has no key.
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
@@ -120,7 +120,7 @@ impl Keyed {
 
     fn new(post: &Post<'_>, due_ms: Option<u64>) -> Option<Self> {
         Some(Self {
-            scope: scope(post.username, post.key?),
+            key_hash: key_hash(post.username, post.key?),
             fingerprint: fingerprint(post, due_ms),
         })
     }
@@ -131,9 +131,12 @@ impl Keyed {
 ///
 /// # Errors
 /// If the rows cannot be read.
-pub fn recall(view: &dyn View, keyed: Keyed) -> Result<Option<Response>, MachineError> {
+pub fn find_stored_response(
+    view: &dyn View,
+    keyed: KeyedRequest,
+) -> Result<Option<Response>, MachineError> {
     let head = super::head(view)?;
-    Ok(Slot::find(view, &head, keyed)?
+    Ok(KeyLookup::find(view, &head, keyed)?
         .replay()
         .map(|replay| match replay {
             Replay::Posted(first) => Response::of::<Post<'_>>(&Ok(first)),
@@ -152,14 +155,14 @@ pub(super) enum Replay {
 }
 
 /// The result of looking up an idempotency key.
-pub(super) struct Slot {
-    keyed: Keyed,
+pub(super) struct KeyLookup {
+    keyed: KeyedRequest,
     /// The stored record, even if it has expired: reusing the key must delete the old expiry row.
-    found: Option<Remembered>,
+    found: Option<KeyRecord>,
     is_live: bool,
 }
 
-impl Slot {
+impl KeyLookup {
     /// Looks up a post's idempotency key, if it has one. `due_ms` is set for a scheduled message.
     pub(super) fn of(
         view: &dyn View,
@@ -167,13 +170,13 @@ impl Slot {
         post: &Post<'_>,
         due_ms: Option<u64>,
     ) -> Result<Option<Self>, MachineError> {
-        let keyed = Keyed::new(post, due_ms);
+        let keyed = KeyedRequest::new(post, due_ms);
         keyed.map(|keyed| Self::find(view, head, keyed)).transpose()
     }
 
-    fn find(view: &dyn View, head: &Head, keyed: Keyed) -> Result<Self, MachineError> {
-        let found = match view.get(Table::State, &keys::remembered(&keyed.scope))? {
-            Some(row) => Some(Remembered::decode(&row)?),
+    fn find(view: &dyn View, head: &Head, keyed: KeyedRequest) -> Result<Self, MachineError> {
+        let found = match view.get(Table::State, &keys::key_record(&keyed.key_hash))? {
+            Some(row) => Some(KeyRecord::decode(&row)?),
             None => None,
         };
         let is_live = found.is_some_and(|found| is_live(head, found.seq, found.timestamp_ms));
@@ -207,7 +210,7 @@ impl Slot {
     }
 
     /// Stores the key for the message that was just posted, or just scheduled for `due_ms`.
-    pub(super) fn remember(
+    pub(super) fn store(
         &self,
         overlay: &mut Overlay<'_>,
         head: &mut Head,
@@ -217,7 +220,7 @@ impl Slot {
         if let Some(expired) = self.found {
             overlay.delete(Table::State, expired.expiry_key());
         }
-        let remembered = Remembered {
+        let key_record = KeyRecord {
             seq: head.seq,
             timestamp_ms: head.clock_ms,
             id,
@@ -226,16 +229,16 @@ impl Slot {
         };
         let expiry = Expiry {
             timestamp_ms: head.clock_ms,
-            scope: self.keyed.scope,
+            key_hash: self.keyed.key_hash,
         };
         overlay.put(
             Table::State,
-            keys::remembered(&self.keyed.scope),
-            remembered.encode(),
+            keys::key_record(&self.keyed.key_hash),
+            key_record.encode(),
         );
         overlay.put(
             Table::State,
-            remembered.expiry_key(),
+            key_record.expiry_key(),
             codec::encode_record(EXPIRY_VERSION, &expiry),
         );
         head.oldest_key.get_or_insert((head.seq, head.clock_ms));
@@ -244,7 +247,7 @@ impl Slot {
 
 /// Deletes expired keys, oldest first. Runs at the end of each batch; `added` is the number of its commands
 /// that had a key.
-pub(super) fn forget(
+pub(super) fn delete_expired(
     overlay: &mut Overlay<'_>,
     head: &mut Head,
     added: usize,
@@ -254,7 +257,7 @@ pub(super) fn forget(
         Some((seq, timestamp_ms)) if !is_live(head, seq, timestamp_ms) => keys::expiry(seq),
         _ => return Ok(()),
     };
-    let mut left = FORGET_MIN.max(added * FORGET_PER_ADDED);
+    let mut left = DELETE_BUDGET_MIN.max(added * DELETE_BUDGET_PER_KEY);
     // In a steady state about as many keys expire as are added, so the first page wastes few reads. Pages
     // grow only if there is a backlog.
     let mut page = added + 2;
@@ -266,7 +269,7 @@ pub(super) fn forget(
                 head.oldest_key = Some((seq, expiry.timestamp_ms));
                 return Ok(());
             }
-            overlay.delete(Table::State, keys::remembered(&expiry.scope));
+            overlay.delete(Table::State, keys::key_record(&expiry.key_hash));
             // The next page starts at this key, which the scan skips because it is deleted.
             next.clone_from(&key);
             overlay.delete(Table::State, key);
@@ -303,7 +306,7 @@ fn is_live(head: &Head, seq: u64, timestamp_ms: u64) -> bool {
 
 /// Hashes a key together with its username, because each user has separate keys. The length prefix keeps the
 /// boundary between the two unambiguous.
-fn scope(username: &str, key: &str) -> Scope {
+fn key_hash(username: &str, key: &str) -> KeyHash {
     let mut hash = Sha256::new();
     hash.update((username.len() as u64).to_le_bytes());
     hash.update(username);
@@ -356,26 +359,26 @@ mod tests {
             reply_to: None,
         };
         let hex = |bytes: [u8; 16]| bytes.map(|byte| format!("{byte:02x}")).concat();
-        assert_eq!(hex(scope("ada", "k")), SCOPE);
+        assert_eq!(hex(key_hash("ada", "k")), SCOPE);
         assert_eq!(hex(fingerprint(&post, None)), FINGERPRINT);
-        let remembered = Remembered {
+        let key_record = KeyRecord {
             seq: 5,
             timestamp_ms: 300,
             id: [1; 16],
             fingerprint: [2; 16],
             due_ms: None,
         };
-        let row = remembered.encode();
+        let row = key_record.encode();
         assert_eq!(row, [&[1, 5, 251, 44, 1][..], &[1; 16], &[2; 16]].concat());
-        let scheduled = Remembered {
+        let scheduled = KeyRecord {
             due_ms: Some(300),
-            ..remembered
+            ..key_record
         };
         let row = [&[2, 5, 251, 44, 1][..], &[1; 16], &[2; 16], &[251, 44, 1]];
         assert_eq!(scheduled.encode(), row.concat());
         let expiry = Expiry {
             timestamp_ms: 300,
-            scope: [3; 16],
+            key_hash: [3; 16],
         };
         let row = codec::encode_record(EXPIRY_VERSION, &expiry);
         assert_eq!(row, [&[1, 251, 44, 1][..], &[3; 16]].concat());
@@ -387,8 +390,8 @@ mod tests {
 
     #[test]
     fn scope_and_fingerprint_keep_things_apart() {
-        assert_ne!(scope("ab", "c"), scope("a", "bc"));
-        assert_ne!(scope("a", "b"), scope("b", "b"));
+        assert_ne!(key_hash("ab", "c"), key_hash("a", "bc"));
+        assert_ne!(key_hash("a", "b"), key_hash("b", "b"));
         let mut post = Post {
             id: [1; 16],
             username: "ada",
@@ -424,16 +427,16 @@ mod tests {
     proptest! {
         #[test]
         fn rows_round_trip(seq: u64, timestamp_ms: u64, id: [u8; 16], fingerprint: [u8; 16], due_ms: Option<u64>) {
-            let remembered = Remembered { seq, timestamp_ms, id, fingerprint, due_ms };
-            prop_assert_eq!(Remembered::decode(&remembered.encode()).unwrap(), remembered);
-            let expiry = Expiry { timestamp_ms, scope: id };
+            let key_record = KeyRecord { seq, timestamp_ms, id, fingerprint, due_ms };
+            prop_assert_eq!(KeyRecord::decode(&key_record.encode()).unwrap(), key_record);
+            let expiry = Expiry { timestamp_ms, key_hash: id };
             let row = codec::encode_record(EXPIRY_VERSION, &expiry);
             prop_assert_eq!(decode_expiry(&row).unwrap(), expiry);
         }
 
         #[test]
         fn any_bytes_decode_or_fail(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _ = Remembered::decode(&bytes);
+            let _ = KeyRecord::decode(&bytes);
             let _ = decode_expiry(&bytes);
         }
     }

@@ -20,7 +20,7 @@
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids.
 //!
 //! Keys that start with `00` are reserved for the Raft layer. Storage rewrites the rows with tags up to `02`
-//! on every change to the directory (`accord_storage::FRONT_TAG_MAX`).
+//! on every change to the directory (`accord_storage::INLINE_TAG_MAX`).
 //!
 //! Invariant: numbers are big-endian, so servers and channels sort in order of creation, and nodes by id.
 

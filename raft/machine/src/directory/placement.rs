@@ -38,12 +38,18 @@ pub(super) fn choose(nodes: &[Node], replication: u32, avoided: &Avoided) -> Vec
     let mut used: BTreeMap<&str, u32> = BTreeMap::new();
     let mut chosen: Vec<&Node> = Vec::new();
     while chosen.len() < replication as usize {
-        let crowd = |node: &Node| {
+        let replicas_in_zone = |node: &Node| {
             let zone = node.zone.as_deref();
             zone.and_then(|zone| used.get(zone)).copied().unwrap_or(0)
         };
-        let spares_one = chosen.iter().filter(|node| is_down(node)).count() < down_max;
-        let rank = |node: &Node| (is_down(node) && !spares_one, crowd(node), is_down(node));
+        let may_add_down_node = chosen.iter().filter(|node| is_down(node)).count() < down_max;
+        let rank = |node: &Node| {
+            (
+                is_down(node) && !may_add_down_node,
+                replicas_in_zone(node),
+                is_down(node),
+            )
+        };
         // `min_by_key` returns the first of equal candidates.
         let Some(best) = (0..left.len()).min_by_key(|place| rank(left[*place])) else {
             break;

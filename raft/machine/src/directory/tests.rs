@@ -43,7 +43,7 @@ impl Directory {
     fn ask(&mut self, commands: &[Command<'_>]) -> Vec<Response> {
         let payload = payload(5, self.sent + 1, commands);
         self.sent += commands.len() as u64;
-        self.replicas.apply(&payload).outcomes
+        self.replicas.apply(&payload).responses
     }
 
     fn rows(&self) -> &Rows {
@@ -56,8 +56,8 @@ fn the_feature_level_rises_and_never_falls() {
     let mut directory = Directory::new();
     assert_eq!(level(directory.rows()).unwrap(), FIRST_LEVEL);
     for (asked, expected) in [(3, 3), (2, 3), (4, 4)] {
-        let outcomes = directory.ask(&[Command::RaiseLevel(RaiseLevel { level: asked })]);
-        assert_eq!(outcomes, [expect::done()]);
+        let responses = directory.ask(&[Command::RaiseLevel(RaiseLevel { level: asked })]);
+        assert_eq!(responses, [expect::done()]);
         assert_eq!(level(directory.rows()).unwrap(), expected);
     }
 }
@@ -168,18 +168,18 @@ fn the_same_id_again_answers_what_is_there() {
 #[test]
 fn refusals() {
     let mut directory = Directory::new();
-    let outcomes = directory.ask(&[
+    let responses = directory.ask(&[
         create_channel(2, 1, "general"),
         create_server(1, "one"),
         create_channel(2, 1, "general"),
     ]);
-    assert_eq!(outcomes[0], expect::no_such_server());
-    assert_eq!(outcomes[2], expect::no_nodes());
+    assert_eq!(responses[0], expect::no_such_server());
+    assert_eq!(responses[2], expect::no_nodes());
     let long = "x".repeat(NAME_BYTES_MAX + 1);
     let zone = "x".repeat(ZONE_BYTES_MAX + 1);
     let set = |replication, nodes| Command::SetNodes(SetNodes { replication, nodes });
     let too_many: Vec<_> = (0..=NODES_MAX as u64).map(|id| (id, None)).collect();
-    let outcomes = directory.ask(&[
+    let responses = directory.ask(&[
         create_server(5, &long),
         create_channel(5, 1, &long),
         set(0, vec![(1, None)]),
@@ -187,11 +187,11 @@ fn refusals() {
         set(3, vec![(1, Some(&zone))]),
         set(3, too_many.clone()),
     ]);
-    assert_eq!(outcomes, vec![Response::Malformed; 6]);
+    assert_eq!(responses, vec![Response::Malformed; 6]);
     assert_eq!(nodes(directory.rows()).unwrap(), []);
     assert_eq!(replication(directory.rows()).unwrap(), 0);
-    let outcomes = directory.ask(&[set(3, too_many[1..].to_vec()), set(3, vec![(0, None)])]);
-    assert_eq!(outcomes, [expect::done(), Response::Malformed]);
+    let responses = directory.ask(&[set(3, too_many[1..].to_vec()), set(3, vec![(0, None)])]);
+    assert_eq!(responses, [expect::done(), Response::Malformed]);
 }
 
 #[test]
@@ -200,11 +200,11 @@ fn setting_the_same_nodes_changes_nothing() {
     let before = nodes(directory.rows()).unwrap();
     let mut rows = directory.rows().clone();
     let nodes_again = vec![(3, None), (1, None), (2, Some("x")), (2, None)];
-    let outcomes = directory.ask(&[Command::SetNodes(SetNodes {
+    let responses = directory.ask(&[Command::SetNodes(SetNodes {
         replication: 3,
         nodes: nodes_again,
     })]);
-    assert_eq!(outcomes, [expect::done()]);
+    assert_eq!(responses, [expect::done()]);
     assert_eq!(nodes(directory.rows()).unwrap(), before);
     // Only the session moved.
     let session: Vec<u8> = [&[2][..], &1_u64.to_be_bytes()].concat();
@@ -461,8 +461,8 @@ proptest! {
             sent += commands.len() as u64;
             let count = 1 + usize::from(twice);
             let payload = Batch::concat(timestamp_ms, &vec![part; count]).unwrap();
-            let outcomes = replicas.apply(&payload).outcomes;
-            let (first, again) = outcomes.split_at(batch.len());
+            let responses = replicas.apply(&payload).responses;
+            let (first, again) = responses.split_at(batch.len());
             prop_assert!(again.iter().all(|outcome| *outcome == Response::Repeated));
             for (asked, outcome) in batch.iter().zip(first) {
                 model.check(asked, now, outcome);
@@ -478,7 +478,7 @@ proptest! {
     ) {
         let mut replicas = Replicas::new(Kind::Directory);
         for (bytes, node) in payloads.into_iter().zip(1_u64..) {
-            prop_assert!(!replicas.apply(&Bytes::from(bytes.clone())).outcomes.is_empty());
+            prop_assert!(!replicas.apply(&Bytes::from(bytes.clone())).responses.is_empty());
             let mut part = vec![2];
             part.extend_from_slice(&node.to_le_bytes());
             part.extend_from_slice(&1_u128.to_le_bytes());
@@ -486,7 +486,7 @@ proptest! {
             part.extend_from_slice(&1_u16.to_le_bytes());
             part.extend_from_slice(&bytes);
             let applied = replicas.apply(&Batch::concat(1, &[part.into()]).unwrap());
-            prop_assert_eq!(applied.outcomes.len(), 1);
+            prop_assert_eq!(applied.responses.len(), 1);
         }
     }
 

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_come_in_the_order_of_the_calls() {
     let cluster = pair().await;
-    let calls: Vec<Call> = (0..20_000)
+    let calls: Vec<ResponseFuture> = (0..20_000)
         .map(|i| cluster.nodes[&1].peer(2).call(ECHO, number(i), LONG))
         .collect();
     for (i, call) in (0..).zip(calls) {
@@ -24,7 +24,7 @@ async fn requests_come_in_the_order_of_the_calls() {
 #[tokio::test]
 async fn answers_find_their_calls_in_any_order() {
     let cluster = pair().await;
-    let calls: Vec<Call> = (0..100)
+    let calls: Vec<ResponseFuture> = (0..100)
         .map(|i| cluster.nodes[&1].peer(2).call(HOLD, number(i), LONG))
         .collect();
     let held = &cluster.nodes[&2].desk.held;
@@ -57,7 +57,8 @@ async fn both_directions_work_at_once() {
                         50 * usize::try_from(i).unwrap()
                     ])
                 };
-                let calls: Vec<Call> = (0..100).map(|i| peer.call(ECHO, body(i), LONG)).collect();
+                let calls: Vec<ResponseFuture> =
+                    (0..100).map(|i| peer.call(ECHO, body(i), LONG)).collect();
                 for (i, call) in (0..).zip(calls) {
                     assert_eq!(call.await, Ok(body(i)), "round {round}");
                 }
@@ -131,7 +132,7 @@ async fn a_deadline_ends_a_call_and_nothing_else() {
     let cluster = pair().await;
     let peer = cluster.nodes[&1].peer(2);
     let patient = peer.call(HOLD, number(1), LONG);
-    let hasty: Vec<Call> = (0..50)
+    let hasty: Vec<ResponseFuture> = (0..50)
         .map(|i| peer.call(HOLD, number(i), Duration::from_millis(i)))
         .collect();
     for call in hasty {
@@ -140,7 +141,7 @@ async fn a_deadline_ends_a_call_and_nothing_else() {
     let held = &cluster.nodes[&2].desk.held;
     until("all requests are held", || lock(held).len() == 51).await;
     // The answers to the late calls find nobody, also where their places are used again.
-    let next: Vec<Call> = (0..60)
+    let next: Vec<ResponseFuture> = (0..60)
         .map(|_| peer.call(ECHO, Bytes::from_static(b"next"), LONG))
         .collect();
     for (_, reply) in lock(held).drain(..) {
@@ -161,7 +162,7 @@ async fn deadlines_pass_also_while_nothing_can_be_written() {
     let peer = cluster.nodes[&1].peer(2);
     cluster.wires[&(1, 2)].hold_still(true);
     let body = Bytes::from(vec![0; 1 << 20]);
-    let stuck: Vec<Call> = (0..40)
+    let stuck: Vec<ResponseFuture> = (0..40)
         .map(|_| peer.call(ECHO, body.clone(), LONG * 60))
         .collect();
     let mut written = 0;
@@ -237,7 +238,7 @@ async fn a_full_queue_refuses_and_empties_again() {
 async fn answers_that_do_not_fit_are_lost_and_the_link_stays() {
     let cluster = pair().await;
     let peer = cluster.nodes[&1].peer(2);
-    let calls: Vec<Call> = (0..200).map(|i| peer.call(HOLD, number(i), LONG)).collect();
+    let calls: Vec<ResponseFuture> = (0..200).map(|i| peer.call(HOLD, number(i), LONG)).collect();
     let held = &cluster.nodes[&2].desk.held;
     until("all requests are held", || lock(held).len() == 200).await;
     cluster.wires[&(1, 2)].hold_still(true);
@@ -303,7 +304,10 @@ async fn calls_to_a_node_that_is_not_there_are_down() {
     let node = &cluster.nodes[&1];
     until("the link is not up", || !node.peer(2).is_up()).await;
     cluster.wires[&(1, 2)].cut();
-    until("the dial has failed", || node.peer(2).trouble().is_some()).await;
+    until("the dial has failed", || {
+        node.peer(2).last_error().is_some()
+    })
+    .await;
     assert_eq!(
         now(&mut node.peer(2).call(ECHO, Bytes::new(), LONG)),
         Some(Err(CallError::Down))
@@ -343,7 +347,7 @@ async fn a_caller_that_reads_late_finds_every_answer_whole() {
 }
 
 /// What a call says without being waited for.
-fn now(call: &mut Call) -> Option<Result<Bytes, CallError>> {
+fn now(call: &mut ResponseFuture) -> Option<Result<Bytes, CallError>> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     match std::pin::Pin::new(call).poll(&mut context) {
         std::task::Poll::Ready(answer) => Some(answer),

@@ -18,9 +18,9 @@ async fn check(adjust: impl Fn(&mut Config), reason: Reason, text: &str) {
             "and for no other reason"
         );
     }
-    let trouble = node.peer(2).trouble().unwrap();
+    let last_error = node.peer(2).last_error().unwrap();
     assert_eq!(
-        trouble,
+        last_error,
         format!(
             "node 2 at {} refused the connection: {text}",
             other.transport.local_addr()
@@ -110,7 +110,7 @@ async fn a_replaced_disk_is_refused_by_either_end_until_it_is_accepted() {
             format!("node 2 at {} refuses", cluster.wires[&(1, 2)].addr)
         };
         until("the refusal is known", || {
-            node.peer(2).trouble() == Some(format!("{verb}: {text}"))
+            node.peer(2).last_error() == Some(format!("{verb}: {text}"))
         })
         .await;
         for node in cluster.nodes.values() {
@@ -123,7 +123,7 @@ async fn a_replaced_disk_is_refused_by_either_end_until_it_is_accepted() {
         assert!(!node.peer(2).is_up());
         lock(&desk.unwelcome).clear();
         until("the link is up again", || node.peer(2).is_up()).await;
-        assert_eq!(node.peer(2).trouble(), None);
+        assert_eq!(node.peer(2).last_error(), None);
         cluster.stop().await;
     }
 }

@@ -10,7 +10,8 @@ async fn a_cut_link_loses_its_calls_and_comes_back() {
     let node = &cluster.nodes[&1];
     let peer = node.peer(2);
     for round in 1..=3 {
-        let calls: Vec<Call> = (0..100).map(|i| peer.call(HOLD, number(i), LONG)).collect();
+        let calls: Vec<ResponseFuture> =
+            (0..100).map(|i| peer.call(HOLD, number(i), LONG)).collect();
         let desk = &cluster.nodes[&2].desk;
         until("all requests are held", || lock(&desk.held).len() == 100).await;
         cluster.wires[&(1, 2)].cut();
@@ -56,7 +57,7 @@ async fn a_cut_in_the_middle_of_a_frame_delivers_nothing_of_it() {
     let cluster = pair().await;
     let peer = cluster.nodes[&1].peer(2);
     cluster.wires[&(1, 2)].hold_still(true);
-    let calls: Vec<Call> = (0..20)
+    let calls: Vec<ResponseFuture> = (0..20)
         .map(|i| peer.call(ECHO, vec![i; 1 << 20].into(), LONG))
         .collect();
     let stats = || cluster.nodes[&1].transport.stats();

@@ -43,7 +43,7 @@ async fn calls_per_second() {
             callers.spawn(async move {
                 let body = Bytes::from(vec![7; 200]);
                 while Instant::now() < end {
-                    let batch: Vec<Call> = (0..depth)
+                    let batch: Vec<ResponseFuture> = (0..depth)
                         .map(|_| peer.call(1, body.clone(), LONG))
                         .collect();
                     for call in batch {

@@ -76,7 +76,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
 fn escape_commands(records: &mut [Record]) {
     let mut count = 0;
     for record in records {
-        if command::spoken(&record.message).is_some() {
+        if command::parse_command(&record.message).is_some() {
             record.message.insert(0, ' ');
             count += 1;
         }

@@ -23,7 +23,7 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::keys;
-use super::super::ops::{Call, CancelRejection, Claim, JobRejection, Posted, Retry};
+use super::super::ops::{AgentCall, CancelRejection, Claim, JobRejection, Posted, Retry};
 use crate::{MachineError, Overlay, Row, View, codec};
 
 /// The maximum number of unfinished jobs. At this limit the agents are not keeping up, and new agent commands
@@ -32,7 +32,7 @@ pub const JOBS_LIVE_MAX: usize = 256;
 /// The number of unfinished jobs at which commands for external services are rejected. All external jobs
 /// might hang, so the remaining capacity is reserved for agents that respond immediately, including the one
 /// that cancels jobs.
-pub const JOBS_OUTWARD_MAX: usize = 240;
+pub const JOBS_EXTERNAL_MAX: usize = 240;
 /// The maximum number of ended jobs retained for listing. The oldest are deleted first.
 pub const JOBS_ENDED_MAX: usize = 256;
 /// The retention period of an ended job, by the channel's clock.
@@ -42,7 +42,7 @@ pub const REASON_BYTES_MAX: usize = 512;
 
 const JOB_VERSION: u8 = 1;
 /// A due time that sorts before every real time.
-const AT_ONCE: u64 = 0;
+const DUE_IMMEDIATELY: u64 = 0;
 
 /// A stored job. Its key is the `seq` of the message that contains the agent command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -59,7 +59,7 @@ pub struct JobRow {
     pub attempts_max: u32,
     /// The creation time, in Unix milliseconds by the channel's clock.
     pub created_ms: u64,
-    /// The due time of the next attempt, or `AT_ONCE` if no retry is scheduled. A new job is due regardless
+    /// The due time of the next attempt, or `DUE_IMMEDIATELY` if no retry is scheduled. A new job is due regardless
     /// of any clock, because a former leader may have moved the channel's clock ahead of every node's.
     pub due_ms: u64,
     pub stage: Stage,
@@ -132,7 +132,7 @@ impl Jobs {
         let mut all = Self::default();
         if count > 0 {
             for (seq, row) in jobs(view, 0, JOBS_LIVE_MAX + JOBS_ENDED_MAX + 1)? {
-                all.note(seq, row);
+                all.update_memory(seq, row);
             }
         }
         match all.len() == count && all.live.len() <= JOBS_LIVE_MAX {
@@ -147,16 +147,16 @@ impl Jobs {
     }
 
     /// Returns whether a new job would exceed the limit. Jobs that call external services have a lower limit.
-    pub(in super::super) fn is_full(&self, is_outward: bool) -> bool {
-        let most = if is_outward {
-            JOBS_OUTWARD_MAX
+    pub(in super::super) fn is_full(&self, is_external: bool) -> bool {
+        let most = if is_external {
+            JOBS_EXTERNAL_MAX
         } else {
             JOBS_LIVE_MAX
         };
         self.live.len() >= most
     }
 
-    pub(super) fn runs_any(&self) -> bool {
+    pub(super) fn any_running(&self) -> bool {
         self.running > 0
     }
 
@@ -175,7 +175,7 @@ impl Jobs {
         overlay: &mut Overlay<'_>,
         command: &Posted,
         username: &str,
-        call: Call<'_>,
+        call: AgentCall<'_>,
     ) {
         if self.seqs.contains_key(&command.id) {
             return;
@@ -187,7 +187,7 @@ impl Jobs {
             attempt: 0,
             attempts_max: call.attempts_max,
             created_ms: command.timestamp_ms,
-            due_ms: AT_ONCE,
+            due_ms: DUE_IMMEDIATELY,
             stage: Stage::Pending,
             last_error: None,
         };
@@ -214,7 +214,7 @@ impl Jobs {
         }
         let row = JobRow {
             attempt: claim.attempt,
-            due_ms: AT_ONCE,
+            due_ms: DUE_IMMEDIATELY,
             stage: Stage::Running {
                 term: claim.term,
                 node: claim.node,
@@ -237,12 +237,12 @@ impl Jobs {
         retry: &Retry<'_>,
     ) -> Result<(), JobRejection> {
         let Some((seq, row)) = self.running(&retry.job, retry.attempt) else {
-            return Err(self.refusal(&retry.job));
+            return Err(self.stale_attempt_rejection(&retry.job));
         };
         let row = JobRow {
             due_ms: retry.until_ms,
             stage: Stage::Waiting,
-            last_error: Some(shortened(retry.reason)),
+            last_error: Some(truncate_reason(retry.reason)),
             ..row.clone()
         };
         self.set(overlay, seq, row);
@@ -258,7 +258,9 @@ impl Jobs {
         reason: Option<&str>,
     ) {
         if let Some((seq, row)) = self.find(job) {
-            let last_error = reason.map(shortened).or_else(|| row.last_error.clone());
+            let last_error = reason
+                .map(truncate_reason)
+                .or_else(|| row.last_error.clone());
             let row = JobRow {
                 stage,
                 last_error,
@@ -293,7 +295,7 @@ impl Jobs {
     }
 
     /// Returns the rejection for an operation whose attempt is not running.
-    pub(in super::super) fn refusal(&self, job: &[u8; 16]) -> JobRejection {
+    pub(in super::super) fn stale_attempt_rejection(&self, job: &[u8; 16]) -> JobRejection {
         match self.find(job) {
             Some(_) => JobRejection::Superseded,
             None => JobRejection::NotFound,
@@ -301,7 +303,7 @@ impl Jobs {
     }
 
     /// Deletes ended jobs that exceed the age or count limit. Runs after every batch, and usually finds none.
-    pub(in super::super) fn forget(&mut self, overlay: &mut Overlay<'_>, clock_ms: u64) {
+    pub(in super::super) fn delete_expired(&mut self, overlay: &mut Overlay<'_>, clock_ms: u64) {
         while let Some((ended_ms, seq)) = self.ended.first().copied()
             && (self.ended.len() > JOBS_ENDED_MAX
                 || clock_ms.saturating_sub(ended_ms) >= JOBS_ENDED_AGE_MS_MAX)
@@ -331,10 +333,10 @@ impl Jobs {
             keys::job(seq),
             codec::encode_record(JOB_VERSION, &row),
         );
-        self.note(seq, row);
+        self.update_memory(seq, row);
     }
 
-    fn note(&mut self, seq: u64, row: JobRow) {
+    fn update_memory(&mut self, seq: u64, row: JobRow) {
         let runs = |row: &JobRow| usize::from(matches!(row.stage, Stage::Running { .. }));
         if let Some(before) = self.rows.get(&seq) {
             self.live.remove(&(before.due_ms, seq));
@@ -393,7 +395,7 @@ fn decode_row(value: &[u8]) -> Option<JobRow> {
 }
 
 /// Truncates a failure reason to `REASON_BYTES_MAX`, at a character boundary.
-fn shortened(reason: &str) -> String {
+fn truncate_reason(reason: &str) -> String {
     let mut end = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(end) {
         end -= 1;
@@ -448,9 +450,9 @@ mod tests {
 
     #[test]
     fn reasons_are_cut_between_characters() {
-        assert_eq!(shortened("why"), "why");
+        assert_eq!(truncate_reason("why"), "why");
         let long = format!("{}é", "x".repeat(REASON_BYTES_MAX - 1));
-        assert_eq!(shortened(&long), "x".repeat(REASON_BYTES_MAX - 1));
+        assert_eq!(truncate_reason(&long), "x".repeat(REASON_BYTES_MAX - 1));
     }
 
     fn stage() -> impl Strategy<Value = Stage> {

@@ -1,7 +1,7 @@
 //! The agenda of a channel: its agent jobs and scheduled messages.
 //!
 //! The only time source is the channel's clock, which advances with the timestamps of batches. The state
-//! machine has no timers. The caller reads the next due time from [`Agenda::outlook`] and proposes a command
+//! machine has no timers. The caller reads the next due time from [`Agenda::agenda_summary`] and proposes a command
 //! at that time. A delivery that is proposed too early is rejected.
 //!
 //! Invariants:
@@ -16,13 +16,13 @@ mod scheduled;
 mod tests;
 
 pub use jobs::{
-    JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_LIVE_MAX, JOBS_OUTWARD_MAX, JobRow,
+    JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JobRow,
     REASON_BYTES_MAX, Stage, job, jobs,
 };
 pub(super) use jobs::{Jobs, without_claimant};
 pub(super) use scheduled::Schedules;
 pub use scheduled::{
-    CallRow, SCHEDULED_MAX, ScheduledRow, first_scheduled, scheduled, scheduled_after,
+    AgentCallRow, SCHEDULED_MAX, ScheduledRow, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until,
 };
 
@@ -31,7 +31,7 @@ use crate::{MachineError, View};
 
 /// A summary of a channel's agenda. Every field except `revision` is derived from the rows alone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct AgendaSummary {
     /// The earliest due time of any job or scheduled message, in Unix milliseconds. It may be in the past.
     pub due_ms: Option<u64>,
     /// The earliest due time of any job.
@@ -58,12 +58,12 @@ impl Agenda {
         })
     }
 
-    pub(super) fn outlook(&self) -> Outlook {
+    pub(super) fn agenda_summary(&self) -> AgendaSummary {
         let (jobs, scheduled) = (self.jobs.next_due(), self.scheduled.next_due());
-        Outlook {
+        AgendaSummary {
             due_ms: jobs.into_iter().chain(scheduled).min(),
             jobs_due_ms: jobs,
-            runs: self.jobs.runs_any(),
+            runs: self.jobs.any_running(),
             revision: self.jobs.revision() + self.scheduled.revision(),
         }
     }

@@ -24,7 +24,7 @@ pub const SCHEDULED_MAX: usize = 1_000;
 
 const SCHEDULED_VERSION: u8 = 1;
 /// The whole value of a due-time index row. The key holds the due time and the id.
-const PLACE_VERSION: u8 = 1;
+const DUE_INDEX_VERSION: u8 = 1;
 
 /// A stored scheduled message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -38,23 +38,23 @@ pub struct ScheduledRow {
     /// The id of the message that this one replies to.
     pub reply_to: Option<[u8; 16]>,
     /// The job to create on delivery, if the message is an agent command.
-    pub call: Option<CallRow>,
+    pub call: Option<AgentCallRow>,
 }
 
 /// The job parameters of a scheduled agent command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct CallRow {
+pub struct AgentCallRow {
     pub agent: String,
     /// The number of attempts after which the executor fails the job.
     pub attempts_max: u32,
     /// Whether the agent calls an external service.
-    pub is_outward: bool,
+    pub is_external: bool,
 }
 
 /// An in-memory copy of the due-time index.
 #[derive(Debug, Default)]
 pub(in super::super) struct Schedules {
-    places: BTreeSet<(u64, [u8; 16])>,
+    due_index: BTreeSet<(u64, [u8; 16])>,
     revision: u64,
 }
 
@@ -62,9 +62,10 @@ impl Schedules {
     pub(super) fn load(view: &dyn View, count: u32) -> Result<Self, MachineError> {
         let mut all = Self::default();
         if count > 0 {
-            all.places.extend(places(view, None, SCHEDULED_MAX + 1)?);
+            all.due_index
+                .extend(due_index(view, None, SCHEDULED_MAX + 1)?);
         }
-        match all.len() == count && all.places.len() <= SCHEDULED_MAX {
+        match all.len() == count && all.due_index.len() <= SCHEDULED_MAX {
             true => Ok(all),
             false => Err(MachineError::Row("scheduled messages")),
         }
@@ -72,11 +73,11 @@ impl Schedules {
 
     /// Returns the number of scheduled messages.
     pub(in super::super) fn len(&self) -> u32 {
-        u32::try_from(self.places.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.due_index.len()).unwrap_or(u32::MAX)
     }
 
     pub(in super::super) fn is_full(&self) -> bool {
-        self.places.len() >= SCHEDULED_MAX
+        self.due_index.len() >= SCHEDULED_MAX
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -84,7 +85,7 @@ impl Schedules {
     }
 
     pub(super) fn next_due(&self) -> Option<u64> {
-        self.places.first().map(|(due_ms, _)| *due_ms)
+        self.due_index.first().map(|(due_ms, _)| *due_ms)
     }
 
     /// Schedules a message. If its id is already scheduled, changes nothing and returns the existing due
@@ -110,16 +111,16 @@ impl Schedules {
             username: post.username.to_owned(),
             body: post.body.to_owned(),
             reply_to: post.reply_to,
-            call: schedule.call.map(|call| CallRow {
+            call: schedule.call.map(|call| AgentCallRow {
                 agent: call.agent.to_owned(),
                 attempts_max: call.attempts_max,
-                is_outward: call.is_outward,
+                is_external: call.is_external,
             }),
         };
-        self.places.insert((row.due_ms, post.id));
+        self.due_index.insert((row.due_ms, post.id));
         self.revision += 1;
-        let place = keys::place(row.due_ms, &post.id);
-        overlay.put(Table::State, place, vec![PLACE_VERSION]);
+        let due_key = keys::due_key(row.due_ms, &post.id);
+        overlay.put(Table::State, due_key, vec![DUE_INDEX_VERSION]);
         overlay.put(
             Table::State,
             keys::scheduled(&post.id),
@@ -134,7 +135,7 @@ impl Schedules {
         view: &dyn View,
         id: &[u8; 16],
     ) -> Result<Option<ScheduledRow>, MachineError> {
-        match self.places.is_empty() {
+        match self.due_index.is_empty() {
             true => Ok(None),
             false => scheduled(view, id),
         }
@@ -147,9 +148,9 @@ impl Schedules {
         id: &[u8; 16],
         row: &ScheduledRow,
     ) {
-        self.places.remove(&(row.due_ms, *id));
+        self.due_index.remove(&(row.due_ms, *id));
         self.revision += 1;
-        overlay.delete(Table::State, keys::place(row.due_ms, id));
+        overlay.delete(Table::State, keys::due_key(row.due_ms, id));
         overlay.delete(Table::State, keys::scheduled(id));
     }
 }
@@ -176,7 +177,7 @@ pub fn scheduled_after(
     limit: usize,
 ) -> Result<Vec<([u8; 16], ScheduledRow)>, MachineError> {
     let mut found = Vec::new();
-    for (_, id) in places(view, after, limit)? {
+    for (_, id) in due_index(view, after, limit)? {
         // The two reads are not atomic, so the message may have been delivered or cancelled in between.
         if let Some(row) = scheduled(view, &id)? {
             found.push((id, row));
@@ -197,7 +198,7 @@ pub fn scheduled_until(
     limit: usize,
 ) -> Result<Vec<([u8; 16], ScheduledRow)>, MachineError> {
     let mut found = Vec::new();
-    for (due_ms, id) in places(view, after, limit)? {
+    for (due_ms, id) in due_index(view, after, limit)? {
         if due_ms > until_ms {
             break;
         }
@@ -212,29 +213,29 @@ pub fn scheduled_until(
 ///
 /// # Errors
 /// If the rows cannot be read.
-pub fn first_scheduled(
+pub fn next_scheduled_time(
     view: &dyn View,
     after: Option<(u64, [u8; 16])>,
 ) -> Result<Option<u64>, MachineError> {
-    let first = places(view, after, 1)?;
+    let first = due_index(view, after, 1)?;
     Ok(first.first().map(|(due_ms, _)| *due_ms))
 }
 
-fn places(
+fn due_index(
     view: &dyn View,
     after: Option<(u64, [u8; 16])>,
     limit: usize,
 ) -> Result<Vec<(u64, [u8; 16])>, MachineError> {
-    let from = after.map(|(due_ms, id)| keys::place(due_ms, &id));
-    let (first, to) = keys::ALL_PLACES;
+    let from = after.map(|(due_ms, id)| keys::due_key(due_ms, &id));
+    let (first, to) = keys::ALL_DUE_INDEX;
     let from = from.as_deref().map_or(first, Bound::Excluded);
     let rows = view.scan(Table::State, from, to, Order::Ascending, limit)?;
-    let decode = |(key, value): (Vec<u8>, Vec<u8>)| match value == [PLACE_VERSION] {
-        true => keys::parse_place(&key),
+    let decode = |(key, value): (Vec<u8>, Vec<u8>)| match value == [DUE_INDEX_VERSION] {
+        true => keys::parse_due_key(&key),
         false => None,
     };
-    let places: Option<Vec<_>> = rows.into_iter().map(decode).collect();
-    places.ok_or(MachineError::Row("due-time index"))
+    let due_index: Option<Vec<_>> = rows.into_iter().map(decode).collect();
+    due_index.ok_or(MachineError::Row("due-time index"))
 }
 
 fn decode(value: &[u8]) -> Result<ScheduledRow, MachineError> {
@@ -248,7 +249,7 @@ mod tests {
 
     use super::*;
 
-    fn row(call: Option<CallRow>) -> ScheduledRow {
+    fn row(call: Option<AgentCallRow>) -> ScheduledRow {
         ScheduledRow {
             due_ms: 300,
             created_ms: 5,
@@ -269,10 +270,10 @@ mod tests {
         .concat();
         let encode = |call| codec::encode_record(SCHEDULED_VERSION, &row(call));
         assert_eq!(encode(None), [&common[..], &[0]].concat());
-        let call = CallRow {
+        let call = AgentCallRow {
             agent: "ask".to_owned(),
             attempts_max: 8,
-            is_outward: true,
+            is_external: true,
         };
         assert_eq!(
             encode(Some(call)),
@@ -283,7 +284,7 @@ mod tests {
     proptest! {
         #[test]
         fn rows_round_trip(due_ms: u64, created_ms: u64, body in ".{0,9}", call in proptest::option::of((".{0,9}", any::<u32>(), any::<bool>()))) {
-            let call = call.map(|(agent, attempts_max, is_outward)| CallRow { agent, attempts_max, is_outward });
+            let call = call.map(|(agent, attempts_max, is_external)| AgentCallRow { agent, attempts_max, is_external });
             let row = ScheduledRow { due_ms, created_ms, body, ..row(call) };
             let value = codec::encode_record(SCHEDULED_VERSION, &row);
             prop_assert_eq!(decode(&value).unwrap(), row);

@@ -17,10 +17,10 @@ const SESSION: SessionId = SessionId {
     node: 1,
     sequence: 1,
 };
-const CALL: Call<'_> = Call {
+const CALL: AgentCall<'_> = AgentCall {
     agent: "ask",
     attempts_max: 3,
-    is_outward: false,
+    is_external: false,
 };
 
 /// A channel to which one session sends commands, with all that was committed.
@@ -51,7 +51,7 @@ impl Sender {
         self.log.insert(self.replicas.applied(), payload);
         self.published.extend(applied.committed);
         self.cancelled.extend(applied.cancelled);
-        applied.outcomes
+        applied.responses
     }
 
     fn one(&mut self, now_ms: u64, command: Command<'_>) -> Response {
@@ -139,7 +139,7 @@ fn a_command_is_answered_once() {
     assert_eq!(
         sender.one(
             5,
-            Command::Call(PostCall {
+            Command::AgentCall(PostCall {
                 post: post(1, None),
                 call: CALL
             })
@@ -183,8 +183,8 @@ fn a_command_is_answered_once() {
     );
 
     let both = [Command::Reply(reply(1, 2)), Command::Reply(reply(1, 2))];
-    let outcomes = sender.send(9, &both);
-    assert_eq!(outcomes, [posted(2, 9, 100), expect::superseded()]);
+    let responses = sender.send(9, &both);
+    assert_eq!(responses, [posted(2, 9, 100), expect::superseded()]);
     let message = &sender.published[1].messages[0];
     assert_eq!(message.username, "ask");
     assert_eq!(message.agent.as_deref(), Some("ask"));
@@ -205,7 +205,7 @@ fn a_command_is_answered_once() {
 fn a_job_waits_fails_or_is_cancelled() {
     let mut sender = Sender::new();
     let calls = [1, 2].map(|id| {
-        Command::Call(PostCall {
+        Command::AgentCall(PostCall {
             post: post(id, None),
             call: CALL,
         })
@@ -268,8 +268,8 @@ fn a_scheduled_message_comes_once_and_not_before_its_time() {
     let as_post = sender.one(5, Command::Post(post(2, Some("k"))));
     assert_eq!(as_post, expect::key_reused());
     assert_eq!(sender.one(49, deliver(1)), expect::not_due());
-    let outcomes = sender.send(50, &[deliver(1), deliver(1)]);
-    assert_eq!(outcomes, [posted(1, 50, 1), expect::not_found()]);
+    let responses = sender.send(50, &[deliver(1), deliver(1)]);
+    assert_eq!(responses, [posted(1, 50, 1), expect::not_found()]);
     let (seq, job) = &sender.jobs()[0];
     assert_eq!(
         (*seq, job.id, job.due_ms),
@@ -300,7 +300,7 @@ fn bounds() {
             id: id(number),
             ..post(0, None)
         };
-        Command::Call(PostCall { post, call: CALL })
+        Command::AgentCall(PostCall { post, call: CALL })
     };
     let calls: Vec<_> = (1..=JOBS_LIVE_MAX).map(call).collect();
     sender.send(5, &calls);
@@ -355,21 +355,27 @@ fn outward_jobs_leave_capacity_for_others() {
         id[..8].copy_from_slice(&(number as u64).to_be_bytes());
         id
     };
-    let call = |number, is_outward| {
+    let call = |number, is_external| {
         let post = Post {
             id: id(number),
             ..post(0, None)
         };
-        Command::Call(PostCall {
+        Command::AgentCall(PostCall {
             post,
-            call: Call { is_outward, ..CALL },
+            call: AgentCall {
+                is_external,
+                ..CALL
+            },
         })
     };
-    let calls: Vec<_> = (1..=JOBS_OUTWARD_MAX).map(|it| call(it, true)).collect();
+    let calls: Vec<_> = (1..=JOBS_EXTERNAL_MAX).map(|it| call(it, true)).collect();
     sender.send(5, &calls);
     assert_eq!(sender.one(5, call(999, true)), expect::too_many_jobs());
-    let later = |first: u8, is_outward| {
-        let call = Some(Call { is_outward, ..CALL });
+    let later = |first: u8, is_external| {
+        let call = Some(AgentCall {
+            is_external,
+            ..CALL
+        });
         let post = post(first, None);
         Command::Schedule(Schedule {
             post,
@@ -387,7 +393,7 @@ fn outward_jobs_leave_capacity_for_others() {
         "it was within the limit"
     );
 
-    let rest = JOBS_OUTWARD_MAX + 1..JOBS_LIVE_MAX;
+    let rest = JOBS_EXTERNAL_MAX + 1..JOBS_LIVE_MAX;
     let calls: Vec<_> = rest.map(|it| call(it, false)).collect();
     sender.send(7, &calls);
     assert_eq!(sender.jobs().len(), JOBS_LIVE_MAX);
@@ -423,7 +429,7 @@ fn a_channel_without_an_agenda_has_the_rows_that_it_always_had() {
 #[derive(Debug, Clone)]
 enum AgendaAction {
     Post,
-    Call {
+    AgentCall {
         id: u8,
         keyed: bool,
     },
@@ -468,7 +474,7 @@ fn step() -> impl Strategy<Value = AgendaAction> {
     let attempt = || 0..4_u32;
     prop_oneof![
         Just(AgendaAction::Post),
-        (id(), any::<bool>()).prop_map(|(id, keyed)| AgendaAction::Call { id, keyed }),
+        (id(), any::<bool>()).prop_map(|(id, keyed)| AgendaAction::AgentCall { id, keyed }),
         (id(), 0..20_u64, any::<bool>(), any::<bool>()).prop_map(|(id, in_ms, call, keyed)| {
             AgendaAction::Schedule {
                 id,
@@ -576,7 +582,7 @@ impl Model {
     fn decide(&mut self, step: &AgendaAction) -> Response {
         match *step {
             AgendaAction::Post => self.posted(90),
-            AgendaAction::Call { id, keyed } => {
+            AgendaAction::AgentCall { id, keyed } => {
                 if keyed && let Some(outcome) = self.keyed("k", false, 0) {
                     return outcome;
                 }
@@ -696,7 +702,7 @@ fn command(step: &AgendaAction) -> Option<Command<'static>> {
     let key = |keyed: bool| keyed.then_some("k");
     Some(match *step {
         AgendaAction::Post => Command::Post(post(90, None)),
-        AgendaAction::Call { id, keyed } => Command::Call(PostCall {
+        AgendaAction::AgentCall { id, keyed } => Command::AgentCall(PostCall {
             post: post(id, key(keyed)),
             call: CALL,
         }),
@@ -753,11 +759,11 @@ proptest! {
             model.clock_ms = model.clock_ms.max(now_ms);
             let expected: Vec<_> = steps.iter().map(|step| model.decide(step)).collect();
             prop_assert_eq!(sender.send(now_ms, &commands), expected);
-            let outlook = sender.replicas.outlook();
-            prop_assert_eq!(outlook.due_ms, model.next_due());
-            prop_assert_eq!(outlook.jobs_due_ms, model.next_job());
+            let agenda_summary = sender.replicas.agenda_summary();
+            prop_assert_eq!(agenda_summary.due_ms, model.next_due());
+            prop_assert_eq!(agenda_summary.jobs_due_ms, model.next_job());
             let runs = |job: &ModelJob| matches!(job.state, ModelState::Running(_));
-            prop_assert_eq!(outlook.runs, model.jobs.values().any(runs));
+            prop_assert_eq!(agenda_summary.runs, model.jobs.values().any(runs));
         }
         sender.replicas.catch_up();
         sender.check_history();

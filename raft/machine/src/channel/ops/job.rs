@@ -86,7 +86,7 @@ impl Reply<'_> {
         failure: Option<&str>,
     ) -> Result<Posted, JobRejection> {
         if !state.agenda.jobs.runs(&self.job, self.attempt, self.agent) {
-            return Err(state.agenda.jobs.refusal(&self.job));
+            return Err(state.agenda.jobs.stale_attempt_rejection(&self.job));
         }
         let posted = state.add_message(self.id);
         let (reply, ended_ms) = (posted.seq, posted.timestamp_ms);

@@ -22,7 +22,7 @@ commands! {
     /// A command in a channel's log. The position of a variant is its encoding, so add new ones at the end.
     pub enum Command<'a> {
         Post(Post<'a>),
-        Call(PostCall<'a>),
+        AgentCall(PostCall<'a>),
         Schedule(Schedule<'a>),
         Deliver(Deliver<'a>),
         Unschedule(Unschedule),
@@ -83,7 +83,7 @@ impl<'a> Command<'a> {
     /// Returns the post in a command that can have an idempotency key, and its due time if it is scheduled.
     pub(super) fn keyed_post(&self) -> Option<(&Post<'a>, Option<u64>)> {
         match self {
-            Command::Post(post) | Command::Call(PostCall { post, .. }) => Some((post, None)),
+            Command::Post(post) | Command::AgentCall(PostCall { post, .. }) => Some((post, None)),
             Command::Schedule(schedule) => Some((&schedule.post, Some(schedule.due_ms))),
             _ => None,
         }
@@ -126,14 +126,14 @@ mod tests {
             &[8; 16],
         ];
         let posted = posted.concat();
-        let call = Call {
+        let call = AgentCall {
             agent: "ask",
             attempts_max: 8,
-            is_outward: true,
+            is_external: true,
         };
         check(Command::Post(post()), &[&[0], &posted]);
         check(
-            Command::Call(PostCall { post: post(), call }),
+            Command::AgentCall(PostCall { post: post(), call }),
             &[&[1], &posted, b"\x03ask\x08\x01"],
         );
         let schedule = |call| {

@@ -3,7 +3,7 @@
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{ChannelOp, Content, State};
-use crate::channel::window::{Replay, Slot};
+use crate::channel::window::{KeyLookup, Replay};
 use crate::operation::ALWAYS;
 use crate::response::tag;
 use crate::{ApplyResult, Operation};
@@ -27,18 +27,18 @@ pub struct Post<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct PostCall<'a> {
     pub post: Post<'a>,
-    pub call: Call<'a>,
+    pub call: AgentCall<'a>,
 }
 
 /// The parameters of an agent command's job. They come from the proposer, because the state machine has no
 /// agent configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Call<'a> {
+pub struct AgentCall<'a> {
     pub agent: &'a str,
     /// The number of attempts after which the executor fails the job.
     pub attempts_max: u32,
     /// Whether the agent calls an external service.
-    pub is_outward: bool,
+    pub is_external: bool,
 }
 
 /// The position of a message in its channel.
@@ -113,10 +113,10 @@ impl ChannelOp for PostCall<'_> {
 }
 
 impl Post<'_> {
-    fn add(&self, state: &mut State<'_, '_>, call: Option<Call<'_>>) -> ApplyResult<Self> {
+    fn add(&self, state: &mut State<'_, '_>, call: Option<AgentCall<'_>>) -> ApplyResult<Self> {
         // Check the key first: a retry must get the first result, although the head has moved since.
-        let slot = Slot::of(state.rows, state.head, self, None)?;
-        match slot.as_ref().and_then(Slot::replay) {
+        let slot = KeyLookup::of(state.rows, state.head, self, None)?;
+        match slot.as_ref().and_then(KeyLookup::replay) {
             Some(Replay::Posted(first)) => return Ok(Ok(first)),
             Some(Replay::Scheduled(_) | Replay::Conflict) => {
                 return Ok(Err(PostRejection::KeyReused));
@@ -130,12 +130,12 @@ impl Post<'_> {
         if self.expected_head.is_some_and(|expected| expected != head) {
             return Ok(Err(PostRejection::HeadMismatch { head }));
         }
-        if call.is_some_and(|call| state.agenda.jobs.is_full(call.is_outward)) {
+        if call.is_some_and(|call| state.agenda.jobs.is_full(call.is_external)) {
             return Ok(Err(PostRejection::TooManyJobs));
         }
         let posted = state.add_message(self.id);
         if let Some(slot) = slot {
-            slot.remember(state.rows, state.head, self.id, None);
+            slot.store(state.rows, state.head, self.id, None);
         }
         if let Some(call) = call {
             state

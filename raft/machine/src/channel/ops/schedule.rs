@@ -2,8 +2,8 @@
 
 use bincode::{BorrowDecode, Decode, Encode};
 
-use super::{Call, ChannelOp, Content, Post, Posted, State};
-use crate::channel::window::{Replay, Slot};
+use super::{AgentCall, ChannelOp, Content, Post, Posted, State};
+use crate::channel::window::{KeyLookup, Replay};
 use crate::operation::ALWAYS;
 use crate::response::tag;
 use crate::{ApplyResult, Operation};
@@ -16,7 +16,7 @@ pub struct Schedule<'a> {
     /// The due time, in Unix milliseconds by the channel's clock.
     pub due_ms: u64,
     /// The job to create on delivery, if the message is an agent command.
-    pub call: Option<Call<'a>>,
+    pub call: Option<AgentCall<'a>>,
 }
 
 /// The id and due time of a scheduled message.
@@ -54,8 +54,8 @@ impl Operation for Schedule<'_> {
 
 impl ChannelOp for Schedule<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        let slot = Slot::of(state.rows, state.head, &self.post, Some(self.due_ms))?;
-        match slot.as_ref().and_then(Slot::replay) {
+        let slot = KeyLookup::of(state.rows, state.head, &self.post, Some(self.due_ms))?;
+        match slot.as_ref().and_then(KeyLookup::replay) {
             Some(Replay::Scheduled(first)) => return Ok(Ok(first)),
             Some(Replay::Posted(_) | Replay::Conflict) => {
                 return Ok(Err(ScheduleRejection::KeyReused));
@@ -73,7 +73,7 @@ impl ChannelOp for Schedule<'_> {
             .scheduled
             .add(state.rows, state.head.clock_ms, self)?;
         if let Some(slot) = slot {
-            slot.remember(state.rows, state.head, self.post.id, Some(self.due_ms));
+            slot.store(state.rows, state.head, self.post.id, Some(self.due_ms));
         }
         Ok(Ok(scheduled))
     }
@@ -122,12 +122,12 @@ impl ChannelOp for Deliver<'_> {
             state.agenda.scheduled.remove(state.rows, &self.id, &row);
             return Ok(Err(DeliverRejection::NotFound));
         }
-        let call = row.call.as_ref().map(|call| Call {
+        let call = row.call.as_ref().map(|call| AgentCall {
             agent: &call.agent,
             attempts_max: call.attempts_max,
-            is_outward: call.is_outward,
+            is_external: call.is_external,
         });
-        if call.is_some_and(|call| state.agenda.jobs.is_full(call.is_outward)) {
+        if call.is_some_and(|call| state.agenda.jobs.is_full(call.is_external)) {
             return Ok(Err(DeliverRejection::TooManyJobs));
         }
         state.agenda.scheduled.remove(state.rows, &self.id, &row);

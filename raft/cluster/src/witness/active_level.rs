@@ -25,13 +25,13 @@ impl Witness {
 
     pub(super) fn set_level(&self, level: u32) {
         self.level.store(level, Ordering::Relaxed);
-        self.look_at_strangers();
+        self.update_introduction_requirement();
     }
 
     /// Starts rejecting level-1 peers once they could do harm: above the first level, or after a recovery.
-    pub(super) fn look_at_strangers(&self) {
+    pub(super) fn update_introduction_requirement(&self) {
         let wants = self.level() > FIRST_LEVEL || self.era() != Era::default();
-        self.wants_introductions.store(wants, Ordering::Relaxed);
+        self.requires_introductions.store(wants, Ordering::Relaxed);
     }
 
     /// Returns the peers that are down or do not support `level`.

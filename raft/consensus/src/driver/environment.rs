@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 use crate::core::Facts;
 use crate::core::Presence;
-use crate::parts::Parts;
+use crate::parts::ReplicaParts;
 
-pub(super) struct Surroundings {
-    parts: Arc<Parts>,
+pub(super) struct Environment {
+    parts: Arc<ReplicaParts>,
     /// The other voters. One without a link counts as down for good.
     peers: Vec<Peer>,
     opened: Instant,
 }
 
-impl Surroundings {
-    pub(super) fn new(parts: &Arc<Parts>, voters: &[NodeId]) -> Surroundings {
+impl Environment {
+    pub(super) fn new(parts: &Arc<ReplicaParts>, voters: &[NodeId]) -> Environment {
         let others = voters.iter().filter(|node| **node != parts.options.node);
-        Surroundings {
+        Environment {
             parts: Arc::clone(parts),
             peers: others.filter_map(|node| (parts.peer)(*node)).collect(),
             opened: Instant::now(),
@@ -33,14 +33,14 @@ impl Surroundings {
     }
 }
 
-impl Facts for Surroundings {
+impl Facts for Environment {
     fn now(&self) -> Duration {
         self.opened.elapsed()
     }
 
     fn presence(&self, node: NodeId) -> Presence {
         match self.peer(node) {
-            Some(peer) if peer.is_whole() => match peer.has_resigned() {
+            Some(peer) if peer.is_available() => match peer.has_resigned() {
                 true => Presence::Slow,
                 false => Presence::TakesPart,
             },

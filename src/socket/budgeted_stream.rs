@@ -21,7 +21,7 @@ use tokio::io::AsyncWrite;
 use tokio::io::ReadBuf;
 
 /// A connection that pauses reading while a large frame waits for memory.
-pub struct Intake<S> {
+pub struct BudgetedStream<S> {
     io: S,
     budget: Arc<Budget>,
     /// The size of a reservation. These fields are narrow because every idle socket stores them.
@@ -29,7 +29,7 @@ pub struct Intake<S> {
     /// The number of bytes that can be read without a reservation.
     buffer_bytes: u16,
     /// The number of bytes read since the last complete frame. The count saturates.
-    unframed: u16,
+    partial_frame_bytes: u16,
     /// The reservation for the current frame, or `None` if it needs none.
     memory: Option<Box<Memory>>,
 }
@@ -39,21 +39,21 @@ enum Memory {
     Held { _hold: Hold },
 }
 
-impl<S> Intake<S> {
+impl<S> BudgetedStream<S> {
     pub fn new(io: S, budget: Arc<Budget>, buffer_bytes: u16, frame_bytes_max: usize) -> Self {
-        Intake {
+        BudgetedStream {
             io,
             budget,
             frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
             buffer_bytes,
-            unframed: 0,
+            partial_frame_bytes: 0,
             memory: None,
         }
     }
 
     /// Releases the reservation after a complete frame has been consumed.
-    pub fn framed(&mut self) {
-        self.unframed = 0;
+    pub fn finish_frame(&mut self) {
+        self.partial_frame_bytes = 0;
         self.memory = None;
     }
 
@@ -63,7 +63,7 @@ impl<S> Intake<S> {
     }
 
     fn poll_memory(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.unframed < self.buffer_bytes {
+        if self.partial_frame_bytes < self.buffer_bytes {
             return Poll::Ready(());
         }
         let memory = self.memory.get_or_insert_with(|| {
@@ -81,13 +81,13 @@ impl<S> Intake<S> {
     }
 }
 
-impl<S: fmt::Debug> fmt::Debug for Intake<S> {
+impl<S: fmt::Debug> fmt::Debug for BudgetedStream<S> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_tuple("Intake").field(&self.io).finish()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Intake<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for BudgetedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -96,13 +96,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Intake<S> {
         ready!(self.poll_memory(context));
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
-        let came = u16::try_from(buffer.filled().len() - before).unwrap_or(u16::MAX);
-        self.unframed = self.unframed.saturating_add(came);
+        let bytes_read = u16::try_from(buffer.filled().len() - before).unwrap_or(u16::MAX);
+        self.partial_frame_bytes = self.partial_frame_bytes.saturating_add(bytes_read);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Intake<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for BudgetedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -133,7 +133,8 @@ mod tests {
         let budget = Budget::new(100);
         let others = budget.try_hold(100);
         let (mut client, server) = tokio::io::duplex(1_000);
-        let mut intake = Intake::new(server, Arc::clone(&budget), BUFFER_BYTES, 1_000);
+        let mut budgeted_stream =
+            BudgetedStream::new(server, Arc::clone(&budget), BUFFER_BYTES, 1_000);
         client
             .write_all(&[7; 4 * BUFFER_BYTES as usize])
             .await
@@ -141,15 +142,20 @@ mod tests {
         let mut bytes = [0; BUFFER_BYTES as usize];
         // Short ones need none.
         for _ in 0..2 {
-            intake.read_exact(&mut bytes).await.unwrap();
-            intake.framed();
+            budgeted_stream.read_exact(&mut bytes).await.unwrap();
+            budgeted_stream.finish_frame();
         }
-        intake.read_exact(&mut bytes).await.unwrap();
-        assert!(intake.read_exact(&mut bytes).now_or_never().is_none());
+        budgeted_stream.read_exact(&mut bytes).await.unwrap();
+        assert!(
+            budgeted_stream
+                .read_exact(&mut bytes)
+                .now_or_never()
+                .is_none()
+        );
         drop(others);
-        intake.read_exact(&mut bytes).await.unwrap();
+        budgeted_stream.read_exact(&mut bytes).await.unwrap();
         assert_eq!(budget.taken(), 1_000);
-        intake.framed();
+        budgeted_stream.finish_frame();
         assert_eq!(budget.taken(), 0);
     }
 }

@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::read;
 use super::timers::Timers;
-use super::timetable::Attended;
+use super::timetable::ProcessResult;
 use super::waits;
 use crate::api::Consistency;
 use crate::api::ExecuteError;
@@ -43,32 +43,32 @@ const DELIVERIES_MAX: usize = 64;
 /// The grace period after startup, during which this node waits for peers that have not connected yet.
 const START_GRACE_MS: u64 = 10_000;
 /// The timeout for finding a group's leader.
-const LED_WITHIN: Duration = Duration::from_secs(4);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// An upper bound on the number of jobs that a channel stores.
 const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 
 /// Processes a group's due work. If `is_late` is set, this node does so even if another node is responsible.
-pub(super) async fn attend(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> Attended {
-    if !is_late && !is_ours(groups, id) {
-        return Attended::Elsewhere;
+pub(super) async fn process(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> ProcessResult {
+    if !is_late && !is_responsible(groups, id) {
+        return ProcessResult::Elsewhere;
     }
     let group = groups.get(id);
-    group.learn();
-    if group.is_recovering() || !group.is_here() {
-        return Attended::Elsewhere;
+    group.load_record();
+    if group.is_recovering() || !group.has_local_replica() {
+        return ProcessResult::Elsewhere;
     }
-    match serve(&groups.timers, &group).await {
+    match process_due_work(&groups.timers, &group).await {
         Ok(attended) => attended,
         Err(error) => {
             tracing::debug!(group = id.0, %error, "failed to process a group's due work");
-            Attended::Failed
+            ProcessResult::Failed
         }
     }
 }
 
 /// Whether this node is responsible for the group's due work, as far as it can determine without opening the
 /// group.
-fn is_ours(groups: &Groups, id: GroupId) -> bool {
+fn is_responsible(groups: &Groups, id: GroupId) -> bool {
     let ctx = &groups.ctx;
     let open = groups.registry.look(id, Group::open_replica).flatten();
     let likely = open.and_then(|replica| replica.consensus.leadership().likely());
@@ -84,39 +84,44 @@ fn is_ours(groups: &Groups, id: GroupId) -> bool {
         // The first live replica takes over. The others follow once the work is overdue.
         Some(_) | None => {
             let group = groups.get(id);
-            group.learn();
+            group.load_record();
             group.up(0) == Some(ctx.node())
         }
     }
 }
 
-async fn serve(timers: &Timers, group: &GroupHandle) -> Result<Attended, ReadError> {
+async fn process_due_work(
+    timers: &Timers,
+    group: &GroupHandle,
+) -> Result<ProcessResult, ReadError> {
     let replica = group.replica().await?;
-    let (leader, term) = led(group, &replica).await.ok_or(ReadError::NoLeader)?;
+    let (leader, term) = known_leader(group, &replica)
+        .await
+        .ok_or(ReadError::NoLeader)?;
     if leader != group.ctx.node() {
-        if is_forgotten(group, &replica, leader, term)? {
+        if has_overdue_work(group, &replica, leader, term)? {
             // This read wakes the leader, which then finds the due work.
             group.caught_up(Consistency::Linearizable).await?;
             if !deliver(timers, group, &replica).await?.is_all {
-                return Ok(Attended::Failed);
+                return Ok(ProcessResult::Failed);
             }
         }
-        return Ok(Attended::Elsewhere);
+        return Ok(ProcessResult::Elsewhere);
     }
     let delivered = deliver(timers, group, &replica).await?;
-    let handed = hand_over(timers, group, &replica)?;
+    let dispatched = dispatch_jobs(timers, group, &replica)?;
     let next_ms = next_due(&replica, delivered.up_to, group.ctx.clocks.now_ms())?;
-    Ok(match (delivered.is_all, handed) {
-        (false, _) => Attended::Failed,
-        (true, Handed::All) => Attended::InCare { next_ms },
-        (true, Handed::NotAll) => Attended::Refused { next_ms },
-        (true, Handed::Nothing) => Attended::Served { next_ms },
+    Ok(match (delivered.is_all, dispatched) {
+        (false, _) => ProcessResult::Failed,
+        (true, DispatchResult::All) => ProcessResult::Accepted { next_ms },
+        (true, DispatchResult::NotAll) => ProcessResult::Refused { next_ms },
+        (true, DispatchResult::Nothing) => ProcessResult::Served { next_ms },
     })
 }
 
 /// Waits for the group's leader and returns it with its term. The result is certain only if the leader is
 /// this node.
-pub(crate) async fn led(group: &Group, replica: &Replica) -> Option<(NodeId, u64)> {
+pub(crate) async fn known_leader(group: &Group, replica: &Replica) -> Option<(NodeId, u64)> {
     let ctx = &group.ctx;
     let mut changes = replica.consensus.leader_changes();
     let leader = async {
@@ -137,21 +142,21 @@ pub(crate) async fn led(group: &Group, replica: &Replica) -> Option<(NodeId, u64
             }
         }
     };
-    tokio::time::timeout(LED_WITHIN, leader)
+    tokio::time::timeout(LEADER_TIMEOUT, leader)
         .await
         .ok()
         .flatten()
 }
 
 /// Whether the remote leader has left due work unprocessed.
-fn is_forgotten(
+fn has_overdue_work(
     group: &Group,
     replica: &Replica,
     leader: NodeId,
     term: u64,
 ) -> Result<bool, ReadError> {
     let now_ms = group.ctx.clocks.now_ms();
-    let first = channel::first_scheduled(&replica.rows, None).map_err(storage_error)?;
+    let first = channel::next_scheduled_time(&replica.rows, None).map_err(storage_error)?;
     if first.is_some_and(|due_ms| due_ms <= now_ms) {
         return Ok(true);
     }
@@ -166,12 +171,12 @@ fn is_forgotten(
 }
 
 /// The sort key of a scheduled message: its due time and id.
-type Appointed = (u64, [u8; 16]);
+type ScheduleKey = (u64, [u8; 16]);
 
 /// The progress of one delivery pass over a group's scheduled messages.
 #[derive(Default)]
-struct Delivered {
-    up_to: Option<Appointed>,
+struct DeliveryProgress {
+    up_to: Option<ScheduleKey>,
     /// No message up to `up_to` needs a retry before the group's agenda changes.
     is_all: bool,
 }
@@ -184,10 +189,10 @@ async fn deliver(
     timers: &Timers,
     group: &GroupHandle,
     replica: &Replica,
-) -> Result<Delivered, ReadError> {
+) -> Result<DeliveryProgress, ReadError> {
     let clocks = &group.ctx.clocks;
-    let mut delivered = Delivered::default();
-    let mut full = Full::default();
+    let mut delivered = DeliveryProgress::default();
+    let mut full = JobLimits::default();
     let mut is_known = true;
     loop {
         let now_ms = clocks.now_ms();
@@ -213,7 +218,7 @@ async fn deliver(
                 let is_dropped = is_author_banned(group, row);
                 (
                     is_dropped,
-                    group.lane().submit(command(*id, row, is_dropped)),
+                    group.lane().submit(delivery_command(*id, row, is_dropped)),
                 )
             })
             .collect();
@@ -249,23 +254,23 @@ async fn deliver(
 
 /// The job limits that a channel has reached during one delivery pass.
 #[derive(Default)]
-struct Full {
+struct JobLimits {
     for_outward: bool,
     for_all: bool,
 }
 
-impl Full {
+impl JobLimits {
     fn may_accept(&self, row: &ScheduledRow) -> bool {
         match &row.call {
             None => true,
-            Some(call) => !(self.for_all || (call.is_outward && self.for_outward)),
+            Some(call) => !(self.for_all || (call.is_external && self.for_outward)),
         }
     }
 
     fn refused(&mut self, row: &ScheduledRow) {
         match &row.call {
             // Outward jobs have a lower limit than other jobs.
-            Some(call) if call.is_outward => self.for_outward = true,
+            Some(call) if call.is_external => self.for_outward = true,
             Some(_) | None => self.for_all = true,
         }
     }
@@ -281,7 +286,7 @@ fn is_author_banned(group: &Group, row: &ScheduledRow) -> bool {
 }
 
 /// Returns the command that delivers a due message, or that drops it.
-fn command(id: [u8; 16], row: &ScheduledRow, is_dropped: bool) -> EncodedCommand {
+fn delivery_command(id: [u8; 16], row: &ScheduledRow, is_dropped: bool) -> EncodedCommand {
     match is_dropped {
         true => Unschedule { id }.to_command(),
         false => Deliver {
@@ -296,7 +301,7 @@ fn command(id: [u8; 16], row: &ScheduledRow, is_dropped: bool) -> EncodedCommand
 
 /// The result of dispatching a group's due and running jobs to the executor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Handed {
+enum DispatchResult {
     /// There was no job to dispatch.
     Nothing,
     /// The executor accepted all jobs.
@@ -306,36 +311,45 @@ enum Handed {
 }
 
 /// Dispatches the due jobs to the executor.
-fn hand_over(timers: &Timers, group: &Group, replica: &Replica) -> Result<Handed, ReadError> {
+fn dispatch_jobs(
+    timers: &Timers,
+    group: &Group,
+    replica: &Replica,
+) -> Result<DispatchResult, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let live: Vec<_> = rows.into_iter().filter(|(_, row)| is_live(row)).collect();
     let ids: BTreeSet<Uuid> = live
         .iter()
         .map(|(_, row)| Uuid::from_bytes(row.id))
         .collect();
-    timers.keep_live(group.id, &ids);
+    timers.release_ended_jobs(group.id, &ids);
     if live.is_empty() {
-        return Ok(Handed::Nothing);
+        return Ok(DispatchResult::Nothing);
     }
     // The record has already been looked up. It is missing only briefly, while this node's directory lags.
     let channel = group.record().ok_or(ReadError::NoLeader)?;
     let now_ms = group.ctx.clocks.now_ms();
-    let mut handed = Handed::Nothing;
-    for (seq, row) in live.into_iter().filter(|(_, row)| is_offered(row, now_ms)) {
+    let mut dispatched = DispatchResult::Nothing;
+    for (seq, row) in live
+        .into_iter()
+        .filter(|(_, row)| should_offer(row, now_ms))
+    {
         let job = read::job(replica, seq, row)?;
-        match (timers.hand(group.id, channel, job), handed) {
-            (true, Handed::Nothing | Handed::All) => handed = Handed::All,
-            (true, Handed::NotAll) | (false, _) => handed = Handed::NotAll,
+        match (timers.dispatch_job(group.id, channel, job), dispatched) {
+            (true, DispatchResult::Nothing | DispatchResult::All) => {
+                dispatched = DispatchResult::All
+            }
+            (true, DispatchResult::NotAll) | (false, _) => dispatched = DispatchResult::NotAll,
         }
     }
-    Ok(handed)
+    Ok(dispatched)
 }
 
 /// Whether to offer a job to the leader's executor.
 ///
 /// Running jobs are offered too. The attempt may belong to the leader of an earlier term, or this executor
 /// may have abandoned it. No other node would resume the job while this node leads.
-fn is_offered(row: &JobRow, now_ms: u64) -> bool {
+fn should_offer(row: &JobRow, now_ms: u64) -> bool {
     match row.stage {
         Stage::Pending | Stage::Waiting => waits::is_over(row.due_ms, now_ms),
         Stage::Running { .. } => true,
@@ -351,10 +365,10 @@ fn is_live(row: &JobRow) -> bool {
 /// `after`.
 fn next_due(
     replica: &Replica,
-    after: Option<Appointed>,
+    after: Option<ScheduleKey>,
     now_ms: u64,
 ) -> Result<Option<u64>, ReadError> {
-    let scheduled = channel::first_scheduled(&replica.rows, after).map_err(storage_error)?;
+    let scheduled = channel::next_scheduled_time(&replica.rows, after).map_err(storage_error)?;
     let jobs = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let jobs = jobs
         .into_iter()
@@ -366,7 +380,7 @@ fn next_due(
 
 #[cfg(test)]
 mod tests {
-    use accord_machine::channel::CallRow;
+    use accord_machine::channel::AgentCallRow;
 
     use super::*;
 
@@ -388,18 +402,18 @@ mod tests {
     fn an_attempt_is_offered_whichever_node_has_begun_it() {
         let now_ms = 1_000;
         for (term, node) in [(1, 1), (1, 2), (7, 1)] {
-            assert!(is_offered(&job(Stage::Running { term, node }, 0), now_ms));
+            assert!(should_offer(&job(Stage::Running { term, node }, 0), now_ms));
         }
-        assert!(is_offered(&job(Stage::Pending, 0), now_ms));
-        assert!(is_offered(&job(Stage::Waiting, now_ms), now_ms));
-        assert!(!is_offered(&job(Stage::Waiting, now_ms + 1), now_ms));
+        assert!(should_offer(&job(Stage::Pending, 0), now_ms));
+        assert!(should_offer(&job(Stage::Waiting, now_ms), now_ms));
+        assert!(!should_offer(&job(Stage::Waiting, now_ms + 1), now_ms));
         let ended_ms = 3;
         for over in [
             Stage::Done { reply: 2, ended_ms },
             Stage::Failed { reply: 2, ended_ms },
             Stage::Cancelled { ended_ms },
         ] {
-            assert!(!is_offered(&job(over, 0), now_ms));
+            assert!(!should_offer(&job(over, 0), now_ms));
         }
     }
 
@@ -411,15 +425,15 @@ mod tests {
             username: "ada".to_owned(),
             body: "/x".to_owned(),
             reply_to: None,
-            call: call.map(|is_outward| CallRow {
+            call: call.map(|is_external| AgentCallRow {
                 agent: "ask".to_owned(),
                 attempts_max: 1,
-                is_outward,
+                is_external,
             }),
         };
         let [message, inward, outward] = [None, Some(false), Some(true)].map(row);
-        let mut full = Full::default();
-        let may = |full: &Full| [&message, &inward, &outward].map(|row| full.may_accept(row));
+        let mut full = JobLimits::default();
+        let may = |full: &JobLimits| [&message, &inward, &outward].map(|row| full.may_accept(row));
         assert_eq!(may(&full), [true, true, true]);
         full.refused(&outward);
         assert_eq!(may(&full), [true, true, false]);

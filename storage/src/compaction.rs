@@ -28,18 +28,18 @@ const PAUSE_FACTOR: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The number of level-0 files in a column family at which throttling is suspended. RocksDB starts compacting
 /// at four.
-const WAITING_TABLES_MAX: u64 = 8;
+const LEVEL0_FILES_MAX: u64 = 8;
 
 const NAME: &CStr = c"accord.rests";
 
 /// The compaction throttle, shared by all column families of a database.
 #[derive(Clone, Debug, Default)]
-pub struct Sorting {
+pub struct CompactionThrottle {
     is_behind: Arc<AtomicBool>,
 }
 
-impl Sorting {
-    pub fn pace(&self, options: &mut rocksdb::Options) {
+impl CompactionThrottle {
+    pub fn install(&self, options: &mut rocksdb::Options) {
         options.set_compaction_filter_factory(self.clone());
         // With a compaction filter set, RocksDB would by default recompact every SST file after 30 days.
         options.set_periodic_compaction_seconds(0);
@@ -47,9 +47,9 @@ impl Sorting {
 
     /// Updates the compaction backlog. Call this periodically with the highest number of level-0 files in any
     /// column family.
-    pub fn note_waiting(&self, tables: u64) {
+    pub fn set_level0_files(&self, tables: u64) {
         self.is_behind
-            .store(tables >= WAITING_TABLES_MAX, Ordering::Relaxed);
+            .store(tables >= LEVEL0_FILES_MAX, Ordering::Relaxed);
     }
 
     fn pause_after(&self, worked: Duration) -> Duration {
@@ -60,12 +60,12 @@ impl Sorting {
     }
 }
 
-impl CompactionFilterFactory for Sorting {
-    type Filter = Steps;
+impl CompactionFilterFactory for CompactionThrottle {
+    type Filter = ThrottleFilter;
 
-    fn create(&mut self, _: CompactionFilterContext) -> Steps {
-        Steps {
-            sorting: self.clone(),
+    fn create(&mut self, _: CompactionFilterContext) -> ThrottleFilter {
+        ThrottleFilter {
+            compaction: self.clone(),
             bytes: 0,
             began: Instant::now(),
         }
@@ -77,16 +77,16 @@ impl CompactionFilterFactory for Sorting {
 }
 
 /// The filter that throttles one compaction. It keeps every row.
-pub struct Steps {
-    sorting: Sorting,
+pub struct ThrottleFilter {
+    compaction: CompactionThrottle,
     /// The bytes compacted since the last pause.
     bytes: usize,
     began: Instant,
 }
 
-impl Steps {
+impl ThrottleFilter {
     fn pause(&mut self) {
-        let pause = self.sorting.pause_after(self.began.elapsed());
+        let pause = self.compaction.pause_after(self.began.elapsed());
         #[expect(
             clippy::disallowed_methods,
             reason = "sleeping on RocksDB's compaction thread is the throttle"
@@ -97,7 +97,7 @@ impl Steps {
     }
 }
 
-impl CompactionFilter for Steps {
+impl CompactionFilter for ThrottleFilter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
         self.bytes += key.len() + value.len();
         if self.bytes >= STEP_BYTES {
@@ -117,15 +117,15 @@ mod tests {
 
     #[test]
     fn it_pauses_in_proportion_unless_it_is_behind() {
-        let sorting = Sorting::default();
-        let shared = sorting.clone();
+        let compaction = CompactionThrottle::default();
+        let shared = compaction.clone();
         let step = Duration::from_micros(500);
-        assert_eq!(sorting.pause_after(step), step * PAUSE_FACTOR);
-        assert_eq!(sorting.pause_after(Duration::from_secs(1)), PAUSE_MAX);
-        shared.note_waiting(WAITING_TABLES_MAX);
-        assert_eq!(sorting.pause_after(step), Duration::ZERO);
-        shared.note_waiting(WAITING_TABLES_MAX - 1);
-        assert_eq!(sorting.pause_after(step), step * PAUSE_FACTOR);
+        assert_eq!(compaction.pause_after(step), step * PAUSE_FACTOR);
+        assert_eq!(compaction.pause_after(Duration::from_secs(1)), PAUSE_MAX);
+        shared.set_level0_files(LEVEL0_FILES_MAX);
+        assert_eq!(compaction.pause_after(step), Duration::ZERO);
+        shared.set_level0_files(LEVEL0_FILES_MAX - 1);
+        assert_eq!(compaction.pause_after(step), step * PAUSE_FACTOR);
     }
 
     /// Writes enough data for several pauses, and overwrites half of it.
@@ -135,7 +135,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut options = rocksdb::Options::default();
         options.create_if_missing(true);
-        Sorting::default().pace(&mut options);
+        CompactionThrottle::default().install(&mut options);
         let db = rocksdb::DB::open(&options, dir.path()).unwrap();
         for (round, rows) in [(1u8, 0..ROWS), (2, ROWS / 2..ROWS)] {
             for row in rows {

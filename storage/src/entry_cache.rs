@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::pool::{Kept, Pool};
+use crate::pool::{MemoryPool, MemoryReservation};
 use crate::types::Entry;
 
 /// The maximum number of cached entries: enough for the apply path and for followers that lag by a few
@@ -24,24 +24,24 @@ pub const BYTES_MAX: usize = 1 << 20;
 const BYTES_MIN: usize = 16 << 10;
 
 #[derive(Debug, Default)]
-pub struct Tail {
-    held: VecDeque<Held>,
-    kept: Kept,
+pub struct EntryCache {
+    held: VecDeque<CachedEntry>,
+    kept: MemoryReservation,
 }
 
 #[derive(Debug)]
-struct Held {
+struct CachedEntry {
     entry: Entry,
     /// The queue ticket of the write that stores this entry.
     ticket: u64,
 }
 
-impl Tail {
+impl EntryCache {
     /// Creates an empty cache that charges its memory to `pool`.
-    pub fn of(pool: &Arc<Pool>) -> Self {
+    pub fn of(pool: &Arc<MemoryPool>) -> Self {
         Self {
             held: VecDeque::new(),
-            kept: Kept::of(pool),
+            kept: MemoryReservation::of(pool),
         }
     }
 
@@ -59,7 +59,7 @@ impl Tail {
     pub fn append(&mut self, entries: Vec<Entry>, ticket: u64) {
         for entry in entries {
             self.kept.add(entry.payload.len());
-            self.held.push_back(Held { entry, ticket });
+            self.held.push_back(CachedEntry { entry, ticket });
         }
     }
 
@@ -85,8 +85,8 @@ impl Tail {
     /// are still queued and are never evicted.
     pub fn trim(&mut self, written: u64) {
         while let Some(front) = self.held.front() {
-            let is_too_much = self.kept.is_too_much(BYTES_MAX, BYTES_MIN);
-            let within = self.held.len() <= ENTRIES_MAX && !is_too_much;
+            let must_evict = self.kept.must_evict(BYTES_MAX, BYTES_MIN);
+            let within = self.held.len() <= ENTRIES_MAX && !must_evict;
             if within || front.ticket > written {
                 return;
             }
@@ -161,58 +161,58 @@ mod tests {
 
     #[test]
     fn what_is_not_written_stays_whatever_the_bounds() {
-        let mut tail = Tail::default();
-        tail.append(entries(0..10, BYTES_MAX), 1);
-        tail.append(entries(10..12, BYTES_MAX), 2);
-        tail.trim(0);
-        assert_eq!(tail.first(), Some(0));
-        tail.trim(1);
-        assert_eq!(tail.first(), Some(10));
-        tail.trim(2);
-        assert_eq!(tail.first(), Some(11));
+        let mut entry_cache = EntryCache::default();
+        entry_cache.append(entries(0..10, BYTES_MAX), 1);
+        entry_cache.append(entries(10..12, BYTES_MAX), 2);
+        entry_cache.trim(0);
+        assert_eq!(entry_cache.first(), Some(0));
+        entry_cache.trim(1);
+        assert_eq!(entry_cache.first(), Some(10));
+        entry_cache.trim(2);
+        assert_eq!(entry_cache.first(), Some(11));
     }
 
     #[test]
     fn the_number_of_entries_is_bounded_too() {
-        let mut tail = Tail::default();
-        tail.append(entries(0..ENTRIES_MAX as u64 + 5, 0), 1);
-        tail.trim(1);
-        assert_eq!(tail.first(), Some(5));
+        let mut entry_cache = EntryCache::default();
+        entry_cache.append(entries(0..ENTRIES_MAX as u64 + 5, 0), 1);
+        entry_cache.trim(1);
+        assert_eq!(entry_cache.first(), Some(5));
     }
 
     #[test]
     fn an_index_that_comes_again_is_judged_by_its_own_write() {
-        let mut tail = Tail::default();
-        tail.append(entries(0..2, BYTES_MAX), 1);
-        tail.truncate_after(0);
-        tail.append(entries(1..3, BYTES_MAX), 3);
-        tail.trim(1);
-        assert_eq!(tail.first(), Some(1), "entry 1 is queued again");
+        let mut entry_cache = EntryCache::default();
+        entry_cache.append(entries(0..2, BYTES_MAX), 1);
+        entry_cache.truncate_after(0);
+        entry_cache.append(entries(1..3, BYTES_MAX), 3);
+        entry_cache.trim(1);
+        assert_eq!(entry_cache.first(), Some(1), "entry 1 is queued again");
     }
 
     #[test]
     fn a_range_is_cut_to_what_is_held_and_to_the_bytes() {
-        let mut tail = Tail::default();
-        tail.append(entries(5..10, 10), 1);
-        assert_eq!(indexes(&tail.range(0..100, 1_000)), [5, 6, 7, 8, 9]);
-        assert_eq!(indexes(&tail.range(6..9, 20)), [6, 7]);
-        assert_eq!(indexes(&tail.range(6..9, 0)), [6]);
-        assert!(tail.range(10..20, 100).is_empty());
-        assert!(tail.range(0..5, 100).is_empty());
-        assert_eq!(tail.get(9).map(|entry| entry.log_id.index), Some(9));
-        assert!(tail.get(4).is_none());
-        assert!(tail.get(10).is_none());
+        let mut entry_cache = EntryCache::default();
+        entry_cache.append(entries(5..10, 10), 1);
+        assert_eq!(indexes(&entry_cache.range(0..100, 1_000)), [5, 6, 7, 8, 9]);
+        assert_eq!(indexes(&entry_cache.range(6..9, 20)), [6, 7]);
+        assert_eq!(indexes(&entry_cache.range(6..9, 0)), [6]);
+        assert!(entry_cache.range(10..20, 100).is_empty());
+        assert!(entry_cache.range(0..5, 100).is_empty());
+        assert_eq!(entry_cache.get(9).map(|entry| entry.log_id.index), Some(9));
+        assert!(entry_cache.get(4).is_none());
+        assert!(entry_cache.get(10).is_none());
     }
 
     #[test]
     fn bytes_are_counted_through_every_change() {
-        let mut tail = Tail::default();
-        tail.append(entries(0..8, 3), 1);
-        tail.truncate_after(3);
-        assert_eq!(tail.kept.bytes(), 12);
-        tail.truncate_after(100);
-        assert_eq!(tail.kept.bytes(), 12);
-        tail.clear();
-        assert_eq!(tail.kept.bytes(), 0);
+        let mut entry_cache = EntryCache::default();
+        entry_cache.append(entries(0..8, 3), 1);
+        entry_cache.truncate_after(3);
+        assert_eq!(entry_cache.kept.bytes(), 12);
+        entry_cache.truncate_after(100);
+        assert_eq!(entry_cache.kept.bytes(), 12);
+        entry_cache.clear();
+        assert_eq!(entry_cache.kept.bytes(), 0);
     }
 }

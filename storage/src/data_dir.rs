@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use crate::edge;
 use crate::error::OpenError;
 use crate::label::{self, Label};
-use crate::mark::{self, Found};
+use crate::mark::{self, MarkState};
 use crate::store::{DATABASE, JOURNAL};
 
 /// The result of [`set_aside`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Aside {
+pub enum SetAsideOutcome {
     /// The data directory contained no store.
     Nothing,
     /// The files were moved to this directory.
@@ -36,7 +36,7 @@ pub fn check_data_dir(dir: &Path, cluster: &str, node: u64) -> Result<bool, Open
     let files = store_files(dir)?;
     let label = Label::read(dir);
     let is_store = label.is_some()
-        || matches!(mark::find(dir), Ok(Found::Upto(_)))
+        || matches!(mark::find(dir), Ok(MarkState::Upto(_)))
         || files.iter().any(|file| file.starts_with(JOURNAL));
     let dir = dir.to_path_buf();
     if !is_store {
@@ -82,9 +82,9 @@ pub fn set_aside(
     node: u64,
     stamp: u64,
     delete: bool,
-) -> Result<Aside, OpenError> {
+) -> Result<SetAsideOutcome, OpenError> {
     if !check_data_dir(dir, cluster, node)? {
-        return Ok(Aside::Nothing);
+        return Ok(SetAsideOutcome::Nothing);
     }
     // Hold the lock until all files are moved or deleted, so that no process opens a partial store.
     let _lock = edge::lock(dir)?;
@@ -113,7 +113,7 @@ pub fn set_aside(
             }
         }
     }
-    Ok(target.map_or(Aside::Deleted, Aside::Moved))
+    Ok(target.map_or(SetAsideOutcome::Deleted, SetAsideOutcome::Moved))
 }
 
 /// Creates the destination directory, with the permissions of `dir`.
@@ -122,7 +122,7 @@ fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
     let mut beside = real.clone().into_os_string();
     beside.push(format!(".{name}"));
     let beside = PathBuf::from(beside);
-    let target = match fs::create_dir(&beside).is_ok() && keep_if_reachable(dir, &beside)? {
+    let target = match fs::create_dir(&beside).is_ok() && keep_if_same_mount(dir, &beside)? {
         true => beside,
         false => {
             fs::create_dir(dir.join(name))?;
@@ -136,7 +136,7 @@ fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// Returns whether files in `dir` can be renamed into the empty `folder`, and removes `folder` if they
 /// cannot. Probes with a hard link, which fails across mounts just as a rename does. Comparing device numbers
 /// would miss bind mounts.
-fn keep_if_reachable(dir: &Path, folder: &Path) -> io::Result<bool> {
+fn keep_if_same_mount(dir: &Path, folder: &Path) -> io::Result<bool> {
     let probe = folder.join(edge::LOCK);
     match fs::hard_link(dir.join(edge::LOCK), &probe) {
         Ok(()) => fs::remove_file(probe).map(|()| true),
@@ -232,7 +232,7 @@ mod tests {
         open(dir).identity()
     }
 
-    fn aside(dir: &Path, delete: bool) -> Result<Aside, OpenError> {
+    fn aside(dir: &Path, delete: bool) -> Result<SetAsideOutcome, OpenError> {
         set_aside(dir, "test", 1, 7, delete)
     }
 
@@ -258,15 +258,15 @@ mod tests {
         for delete in [false, true] {
             let base = tempfile::tempdir().unwrap();
             let dir = base.path().join("node-1");
-            assert_eq!(aside(&dir, delete).unwrap(), Aside::Nothing);
+            assert_eq!(aside(&dir, delete).unwrap(), SetAsideOutcome::Nothing);
             let identity = filled(&dir);
             let foreign = ["backup.tar", "db/000001.sst.bak", "journal/2026-12.log"];
             for file in foreign {
                 fs::write(dir.join(file), "mine").unwrap();
             }
             match aside(&dir, delete).unwrap() {
-                Aside::Moved(to) => assert_eq!(open(&to).identity(), identity),
-                other => assert!(delete && other == Aside::Deleted),
+                SetAsideOutcome::Moved(to) => assert_eq!(open(&to).identity(), identity),
+                other => assert!(delete && other == SetAsideOutcome::Deleted),
             }
             assert_eq!(files(&dir), [&foreign[..], &["lock"]].concat());
             assert_ne!(filled(&dir), identity);
@@ -284,7 +284,10 @@ mod tests {
         symlink(&log, real.join(JOURNAL)).unwrap();
         filled(&link);
         let moved = real.canonicalize().unwrap().with_extension("damaged-7");
-        assert_eq!(aside(&link, false).unwrap(), Aside::Moved(moved.clone()));
+        assert_eq!(
+            aside(&link, false).unwrap(),
+            SetAsideOutcome::Moved(moved.clone())
+        );
         assert!(link.is_symlink() && real.join(JOURNAL).is_symlink());
         assert!(files(&log).is_empty());
         for folder in [real, moved] {
@@ -327,9 +330,12 @@ mod tests {
         let identity = filled(&dir);
         fs::write(base.path().join("node-1.damaged-7"), b"in the way").unwrap();
         let below = dir.join("damaged-7");
-        assert_eq!(aside(&dir, false).unwrap(), Aside::Moved(below.clone()));
+        assert_eq!(
+            aside(&dir, false).unwrap(),
+            SetAsideOutcome::Moved(below.clone())
+        );
         filled(&dir);
-        assert_eq!(aside(&dir, true).unwrap(), Aside::Deleted);
+        assert_eq!(aside(&dir, true).unwrap(), SetAsideOutcome::Deleted);
         assert_eq!(open(&below).identity(), identity);
     }
 }

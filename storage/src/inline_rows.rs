@@ -15,29 +15,29 @@ use crate::read::Row;
 
 /// The highest first key byte of an inline row of [`Table::State`](crate::Table::State). Inline rows are
 /// rewritten with every change to the group, so keep them few and small.
-pub const FRONT_TAG_MAX: u8 = 2;
+pub const INLINE_TAG_MAX: u8 = 2;
 
 /// The exclusive upper bound on the keys of inline rows.
-pub const END: &[u8] = &[FRONT_TAG_MAX + 1];
+pub const END: &[u8] = &[INLINE_TAG_MAX + 1];
 
 /// A group's inline rows. Cloning is cheap, and an update does not copy the unchanged rows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Front {
+pub struct InlineRows {
     rows: Arc<[Arc<Row>]>,
 }
 
 /// Returns whether the state row with this key is stored inline.
-pub fn holds(key: &[u8]) -> bool {
+pub fn is_inline(key: &[u8]) -> bool {
     key < END
 }
 
-impl Front {
+impl InlineRows {
     /// # Errors
     /// Fails if the keys are not strictly ascending, or if a key is outside the inline range.
     pub fn new(rows: impl IntoIterator<Item = Row>) -> Result<Self, String> {
         let rows: Arc<[_]> = rows.into_iter().map(Arc::new).collect();
         let ascends = rows.windows(2).all(|pair| pair[0].0 < pair[1].0);
-        match ascends && rows.last().is_none_or(|last| holds(&last.0)) {
+        match ascends && rows.last().is_none_or(|last| is_inline(&last.0)) {
             true => Ok(Self { rows }),
             false => Err("its inline rows are not in order".into()),
         }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     fn keys() -> impl Strategy<Value = Vec<u8>> {
-        prop::collection::vec(0..=FRONT_TAG_MAX, 0..3)
+        prop::collection::vec(0..=INLINE_TAG_MAX, 0..3)
     }
 
     fn bounds() -> impl Strategy<Value = Bound<Vec<u8>>> {
@@ -118,9 +118,9 @@ mod tests {
     #[test]
     fn rows_that_belong_elsewhere_are_refused() {
         let row = |key: &[u8]| (key.to_vec(), Vec::new());
-        assert!(Front::new([row(&[]), row(&[2, 255])]).is_ok());
-        assert!(Front::new([row(&[1]), row(&[3])]).is_err());
-        assert!(Front::new([row(&[1]), row(&[1])]).is_err());
+        assert!(InlineRows::new([row(&[]), row(&[2, 255])]).is_ok());
+        assert!(InlineRows::new([row(&[1]), row(&[3])]).is_err());
+        assert!(InlineRows::new([row(&[1]), row(&[1])]).is_err());
     }
 
     proptest! {
@@ -130,10 +130,10 @@ mod tests {
                 prop::collection::vec((keys(), any::<Option<Vec<u8>>>()), 0..4), 0..10),
             (from, to) in (bounds(), bounds()),
         ) {
-            let mut front = Front::default();
+            let mut inline_rows = InlineRows::default();
             let mut map = BTreeMap::new();
             for some in changes {
-                front = front.with(some.clone());
+                inline_rows = inline_rows.with(some.clone());
                 for (key, value) in some {
                     match value {
                         Some(value) => drop(map.insert(key, value)),
@@ -142,9 +142,9 @@ mod tests {
                 }
             }
             let rows: Vec<Row> = map.clone().into_iter().collect();
-            prop_assert_eq!(Front::new(rows.clone()), Ok(front.clone()));
+            prop_assert_eq!(InlineRows::new(rows.clone()), Ok(inline_rows.clone()));
             for (key, value) in &rows {
-                prop_assert_eq!(front.get(key), Some(value.as_slice()));
+                prop_assert_eq!(inline_rows.get(key), Some(value.as_slice()));
             }
             let (from, to) = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
             let is_in = |key: &[u8]| {
@@ -160,7 +160,7 @@ mod tests {
                 }
             };
             let expected: Vec<Row> = rows.into_iter().filter(|(key, _)| is_in(key)).collect();
-            let found: Vec<Row> = front.range(from, to).iter().map(|row| (**row).clone()).collect();
+            let found: Vec<Row> = inline_rows.range(from, to).iter().map(|row| (**row).clone()).collect();
             prop_assert_eq!(found, expected);
         }
     }
