@@ -28,7 +28,7 @@ pub fn socket_frame(bytes: &[u8]) {
     if parsed.request != Err(FrameError::UnknownType) {
         assert_eq!(
             multiplexed.request, parsed.request,
-            "both kinds of socket read what they share alike"
+            "both kinds of socket parse shared frames identically"
         );
     }
     if let Some(nonce) = &parsed.nonce {
@@ -41,7 +41,10 @@ pub fn socket_frame(bytes: &[u8]) {
     let Ok(Request::Send { message, reply_to }) = &parsed.request else {
         return;
     };
-    assert!(message.len() <= text.len(), "a message out of nothing");
+    assert!(
+        message.len() <= text.len(),
+        "the message is longer than its input"
+    );
     let again = serde_json::json!({
         "type": "send",
         "nonce": parsed.nonce,
@@ -101,8 +104,11 @@ pub fn agent_answer(bytes: &[u8]) {
     };
     let whole = openai::said(bytes, bytes.len(), BYTES_MAX);
     let in_pieces = openai::said(bytes, usize::from(*first), BYTES_MAX);
-    assert_eq!(whole, in_pieces, "how it was cut matters");
-    assert!(whole.1.len() <= BYTES_MAX, "a reply too long");
+    assert_eq!(whole, in_pieces, "the result depends on chunk boundaries");
+    assert!(
+        whole.1.len() <= BYTES_MAX,
+        "the reply exceeds the size limit"
+    );
     // Nodes also parse each other's deltas of the response.
     let _ = Delta::parse(bytes);
 }

@@ -385,7 +385,7 @@ impl Shared {
             // The attempts ran out because their nodes died mid-attempt, possibly because of this job.
             _ if attempt > job_task.attempts_max => Err(Failure::new(
                 FailureKind::Internal,
-                "no attempt was finished by the node that made it",
+                "every attempt was interrupted",
             )),
             None => Err(Failure::new(
                 FailureKind::Internal,

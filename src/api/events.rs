@@ -5,7 +5,7 @@
 //! is the starting cursor. Other events have no id. A browser therefore resumes correctly with
 //! `Last-Event-ID`, even if it has not received a message yet.
 //!
-//! A browser reconnects automatically, but stops for good after any status other than 200 (HTML standard,
+//! A browser reconnects automatically, but stops permanently after any status other than 200 (HTML standard,
 //! 9.2.3). Transient errors are therefore reported in a stream that ends immediately ([`retry_stream`]).
 //!
 //! Invariants:

@@ -214,7 +214,7 @@ fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
     let description = section.description.clone().unwrap_or_else(|| match kind {
         AgentKind::Builtin => "Built in: works without any network.".to_owned(),
         AgentKind::OpenAi(ref openai) => format!("Asks the model {}.", openai.model),
-        AgentKind::Webhook(_) => "Asks another service.".to_owned(),
+        AgentKind::Webhook(_) => "Calls a webhook.".to_owned(),
     });
     keys.text("description", &description, DESCRIPTION_CHARS_MAX)?;
     Ok(AgentConfig {

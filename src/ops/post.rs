@@ -26,12 +26,12 @@ use crate::protocol::problem::RetryAdvice;
 const HEAD_MISMATCH: Kind = Kind::new(
     "head-mismatch",
     StatusCode::PRECONDITION_FAILED,
-    "The channel has moved on",
+    "The channel's head has changed",
 );
 const KEY_REUSED: Kind = Kind::new(
     "key-reused",
     StatusCode::UNPROCESSABLE_ENTITY,
-    "Idempotency key used before",
+    "Idempotency key reused",
 );
 const TOO_MANY_JOBS: Kind = Kind::new(
     "too-many-jobs",

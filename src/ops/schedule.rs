@@ -192,7 +192,7 @@ fn validate(draft: &Draft, deliver_at: u64, now_ms: u64) -> Result<(), Problem> 
     }
     if deliver_at < EARLIEST_MS {
         return Err(Problem::bad_request(
-            "The field \"deliver_at\" lies before the year 2000: it is Unix time in milliseconds, not in seconds.",
+            "The field \"deliver_at\" is before the year 2000: it is Unix time in milliseconds, not in seconds.",
         ));
     }
     if deliver_at > now_ms.saturating_add(AHEAD_MS_MAX) {

@@ -66,7 +66,7 @@ pub struct Kind {
 #[rustfmt::skip]
 impl Kind {
     pub const BAD_REQUEST: Kind = Kind::new("bad-request", StatusCode::BAD_REQUEST, "Bad request");
-    pub const UNAUTHENTICATED: Kind = Kind::new("unauthenticated", StatusCode::UNAUTHORIZED, "A token is needed");
+    pub const UNAUTHENTICATED: Kind = Kind::new("unauthenticated", StatusCode::UNAUTHORIZED, "Authentication required");
     pub const INVALID_TOKEN: Kind = Kind::new("invalid-token", StatusCode::UNAUTHORIZED, "Invalid token");
     pub const FORBIDDEN: Kind = Kind::new("forbidden", StatusCode::FORBIDDEN, "Not allowed");
     pub const BANNED: Kind = Kind::new("banned", StatusCode::FORBIDDEN, "Banned");
@@ -74,24 +74,24 @@ impl Kind {
     pub const TOO_MANY_CONNECTIONS: Kind = Kind::new("too-many-connections", StatusCode::TOO_MANY_REQUESTS, "Too many connections");
     pub const TOO_MANY_CHANNELS: Kind = Kind::new("too-many-channels", StatusCode::CONFLICT, "Too many channels");
     pub const TOO_MANY_SENDS: Kind = Kind::new("too-many-sends", StatusCode::TOO_MANY_REQUESTS, "Too many unanswered sends");
-    pub const ALREADY_JOINED: Kind = Kind::new("already-joined", StatusCode::CONFLICT, "The channel is joined already");
+    pub const ALREADY_JOINED: Kind = Kind::new("already-joined", StatusCode::CONFLICT, "Channel already joined");
     pub const NOT_JOINED: Kind = Kind::new("not-joined", StatusCode::CONFLICT, "The channel is not joined");
     pub const UNKNOWN_PATH: Kind = Kind::new("unknown-path", StatusCode::NOT_FOUND, "No such path");
     pub const UNKNOWN_SERVER: Kind = Kind::new("unknown-server", StatusCode::NOT_FOUND, "No such server");
     pub const UNKNOWN_CHANNEL: Kind = Kind::new("unknown-channel", StatusCode::NOT_FOUND, "No such channel");
-    pub const GONE: Kind = Kind::new("gone", StatusCode::GONE, "No longer kept");
+    pub const GONE: Kind = Kind::new("gone", StatusCode::GONE, "No longer retained");
     pub const ERA_CHANGED: Kind = Kind::new("era-changed", StatusCode::GONE, "The channel was recovered");
     pub const UPGRADE_UNDER_WAY: Kind = Kind::new("upgrade-under-way", StatusCode::CONFLICT, "Not all nodes run this version");
     pub const METHOD_NOT_ALLOWED: Kind = Kind::new("method-not-allowed", StatusCode::METHOD_NOT_ALLOWED, "Method not allowed");
     pub const TOO_SLOW: Kind = Kind::new("too-slow", StatusCode::REQUEST_TIMEOUT, "Too slow");
     pub const TOO_LARGE: Kind = Kind::new("too-large", StatusCode::PAYLOAD_TOO_LARGE, "Too large");
-    pub const UNSUPPORTED_MEDIA_TYPE: Kind = Kind::new("unsupported-media-type", StatusCode::UNSUPPORTED_MEDIA_TYPE, "JSON is needed");
-    pub const UNSUPPORTED_ENCODING: Kind = Kind::new("unsupported-encoding", StatusCode::UNSUPPORTED_MEDIA_TYPE, "The encoding is not understood");
-    pub const UPGRADE_REQUIRED: Kind = Kind::new("upgrade-required", StatusCode::UPGRADE_REQUIRED, "A WebSocket is needed");
+    pub const UNSUPPORTED_MEDIA_TYPE: Kind = Kind::new("unsupported-media-type", StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported media type");
+    pub const UNSUPPORTED_ENCODING: Kind = Kind::new("unsupported-encoding", StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported content encoding");
+    pub const UPGRADE_REQUIRED: Kind = Kind::new("upgrade-required", StatusCode::UPGRADE_REQUIRED, "WebSocket upgrade required");
     pub const STORAGE_FAILED: Kind = Kind::new("storage-failed", StatusCode::INTERNAL_SERVER_ERROR, "Stored data could not be read");
-    pub const UNAVAILABLE: Kind = Kind::new("unavailable", StatusCode::SERVICE_UNAVAILABLE, "Unavailable for now");
+    pub const UNAVAILABLE: Kind = Kind::new("unavailable", StatusCode::SERVICE_UNAVAILABLE, "Temporarily unavailable");
     pub const OUTCOME_UNKNOWN: Kind = Kind::new("outcome-unknown", StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known");
-    pub const OVERLOADED: Kind = Kind::new("overloaded", StatusCode::SERVICE_UNAVAILABLE, "Too much at once");
+    pub const OVERLOADED: Kind = Kind::new("overloaded", StatusCode::SERVICE_UNAVAILABLE, "Overloaded");
     pub const DISK_FULL: Kind = Kind::new("disk-full", StatusCode::INSUFFICIENT_STORAGE, "The disk is nearly full");
     pub const NOT_READY: Kind = Kind::new("not-ready", StatusCode::SERVICE_UNAVAILABLE, "Not ready");
 

@@ -41,7 +41,7 @@ pub fn plant() -> Result<(), UnknownBug> {
     }
     tracing::error!(
         bug = name,
-        "A BUG IS PLANTED: this node breaks its promises on purpose"
+        "A BUG IS PLANTED: this node violates its guarantees on purpose"
     );
     Ok(())
 }

@@ -291,8 +291,8 @@ pub enum StartError {
     NewerLevel { found: u32, supported: u32 },
     #[error(
         "the configuration names the nodes {named}, but the data of node {node} belongs to a cluster of the \
-         nodes {listed}. Nodes cannot be added to a cluster or taken from it: name the same ones again, or \
-         begin a new cluster with new data directories. Nothing was changed"
+         nodes {listed}. Nodes cannot be added to a cluster or removed from it: restore the old list, or \
+         start a new cluster with new data directories. Nothing was changed"
     )]
     OtherNodes {
         node: NodeId,

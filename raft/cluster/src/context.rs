@@ -108,7 +108,7 @@ impl Context {
     }
 
     /// Whether a node is reachable and not recovering. A node that is recovering from the loss of its disk
-    /// counts as down for all channels, and catches up by itself.
+    /// counts as down for all channels, and drives its own catch-up.
     pub(crate) fn is_available(&self, node: NodeId) -> bool {
         node == self.node() || self.peer(node).is_some_and(|peer| peer.is_available())
     }

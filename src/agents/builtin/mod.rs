@@ -54,8 +54,8 @@ impl Request {
             "roll" => Dice::parse(parsed.rest).map_or(Request::Usage(roll::USAGE), Request::Roll),
             "cancel" if parsed.rest.is_empty() => Request::Cancel,
             "cancel" => Request::Usage(
-                "Usage: /cancel ends all commands of yours that this channel still waits for; \
-                 sent as a reply to one it ends that one.",
+                "Usage: /cancel cancels all your pending commands in this channel; \
+                 as a reply to a command, it cancels only that one.",
             ),
             _ => Request::Usage("I know /help, /summary, /roll and /cancel."),
         }
@@ -81,7 +81,7 @@ pub fn help(agents: &[AgentConfig]) -> String {
          /help: this list\n\
          /summary N: the gist of the last N messages (50 if N is left out, 200 at most)\n\
          /roll 2d6: dice; /roll d20+3 adds 3\n\
-         /cancel: ends all commands of yours that still wait for an answer; as a reply, that one",
+         /cancel: cancels all your pending commands; as a reply to a command, only that one",
     );
     for agent in agents {
         if agent.kind == crate::config::agents::AgentKind::Builtin {

@@ -13,7 +13,7 @@ const SIDES_MAX: u32 = 1_000;
 const MODIFIER_MAX: i64 = 10_000;
 
 pub const USAGE: &str = "Usage: /roll 2d6, with 1 to 100 dice of 2 to 1000 sides; \
-                         /roll d20+3 adds 3. /roll alone throws one die of six sides.";
+                         /roll d20+3 adds 3. /roll alone rolls one six-sided die.";
 
 /// A validated dice expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -33,8 +33,7 @@ pub async fn kill(
         .iter()
         .filter(|other| other.up && other.member.node != node);
     if others.count() < running_min(members.len(), app.access.config.is_open()) {
-        let detail =
-            format!("Node {node} stays up: without it the page could not start any node again.");
+        let detail = format!("Node {node} stays up: the page needs it to restart the other nodes.");
         return Err(Problem::new(Kind::FORBIDDEN, detail));
     }
     send(supervisor, SupervisorCommand::Kill(node))

@@ -109,7 +109,7 @@ impl Threads {
         }
     }
 
-    /// Joins the threads. The caller has already told them to stop.
+    /// Joins the threads. The caller has already signalled them to stop.
     pub fn join(&self) {
         let mut threads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for joined in threads.drain(..) {

@@ -118,7 +118,7 @@ async fn read_index_page(ctx: &Context, table: &mut Timetable, now_ms: u64) -> b
             table.read(&rows, until_ms, all);
             all
         }
-        // A failed store terminates the node by itself.
+        // A failed store already terminates the node.
         Ok(Err(error)) => {
             tracing::error!(%error, "failed to read the due-time index");
             true

@@ -60,7 +60,7 @@ pub(crate) async fn run(
 fn broadcast(ctx: &Context, space: Space) {
     for node in ctx.nodes() {
         if let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
-            // Ignore the response: a report of low disk space is repeated, and expires by itself.
+            // Ignore the response: a report of low disk space is repeated, and expires automatically.
             let body = Bytes::copy_from_slice(&[encode(space)]);
             drop(peer.call(kind::DISK_SPACE, body, REPORT_DEADLINE));
         }

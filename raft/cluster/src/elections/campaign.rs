@@ -271,7 +271,7 @@ fn end_of_log(group: &Group) -> (u64, u64) {
     (own.last_term, own.last)
 }
 
-/// Confirms the leader of this replica's vote if its own status shows that it leads.
+/// Confirms the node that this replica voted for as leader, if that node's status shows that it leads.
 pub(super) fn confirm_leader(group: &Group, replica: &Replica, others: &[VoterStatus]) {
     let remembered = replica.consensus.leadership().likely();
     let is_it =

@@ -503,7 +503,7 @@ impl Lane {
         if let Some(leader) = leadership.confirmed().filter(leads) {
             return Destination::Leader(leader);
         }
-        // A replica learns of a new leader by itself. Only nodes without a replica follow redirects.
+        // A replica learns of a new leader through Raft. Only nodes without a replica follow redirects.
         let hint = self.hint.filter(up).filter(|_| self.replica.is_none());
         let remembered = leadership.likely().filter(up).filter(|_| self.turn == 0);
         match hint.or(remembered).or_else(|| group.up(self.turn)) {

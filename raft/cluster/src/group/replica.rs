@@ -52,7 +52,7 @@ impl Replica {
         }
     }
 
-    /// Whether the replica takes part in fast-path elections and replication, by itself or through openraft.
+    /// Whether the replica takes part in fast-path elections and replication, directly or through openraft.
     pub(crate) fn may_follow_fast_path(&self) -> bool {
         self.consensus.is_on_fast_path() || self.consensus.is_fast_path_disabled()
     }

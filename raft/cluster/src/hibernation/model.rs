@@ -32,12 +32,12 @@ const QUIET_MS: u64 = 5_000;
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// A client writes through a node; whether the followers receive the entry at once.
+    /// A client writes through a node. `contact` marks the followers that receive the entry immediately.
     Write {
         node: usize,
         contact: [bool; 3],
     },
-    /// A client reads what a node has.
+    /// A client reads from a node's local replica.
     Use {
         node: usize,
     },
@@ -46,17 +46,17 @@ enum Event {
         node: usize,
         ms: u64,
     },
-    /// Nothing reaches a follower, or comes from it.
+    /// A follower is partitioned.
     Cut {
         follower: usize,
     },
     Join,
-    /// Time passes; which of the messages between nodes arrive.
+    /// Time passes. `arrives` is whether messages between nodes are delivered.
     Pass {
         ticks: u64,
         arrives: bool,
     },
-    /// The leader dies, and is back at once, asleep.
+    /// The leader crashes and restarts immediately, with the group closed.
     Die,
 }
 
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// A follower gets all that the leader has.
+    /// Replicates the leader's whole log to a follower.
     fn replicate_to(&mut self, follower: usize) {
         if !self.is_up(follower) {
             return;
@@ -213,7 +213,7 @@ impl World {
         Ok(())
     }
 
-    /// The leader asks its followers, and closes if they have all caught up and nobody uses the group.
+    /// The leader asks its followers, and closes if they have all caught up and the group is idle.
     fn ask(&mut self) -> Result<(), TestCaseError> {
         let asked: Vec<usize> = [1, 2]
             .into_iter()
@@ -273,7 +273,7 @@ proptest! {
                         world.tick(arrives)?;
                     }
                 }
-                // What it remembers dies with it; a node with sockets asks it how far it is.
+                // The leader loses its in-memory state. A node with sockets requests its log position.
                 Event::Die => {
                     world.nodes[0].awake = false;
                     world.missing = world.cut;
@@ -286,7 +286,7 @@ proptest! {
                 }
             }
         }
-        // Nothing happens any more, but that the link comes back.
+        // The partition heals, and no further events occur.
         world.join();
         for _ in 0..(QUIET_MS / TICK_MS) {
             world.tick(true)?;
@@ -310,12 +310,12 @@ fn a_replica_that_knows_no_leader_outwaits_an_election() {
         decide(&RULES, &facts)
     };
     assert_eq!(decision(2_999, 9_999), Decision::Stay);
-    // Nobody has used it since it was opened for a vote.
+    // The group has been unused since it was opened for a vote.
     assert_eq!(decision(9_999, 2_999), Decision::Stay);
     assert_eq!(decision(3_000, 3_000), Decision::Close);
 }
 
-/// It would otherwise wait for its idle time, past its election timeout, and wake everybody.
+/// It would otherwise wait for its idle time, past its election timeout, and wake all replicas.
 #[test]
 fn a_follower_whose_leader_closed_follows_it_soon() {
     let decision = |idle_ms, silent_ms| {

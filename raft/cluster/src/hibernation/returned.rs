@@ -213,7 +213,7 @@ impl Hibernation {
         if group.replicas().is_none() {
             return false;
         }
-        // A recovering replica catches up by itself.
+        // A recovering replica drives its own catch-up.
         if !group.can_serve_locally() {
             return true;
         }

@@ -39,7 +39,7 @@ pub(crate) async fn run(ctx: Arc<Context>) {
     }
 }
 
-/// Returns both ends of every link that works in only one direction.
+/// Returns both ends of every asymmetric link, which works in only one direction.
 fn half_linked(ctx: &Context) -> BTreeSet<NodeId> {
     let Some(links) = ctx.transport() else {
         return BTreeSet::new();

@@ -274,8 +274,8 @@ fn unreached(ctx: &Context, peers: &[Peer]) -> Option<String> {
 
 fn cannot_reach(nodes: &[NodeId], address: &str) -> String {
     format!(
-        "{} cannot reach this node, which reaches them: compare the peer address that their configuration has \
-         for it with its own, {address}, and look for a firewall",
+        "{} cannot reach this node, which reaches them: check that their configuration has \
+         this node's peer address, {address}, and look for a firewall",
         format::nodes(nodes)
     )
 }

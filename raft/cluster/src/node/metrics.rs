@@ -57,7 +57,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "storage_written_bytes_total",
-        "Bytes handed to the store.",
+        "Bytes submitted to the store.",
         true,
         store.bytes_written,
     );
@@ -176,7 +176,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
     );
     put(
         "peer_connects_total",
-        "Connections to peers that came up.",
+        "Peer connections established.",
         true,
         links.connects,
     );
@@ -254,7 +254,7 @@ fn by_node(ctx: &Context, open: &[GroupHandle]) -> Vec<NodeGauge> {
         ),
         (
             "peer_link_saturated",
-            "Whether data has waited for the link to another node during most of the last seconds.",
+            "Whether data was queued for the link to a peer during most of the last few seconds.",
             of_links(|link| Some(u8::from(link.is_saturated).into())),
         ),
         (
@@ -264,12 +264,12 @@ fn by_node(ctx: &Context, open: &[GroupHandle]) -> Vec<NodeGauge> {
         ),
         (
             "peer_up",
-            "Whether this node reaches another one.",
+            "Whether a peer is reachable from this node.",
             up.collect(),
         ),
         (
             "replication_lag_entries",
-            "Log entries that another node is not known to have, of the open groups that this node leads.",
+            "Log entries that a peer has not acknowledged, summed over the open groups that this node leads.",
             lags.iter()
                 .map(|(node, lag)| (*node, *lag as f64))
                 .collect(),

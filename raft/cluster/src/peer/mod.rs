@@ -61,7 +61,7 @@ use crate::witness::NO_SUCH_REQUEST;
 use crate::witness::disk_fact;
 
 /// The error for entries and snapshots that are rejected because the disk is full.
-const TOO_FULL: &str = "this node's disk is too full for what others write";
+const TOO_FULL: &str = "this node's disk is too full to accept replicated writes";
 
 /// The handler for one kind of peer request.
 trait Request {
@@ -139,7 +139,7 @@ impl Handlers {
 
 fn serve<R: Request>(services: &Arc<Services>, from: NodeId, body: Bytes, reply: Reply) {
     if R::NEEDS_INTRODUCTION && !services.witness.admits(from) {
-        return reply.refuse("the cluster's feature level is above this node's program");
+        return reply.refuse("this node's version does not support the cluster's feature level");
     }
     if let Err(error) = R::handle(services, from, body, reply) {
         let kind = std::any::type_name::<R>().rsplit("::").next();
@@ -207,7 +207,7 @@ impl Service for PeerService {
                 if known.is_some() {
                     tracing::warn!(
                         node,
-                        "a node rejoins with an empty disk; its old one is refused from now on"
+                        "a node is rejoining with an empty disk; its old disk will be rejected"
                     );
                     if let Some(peer) = ctx.peer(node) {
                         peer.set_recovers(true);

@@ -24,7 +24,7 @@ impl Request for Presence {
     ) -> Result<(), Rejection> {
         match services.ctx.delivery.presence(from, &body) {
             true => reply.ok(Bytes::new()),
-            false => reply.refuse("the update does not follow what this node has"),
+            false => reply.refuse("the presence update is out of sequence"),
         }
         Ok(())
     }

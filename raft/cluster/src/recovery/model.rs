@@ -15,16 +15,16 @@ use super::rules;
 use super::rules::Report;
 use super::rules::Undecided;
 
-/// Which precautions are taken.
+/// The enabled safeguards.
 #[derive(Clone, Copy)]
 struct Precautions {
     /// Ask all others for their terms first.
     inquire: bool,
     /// Ask for the terms again after another voter has reported a lost disk.
     ask_again: bool,
-    /// Do not vote before the log has been confirmed so often.
+    /// The number of read indexes to reach before voting.
     confirmations: usize,
-    /// Do not lead before one's own vote is on the disk.
+    /// Do not lead until the node's own vote is durable.
     durable_vote: bool,
 }
 
@@ -36,7 +36,7 @@ const ALL: Precautions = Precautions {
 };
 
 type Node = usize;
-/// An entry is the term that it was made in and a number of its own.
+/// An entry's term and unique id.
 type Entry = (u64, u64);
 
 /// A safety property of Raft that does not hold.
@@ -71,7 +71,7 @@ enum RecoveryPhase {
     Ordinary,
 }
 
-/// What a node must not forget.
+/// A node's persistent state.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Memory {
     term: u64,
@@ -82,16 +82,16 @@ struct Memory {
 #[derive(Clone, Debug)]
 struct Replica {
     phase: RecoveryPhase,
-    /// Counts its processes: an answer reaches only the one that asked.
+    /// The restart count. A response reaches only the process that sent the request.
     life: u64,
     memory: Memory,
-    /// As it is on the disk.
+    /// The state on disk.
     disk: Memory,
     commit: usize,
     votes: BTreeSet<Node>,
     leads: bool,
     matching: Vec<usize>,
-    /// How long the log was when it began to lead.
+    /// The log length when the node became leader.
     began: usize,
 }
 
@@ -115,7 +115,7 @@ struct Message {
     from: Node,
     to: Node,
     term: u64,
-    /// In which life the one that asks has asked.
+    /// The requester's restart count when it sent the request.
     life: u64,
     body: Body,
 }
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// Below `n`; xorshift, so that a seed is a schedule.
+    /// Returns a pseudorandom number below `n` (xorshift), so that the seed determines the schedule.
     fn roll(&mut self, n: usize) -> usize {
         self.dice ^= self.dice << 13;
         self.dice ^= self.dice >> 7;
@@ -229,7 +229,7 @@ impl World {
         self.put(from, to, life, body);
     }
 
-    /// Answers what `to` asked in that life, when all that this node knows is on its disk.
+    /// Persists this node's state, then responds to the process `life` of node `to`.
     fn answer(&mut self, from: Node, to: Node, life: u64, body: Body) -> Result<(), Violation> {
         self.sync(from)?;
         self.put(from, to, life, body);
@@ -247,7 +247,7 @@ impl World {
         });
     }
 
-    /// Brings to the disk what a node knows.
+    /// Persists a node's state.
     fn sync(&mut self, node: Node) -> Result<(), Violation> {
         let replica = &mut self.nodes[node];
         replica.disk.clone_from(&replica.memory);
@@ -258,8 +258,7 @@ impl World {
         self.holds(node, node, length)
     }
 
-    /// A process dies and is started again. Its connections end; what it said may still arrive, but the
-    /// answers find nobody.
+    /// Crashes and restarts a process. Its requests may still arrive, but their responses are dropped.
     fn crash(&mut self, node: Node) {
         let replica = &mut self.nodes[node];
         let is_candidate = replica.memory.voted == Some(node) && !replica.leads;
@@ -277,7 +276,7 @@ impl World {
         self.messages.retain(|message| message.to != node);
     }
 
-    /// Asks for votes while its own is on the way to the disk.
+    /// Requests votes before its own vote is durable.
     fn campaign(&mut self, node: Node) {
         let replica = &mut self.nodes[node];
         if !replica.may_vote(self.rules) || replica.leads {
@@ -325,8 +324,7 @@ impl World {
         self.send(node, other, body);
     }
 
-    /// Everything that it knew is gone, and so are its connections' ends. What it said may still
-    /// arrive.
+    /// Wipes a node's disk and closes its connections. Messages that it has sent may still arrive.
     fn forget(&mut self, node: Node) {
         let without = self.nodes.iter();
         let without = without.filter(|other| other.phase != RecoveryPhase::Ordinary);
@@ -588,10 +586,10 @@ impl World {
     }
 }
 
-/// What so many schedules amounted to.
+/// The combined result of many schedules.
 #[derive(Debug, Default)]
 struct Explored {
-    /// What went wrong first.
+    /// The first violation.
     wrong: Option<String>,
     recovered: usize,
     overlapped: usize,
@@ -629,7 +627,7 @@ fn nothing_is_lost_and_no_term_has_two_leaders() {
     assert!(explored.bereft > 8_000, "{explored:?}");
 }
 
-/// That the same schedules go wrong without one of the precautions.
+/// Checks that the same schedules cause a violation without one of the safeguards.
 #[track_caller]
 fn check_is_seen(without: Precautions) {
     assert!(explore(without, 20_000).wrong.is_some());
@@ -660,7 +658,7 @@ fn a_candidate_that_leads_by_a_vote_that_it_may_lose_is_seen() {
 }
 
 impl World {
-    /// Delivers what `wanted` picks, and what comes of it, as long as there is any.
+    /// Delivers the messages that match `wanted`, including newly sent ones, until none is left.
     fn deliver_all(&mut self, wanted: impl Fn(&Message) -> bool) -> Result<(), Violation> {
         while let Some(next) = self.messages.iter().position(&wanted) {
             let message = self.messages.swap_remove(next);
@@ -669,7 +667,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets `node` go on with its recovery until it stands so.
+    /// Advances the recovery of `node` until it reaches the given state.
     fn recover_until(&mut self, node: Node, stands: impl Fn(&RecoveryPhase) -> bool) {
         for _ in 0..10_000 {
             if stands(&self.nodes[node].phase) {

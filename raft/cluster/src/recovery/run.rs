@@ -52,7 +52,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn run(groups: Arc<Groups>, recovery: Arc<Recovery>, witness: Arc<Witness>) {
     tracing::warn!(
         incarnation = recovery.incarnation(),
-        "this node has rejoined with an empty disk: it votes in no group before it has caught up"
+        "this node has rejoined with an empty disk: it will not vote in a group until it has caught up"
     );
     let began = Instant::now();
     let rejoin = Rejoin {

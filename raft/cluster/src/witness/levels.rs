@@ -1,7 +1,7 @@
 //! Feature levels: the features that all nodes of a cluster support. Pure.
 //!
 //! A replica skips a command that it does not know, and its state then diverges. So every command, row and
-//! request added after the first release has a minimum level. The directory stores the active level, and only
+//! request added since level 1 has a minimum level. The directory stores the active level, and only
 //! the proposing node checks it. The level rises when all nodes support a higher one, and never falls. A node
 //! that does not support the active level is rejected.
 

@@ -156,7 +156,7 @@ pub(crate) struct Witness {
     /// Held while a peer's disk is validated and recorded, including the fsync. If two copies of a disk
     /// connect at once, only one is admitted.
     validation_lock: Mutex<()>,
-    /// This node has learned of a start that its peers may not know about.
+    /// This node has learned of a node restart that its peers may not know about.
     has_news: AtomicBool,
     /// The search for diverged histories has started. It runs at most once per process.
     has_compared: AtomicBool,
