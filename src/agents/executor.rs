@@ -24,12 +24,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use accord_raft::AttemptResult;
 use accord_raft::Channel;
 use accord_raft::Job;
 use accord_raft::JobError;
 use accord_raft::JobState;
 use accord_raft::Node;
-use accord_raft::Settlement;
 use accord_raft::WriteError;
 use accord_raft::names::MessageBody;
 use tokio::runtime::Handle;
@@ -401,8 +401,8 @@ impl Shared {
         };
         let settlement = self.settlement(agent, job_task, &result);
         let ended = match &settlement {
-            Settlement::Retry { .. } => Ended::Retry,
-            Settlement::Reply { .. } | Settlement::Fail { .. } => Ended::Done,
+            AttemptResult::Retry { .. } => Ended::Retry,
+            AttemptResult::Reply { .. } | AttemptResult::Fail { .. } => Ended::Done,
         };
         let settled = self.settle(node, channel, job_task, &settlement).await;
         if let Some(counting) = counting {
@@ -424,7 +424,7 @@ impl Shared {
         channel: &Arc<Channel>,
         job_task: &JobTask,
     ) -> RunResult {
-        let settlement = Settlement::Retry {
+        let settlement = AttemptResult::Retry {
             after: Duration::ZERO,
             reason: "the result of the attempt could not be committed".to_owned(),
         };
@@ -446,13 +446,15 @@ impl Shared {
         node: &Node,
         channel: &Arc<Channel>,
         job_task: &JobTask,
-        settlement: &Settlement,
+        settlement: &AttemptResult,
     ) -> Result<(), JobError> {
         if let Some(task) = self.state().tasks.get_mut(&job_task.job) {
             task.is_settling = true;
         }
         let settle = || node.settle(channel, job_task.job, job_task.attempt, settlement.clone());
-        retry_write(WriteKind::Settlement, settle).await.map(|_| ())
+        retry_write(WriteKind::AttemptResult, settle)
+            .await
+            .map(|_| ())
     }
 
     /// Calls the agent and broadcasts its output as deltas.
@@ -493,9 +495,9 @@ impl Shared {
         agent: Option<&Agent>,
         job_task: &JobTask,
         result: &Result<MessageBody, Failure>,
-    ) -> Settlement {
+    ) -> AttemptResult {
         let failure = match result {
-            Ok(body) => return Settlement::Reply { body: body.clone() },
+            Ok(body) => return AttemptResult::Reply { body: body.clone() },
             Err(failure) => failure,
         };
         let policy = RetryPolicy {
@@ -503,11 +505,11 @@ impl Shared {
             ..agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry)
         };
         match policy.next(job_task.attempt, failure, self.random()) {
-            RetryDecision::RetryAfter(pause) => Settlement::Retry {
+            RetryDecision::RetryAfter(pause) => AttemptResult::Retry {
                 after: pause,
                 reason: failure.full_message(),
             },
-            RetryDecision::GiveUp => Settlement::Fail {
+            RetryDecision::GiveUp => AttemptResult::Fail {
                 // If the last attempt was abandoned, an extra one reports the failure. Do not count it.
                 body: self.failed(job_task.attempt.min(job_task.attempts_max), failure),
                 reason: failure.full_message(),
@@ -581,7 +583,7 @@ impl<'a> AttemptLog<'a> {
         log
     }
 
-    fn end(&self, settlement: &Settlement, settled: &Result<(), JobError>) {
+    fn end(&self, settlement: &AttemptResult, settled: &Result<(), JobError>) {
         let took_ms = self.began.elapsed().as_millis() as u64;
         let (channel, agent) = (self.channel, self.agent);
         let (job, attempt) = (self.job_task.job, self.job_task.attempt);
@@ -589,13 +591,13 @@ impl<'a> AttemptLog<'a> {
             (Err(error), _) => {
                 tracing::info!(%channel, %job, agent, attempt, took_ms, %error, "agent attempt abandoned");
             }
-            (Ok(()), Settlement::Reply { .. }) => {
+            (Ok(()), AttemptResult::Reply { .. }) => {
                 tracing::info!(%channel, %job, agent, attempt, took_ms, "agent replied");
             }
-            (Ok(()), Settlement::Retry { reason, after }) => {
+            (Ok(()), AttemptResult::Retry { reason, after }) => {
                 tracing::info!(%channel, %job, agent, attempt, took_ms, %reason, ?after, "agent attempt failed; will retry");
             }
-            (Ok(()), Settlement::Fail { reason, .. }) => {
+            (Ok(()), AttemptResult::Fail { reason, .. }) => {
                 tracing::warn!(%channel, %job, agent, attempt, took_ms, %reason, "agent job failed permanently");
             }
         }
@@ -686,7 +688,7 @@ impl<'a> AttemptMetrics<'a> {
         }
     }
 
-    fn end(mut self, settlement: &Settlement, failure: Option<&Failure>, settled: bool) {
+    fn end(mut self, settlement: &AttemptResult, failure: Option<&Failure>, settled: bool) {
         self.is_ended = true;
         let counters = &self.agent.counters;
         counters.record_duration(self.began.elapsed());
@@ -695,9 +697,9 @@ impl<'a> AttemptMetrics<'a> {
         }
         match settlement {
             _ if !settled => counters.stopped.one(),
-            Settlement::Reply { .. } => counters.replies.one(),
-            Settlement::Fail { .. } => counters.given_up.one(),
-            Settlement::Retry { .. } => {}
+            AttemptResult::Reply { .. } => counters.replies.one(),
+            AttemptResult::Fail { .. } => counters.given_up.one(),
+            AttemptResult::Retry { .. } => {}
         }
     }
 }
@@ -714,7 +716,7 @@ impl Drop for AttemptMetrics<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriteKind {
     Claim,
-    Settlement,
+    AttemptResult,
 }
 
 impl WriteKind {
@@ -730,7 +732,7 @@ impl WriteKind {
             (WriteKind::Claim, WriteError::OutcomeUnknown | WriteError::Busy) => CLAIM_TRIES_MAX,
             (WriteKind::Claim, WriteError::NoLeader | WriteError::NoDiskSpace(_)) => 1,
             (
-                WriteKind::Settlement,
+                WriteKind::AttemptResult,
                 WriteError::OutcomeUnknown
                 | WriteError::Busy
                 | WriteError::NoLeader
@@ -738,7 +740,7 @@ impl WriteKind {
             ) => SETTLE_TRIES_MAX,
             // After `Stopping`, another node takes over. The other errors do not apply to these writes.
             (
-                WriteKind::Claim | WriteKind::Settlement,
+                WriteKind::Claim | WriteKind::AttemptResult,
                 WriteError::Stopping | WriteError::LevelTooLow { .. },
             ) => 1,
         }
@@ -830,13 +832,13 @@ mod tests {
             WriteError::Busy,
         ];
         let answers: Vec<_> = no.into_iter().map(Err).chain([Ok(())]).collect();
-        assert_eq!(asked(WriteKind::Settlement, &answers).await, (5, Ok(())));
+        assert_eq!(asked(WriteKind::AttemptResult, &answers).await, (5, Ok(())));
         let never = vec![Err(WriteError::NoDiskSpace(vec![2, 3])); 20];
-        let (times, answer) = asked(WriteKind::Settlement, &never).await;
+        let (times, answer) = asked(WriteKind::AttemptResult, &never).await;
         assert_eq!(times, SETTLE_TRIES_MAX as usize);
         assert!(may_be_offered(&answer.unwrap_err()));
         let stopping = [Err(WriteError::Stopping)];
-        assert_eq!(asked(WriteKind::Settlement, &stopping).await.0, 1);
+        assert_eq!(asked(WriteKind::AttemptResult, &stopping).await.0, 1);
     }
 
     #[tokio::test(start_paused = true)]

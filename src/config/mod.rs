@@ -174,8 +174,9 @@ impl Config {
     /// Returns the node's memory budgets. By default, nodes at the same address divide the memory of the
     /// container or machine among them.
     pub fn memory(&self, own: &NodeConfig) -> MemoryLimits {
-        let usual = || MemoryLimits::usual(self.colocated_nodes(own));
-        self.memory_bytes.map_or_else(usual, MemoryLimits::of)
+        let default_for_nodes = || MemoryLimits::default_for_nodes(self.colocated_nodes(own));
+        self.memory_bytes
+            .map_or_else(default_for_nodes, MemoryLimits::of)
     }
 
     /// Counts the nodes at this node's peer host, including itself.

@@ -9,10 +9,10 @@ use std::time::Duration;
 use accord_raft::Budget;
 use accord_raft::Channel;
 use accord_raft::Consistency;
-use accord_raft::Hold;
 use accord_raft::Node;
 use accord_raft::Range;
 use accord_raft::ReadError;
+use accord_raft::Reservation;
 use accord_raft::machine::Message;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -31,7 +31,7 @@ const PAGE_MEMORY_BYTES: usize = 2 * PAGE_BYTES_MAX;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a page read, with its memory reservation.
-type Page = (Hold, Result<Vec<Message>, ReadError>);
+type Page = (Reservation, Result<Vec<Message>, ReadError>);
 
 /// The source of history pages, shared by all connections of a node.
 pub struct History {
@@ -54,7 +54,7 @@ enum CatchUpState {
     Reading(BoxFuture<'static, Page>),
     /// The last page has not been fully sent to the client yet.
     Sending {
-        _memory: Hold,
+        _memory: Reservation,
     },
 }
 

@@ -73,12 +73,12 @@ struct ShardPass {
 
 /// A socket's registration in a shard. Pass it to [`Fanout::leave`] to unregister the socket.
 #[derive(Debug)]
-pub struct Seat {
+pub struct ShardSlot {
     shard: Arc<Shard>,
     outlet: Arc<Outlet>,
 }
 
-impl Seat {
+impl ShardSlot {
     pub fn outlet(&self) -> &Outlet {
         &self.outlet
     }
@@ -93,7 +93,7 @@ impl Fanout {
     }
 
     /// Registers an outlet to receive all future messages.
-    pub fn join(&self, outlet: Arc<Outlet>) -> Seat {
+    pub fn join(&self, outlet: Arc<Outlet>) -> ShardSlot {
         let shards = &mut lock(&self.state).shards;
         let has_room = |shard: &&Arc<Shard>| lock(&shard.outlets).len() < SHARD_SOCKETS_MAX;
         let shard = match shards.iter().rev().find(has_room) {
@@ -104,10 +104,10 @@ impl Fanout {
             }
         };
         lock(&shard.outlets).push(Arc::clone(&outlet));
-        Seat { shard, outlet }
+        ShardSlot { shard, outlet }
     }
 
-    pub fn leave(&self, seat: &Seat) {
+    pub fn leave(&self, seat: &ShardSlot) {
         let shards = &mut lock(&self.state).shards;
         let mut outlets = lock(&seat.shard.outlets);
         outlets.retain(|outlet| !Arc::ptr_eq(outlet, &seat.outlet));

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::Hub;
 use super::encode::Framing;
-use super::fanout::Seat;
+use super::fanout::ShardSlot;
 use super::outlet::Outlet;
 use super::ring::ReadResult;
 use super::tail::EPHEMERAL_EVENTS_MAX;
@@ -28,7 +28,7 @@ pub struct Subscription {
     events: Option<broadcast::Receiver<Bytes>>,
     cursor: u64,
     /// The fan-out registration for direct writes. Only WebSockets have one.
-    seat: Option<Seat>,
+    seat: Option<ShardSlot>,
     /// The user that this subscription marks as present.
     user: Option<Name>,
 }

@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use accord_raft::Budget;
-use accord_raft::Hold;
+use accord_raft::Reservation;
 use axum::body::Body;
 use axum::body::HttpBody;
 use axum::extract::Request;
@@ -59,7 +59,7 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
 }
 
 /// Reserves `bytes`. Returns `None` on timeout.
-async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Hold> {
+async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Reservation> {
     let hold = budget.try_hold(bytes);
     if hold.is_some() {
         return hold;
@@ -105,7 +105,7 @@ fn attach_reservation(responses: &Arc<Budget>, response: Response) -> Option<Res
 /// A response body with its memory reservation.
 struct ReservedBody {
     body: Body,
-    _memory: Hold,
+    _memory: Reservation,
 }
 
 impl HttpBody for ReservedBody {

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::task::ready;
 
 use accord_raft::Budget;
-use accord_raft::Hold;
+use accord_raft::Reservation;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
@@ -35,8 +35,8 @@ pub struct BudgetedStream<S> {
 }
 
 enum Memory {
-    Awaited(BoxFuture<'static, Hold>),
-    Held { _hold: Hold },
+    Awaited(BoxFuture<'static, Reservation>),
+    Held { _hold: Reservation },
 }
 
 impl<S> BudgetedStream<S> {

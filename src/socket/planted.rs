@@ -47,7 +47,7 @@ pub fn plant() -> Result<(), UnknownBug> {
 }
 
 /// Drops the first message of a history page if `stream_off_by_one` is planted.
-pub fn shifted(mut frames: Vec<Bytes>) -> Vec<Bytes> {
+pub fn without_first(mut frames: Vec<Bytes>) -> Vec<Bytes> {
     if STREAMS_OFF_BY_ONE.load(Ordering::Relaxed) {
         frames.remove(0);
     }

@@ -160,7 +160,7 @@ impl Channels for Single {
                     consume_page(subscription, &page?).map_err(|gap| Problem::from(gap).close())?;
                 sender.app.counters.messages_out.add(frames.len() as u64);
                 #[cfg(feature = "planted-bugs")]
-                let frames = crate::socket::planted::shifted(frames);
+                let frames = crate::socket::planted::without_first(frames);
                 out.extend(frames);
             }
             (Change::Page(_), None) | (Change::Wakeup, _) => {}

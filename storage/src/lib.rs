@@ -93,5 +93,5 @@ pub use space::Space;
 pub use stats::{LATENCY_BUCKETS, LatencyHistogram, Stats, WriteProgress};
 pub use store::Store;
 pub use types::{
-    Done, Entry, GroupId, Have, LogId, LogState, Order, ReplicaPosition, Table, Vote, Write,
+    Done, Entry, GroupId, HeldData, LogId, LogState, Order, ReplicaPosition, Table, Vote, Write,
 };

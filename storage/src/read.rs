@@ -13,7 +13,7 @@ use crate::inline_rows;
 use crate::keys;
 use crate::layout::{self, Layout};
 use crate::records;
-use crate::types::{Entry, Have, Order, Table};
+use crate::types::{Entry, HeldData, Order, Table};
 
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -140,7 +140,7 @@ impl Group {
 
     /// Describes the data that this replica already has, which a snapshot sender can omit. If the layout is
     /// fragmented, reports no data in order to get a full snapshot.
-    pub fn have(&self) -> Result<Have, Error> {
+    pub fn have(&self) -> Result<HeldData, Error> {
         let shared = self.shared();
         let is_fragmented = shared
             .layout
@@ -150,11 +150,11 @@ impl Group {
         // Read the applied position before the rows. A concurrent apply can then only add index rows beyond
         // that position, and never leaves one missing.
         let Some(applied) = shared.applied().filter(|_| !is_fragmented) else {
-            return Ok(Have::default());
+            return Ok(HeldData::default());
         };
         let unbounded = Bound::Unbounded;
         let last = self.scan(Table::Index, unbounded, unbounded, Order::Descending, 1)?;
-        Ok(Have {
+        Ok(HeldData {
             applied_index: Some(applied.index),
             index_after: last.into_iter().next().map(|(key, _)| key),
         })

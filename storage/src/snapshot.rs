@@ -14,7 +14,7 @@ use crate::inline_rows::{self, InlineRows};
 use crate::keys;
 use crate::layout::Layout;
 use crate::records;
-use crate::types::{GroupId, Have, LogId, Table};
+use crate::types::{GroupId, HeldData, LogId, Table};
 
 self_cell!(
     /// A database snapshot together with the store that it borrows from.
@@ -124,7 +124,7 @@ impl Snapshot {
     /// Returns an iterator over chunks with the data that `have` does not cover. A chunk exceeds
     /// `chunk_bytes_max` only if it holds a single larger item. Each iteration reads from the disk, and the
     /// iterator ends after an error.
-    pub fn chunks(&self, have: Have, chunk_bytes_max: usize) -> Chunks {
+    pub fn chunks(&self, have: HeldData, chunk_bytes_max: usize) -> Chunks {
         let inner = self.inner.clone();
         let phase = match inner.applied {
             None => Phase::Finished,

@@ -30,7 +30,7 @@ pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// The data that a follower already holds. The sender omits it from a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Have {
+pub struct HeldData {
     /// The follower holds and has applied all entries up to this index.
     pub applied_index: Option<u64>,
     /// The follower holds all rows of [`Table::Index`] up to this key.

@@ -39,7 +39,7 @@ pub struct Budget {
 
 /// A reservation from a budget, released on drop.
 #[derive(Debug)]
-pub struct Hold {
+pub struct Reservation {
     budget: Arc<Budget>,
     bytes: usize,
 }
@@ -77,15 +77,15 @@ impl Budget {
 
     /// Reserves `bytes`, or returns `None` if the budget is exhausted.
     #[must_use]
-    pub fn try_hold(self: &Arc<Self>, bytes: usize) -> Option<Hold> {
-        self.try_take(bytes).then(|| Hold {
+    pub fn try_hold(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        self.try_take(bytes).then(|| Reservation {
             budget: Arc::clone(self),
             bytes,
         })
     }
 
     /// Reserves `bytes`, waiting while the budget is exhausted. Cancel safe.
-    pub async fn hold(self: Arc<Self>, bytes: usize) -> Hold {
+    pub async fn hold(self: Arc<Self>, bytes: usize) -> Reservation {
         if let Some(hold) = self.try_hold(bytes) {
             return hold;
         }
@@ -130,7 +130,7 @@ impl Budget {
     }
 }
 
-impl Drop for Hold {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.release_bytes(self.bytes);
     }

@@ -22,7 +22,7 @@ use crate::api::NodeOptions;
 use crate::clocks::Clocks;
 use crate::disk_space::known::SpaceReports;
 use crate::leadership::half_linked::HalfLinked;
-use crate::vitals::board::Board;
+use crate::vitals::board::ReportTable;
 
 pub(crate) struct Context {
     pub(crate) options: NodeOptions,
@@ -31,7 +31,7 @@ pub(crate) struct Context {
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) known_space: SpaceReports,
     pub(crate) half_linked: HalfLinked,
-    pub(crate) vitals: Board,
+    pub(crate) vitals: ReportTable,
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) draining: watch::Sender<bool>,
     transport: OnceLock<Transport>,
@@ -53,7 +53,7 @@ impl Context {
             delivery,
             known_space: SpaceReports::default(),
             half_linked: HalfLinked::default(),
-            vitals: Board::default(),
+            vitals: ReportTable::default(),
             stopping: watch::Sender::new(false),
             draining: watch::Sender::new(false),
             transport: OnceLock::new(),

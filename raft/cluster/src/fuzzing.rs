@@ -46,7 +46,7 @@ pub fn machine_batch(bytes: &[u8]) {
         let slots = batch.parts().iter().map(|part| part.slots()).sum();
         assert_eq!(batch.slots(), slots);
         assert!(slots <= COMMANDS_PER_BATCH_MAX);
-        commands_settle(&batch);
+        check_commands_round_trip(&batch);
         slots
     });
     // Replicas with different restart histories must agree on every row and response.
@@ -61,7 +61,7 @@ pub fn machine_batch(bytes: &[u8]) {
 }
 
 /// Checks that decoded commands survive another encoding and decoding.
-fn commands_settle(batch: &Batch<'_>) {
+fn check_commands_round_trip(batch: &Batch<'_>) {
     use accord_machine::channel;
     for part in batch.parts() {
         let Some(header) = part.header() else {

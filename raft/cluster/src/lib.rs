@@ -65,7 +65,7 @@ pub use accord_transport::NodeId;
 pub use accord_transport::{Encryption, Stream};
 pub use api::*;
 pub use budget::Budget;
-pub use budget::Hold;
+pub use budget::Reservation;
 pub use budget::memory_of;
 pub use format::nodes as nodes_named;
 pub use memory::Memory;

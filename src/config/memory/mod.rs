@@ -48,7 +48,7 @@ pub struct MemoryLimits {
 
 impl MemoryLimits {
     /// Returns the default limits when `nodes_here` nodes share this container or machine.
-    pub fn usual(nodes_here: usize) -> MemoryLimits {
+    pub fn default_for_nodes(nodes_here: usize) -> MemoryLimits {
         let bytes = usize::try_from(limit::of_process()).unwrap_or(usize::MAX) / nodes_here.max(1);
         MemoryLimits {
             sockets: MemoryLimits::of(bytes).sockets,
@@ -60,16 +60,16 @@ impl MemoryLimits {
     /// Returns the limits for a node with `bytes` of memory.
     pub fn of(bytes: usize) -> MemoryLimits {
         let unit = bytes / 32;
-        let usual = Memory::default();
+        let default_for_nodes = Memory::default();
         MemoryLimits {
             store: Memory {
                 commands: 4 * unit,
                 parts: 4 * unit,
                 recent: 2 * unit,
                 // Cap the write queue and the memtables, because larger ones only make disk I/O burstier.
-                writes: unit.min(usual.writes),
+                writes: unit.min(default_for_nodes.writes),
                 peer_queue: 2 * unit,
-                write_buffers: (3 * unit).min(usual.write_buffers),
+                write_buffers: (3 * unit).min(default_for_nodes.write_buffers),
             },
             block_cache: 2 * unit,
             tails: 2 * unit,

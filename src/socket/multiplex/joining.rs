@@ -10,8 +10,8 @@ use std::task::Context;
 use std::task::Poll;
 use std::time::Duration;
 
-use accord_raft::Hold;
 use accord_raft::ReadError;
+use accord_raft::Reservation;
 use accord_raft::memory_of;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::Username;
@@ -63,7 +63,7 @@ pub struct Joining {
 struct Deferred {
     frame: Parsed,
     bytes: usize,
-    _memory: Hold,
+    _memory: Reservation,
 }
 
 /// A client's request to join a channel.

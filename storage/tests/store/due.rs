@@ -1,6 +1,6 @@
 //! Tests that the due index is ordered by time and stays consistent with the groups' rows.
 
-use accord_storage::{DUE_KEY, DueChange, Group, GroupId, Have, LogId, Store, Table};
+use accord_storage::{DUE_KEY, DueChange, Group, GroupId, HeldData, LogId, Store, Table};
 use proptest::prelude::*;
 
 use crate::support::{entries, entry, fine, id, open, wait};
@@ -150,7 +150,7 @@ impl TwoReplicas {
         }
         let view = self.groups[0].snapshot().unwrap();
         let have = match self.applied[1] {
-            0 => Have::default(),
+            0 => HeldData::default(),
             _ => self.groups[1].have().unwrap(),
         };
         let chunks: Vec<_> = view.chunks(have, 200).map(Result::unwrap).collect();

@@ -457,7 +457,7 @@ fn a_missing_entry_is_named() {
     let mut chunks = group
         .snapshot()
         .unwrap()
-        .chunks(accord_storage::Have::default(), 1 << 20);
+        .chunks(accord_storage::HeldData::default(), 1 << 20);
     let error = chunks.next().unwrap().unwrap_err();
     assert!(
         matches!(

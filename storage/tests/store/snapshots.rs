@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use accord_storage::{Error, Group, GroupId, Have, Install, LogId, Order, Store, Table, Write};
+use accord_storage::{Error, Group, GroupId, HeldData, Install, LogId, Order, Store, Table, Write};
 use bytes::Bytes;
 use tempfile::TempDir;
 
@@ -91,7 +91,7 @@ fn rows(index: u64) -> Vec<Write> {
     ]
 }
 
-fn chunks(from: &Replica, have: Have) -> Vec<Bytes> {
+fn chunks(from: &Replica, have: HeldData) -> Vec<Bytes> {
     let snapshot = from.group.snapshot().unwrap();
     snapshot.chunks(have, 200).map(Result::unwrap).collect()
 }
@@ -247,7 +247,7 @@ fn a_snapshot_is_of_one_moment() {
     leader.group.purge(id(1, 39), fine());
     assert_eq!(snapshot.applied(), Some(id(1, 19)));
     let mut install = follower.group.install().unwrap();
-    for chunk in snapshot.chunks(Have::default(), 500) {
+    for chunk in snapshot.chunks(HeldData::default(), 500) {
         wait(|done| install.chunk(&chunk.unwrap(), done)).unwrap();
     }
     wait(|done| install.finish(id(1, 19), None, done)).unwrap();
@@ -258,7 +258,7 @@ fn a_snapshot_is_of_one_moment() {
 fn wrong_chunks_are_refused_and_the_right_one_may_follow() {
     let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
-    let chunks = chunks(&leader, Have::default());
+    let chunks = chunks(&leader, HeldData::default());
     let mut install = follower.group.install().unwrap();
     for (position, chunk) in chunks.iter().enumerate() {
         let mut broken = chunk.to_vec();
@@ -281,7 +281,7 @@ fn wrong_chunks_are_refused_and_the_right_one_may_follow() {
 fn an_unfinished_or_misnamed_snapshot_is_not_switched_to() {
     let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
-    let chunks = chunks(&leader, Have::default());
+    let chunks = chunks(&leader, HeldData::default());
     for (staged, applied) in [(chunks.len() - 1, id(1, 19)), (chunks.len(), id(1, 18))] {
         let mut install = follower.group.install().unwrap();
         stage(&mut install, &chunks[..staged]);
@@ -297,11 +297,11 @@ fn a_snapshot_for_another_replica_is_refused() {
     leader.grow(1, 0..20);
     follower.grow(1, 0..5);
     for have in [
-        Have {
+        HeldData {
             applied_index: Some(9),
             index_after: None,
         },
-        Have {
+        HeldData {
             applied_index: Some(4),
             index_after: Some(9u64.to_be_bytes().to_vec()),
         },
@@ -354,7 +354,7 @@ fn many_snapshots_end_in_a_full_one() {
     let mut was_full = 0;
     for round in 0..70 {
         leader.grow(1, round * 2..round * 2 + 2);
-        was_full += usize::from(follower.group.have().unwrap() == Have::default());
+        was_full += usize::from(follower.group.have().unwrap() == HeldData::default());
         copy(&leader, &follower);
         assert_eq!(follower.group.applied(), leader.group.applied());
     }

@@ -34,7 +34,7 @@ use crate::api::ReadError;
 use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::Replica;
-use crate::group::outbox::Verdict;
+use crate::group::outbox::CommandOutcome;
 use crate::group::storage_error;
 use crate::groups::Groups;
 
@@ -226,8 +226,8 @@ async fn deliver(
             let Some(response) = response else {
                 return Ok(delivered);
             };
-            let verdict = response.await.unwrap_or(Verdict::Unknown);
-            if is_dropped && matches!(verdict, Verdict::Applied(_)) {
+            let verdict = response.await.unwrap_or(CommandOutcome::Unknown);
+            if is_dropped && matches!(verdict, CommandOutcome::Applied(_)) {
                 continue;
             }
             match verdict.result::<Deliver<'_>>() {

@@ -105,7 +105,7 @@ impl JobState {
 
 /// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Settlement {
+pub enum AttemptResult {
     /// Posts the agent's reply and ends the job in the same commit.
     Reply { body: MessageBody },
     /// Retries the job after a delay of at most [`RETRY_MS_MAX`].
@@ -158,7 +158,7 @@ pub trait Executor: Send + Sync + 'static {
     /// settles it at the end.
     ///
     /// If the job is `Running` on this node but the executor is not working on it, the attempt was abandoned.
-    /// The executor must then settle it with [`Settlement::Retry`], or the job gets no reply while this node
+    /// The executor must then settle it with [`AttemptResult::Retry`], or the job gets no reply while this node
     /// leads.
     ///
     /// Returns whether the executor now holds the job. A due job is offered again every few seconds if not,

@@ -34,7 +34,7 @@ fn median(own: i64, others: impl Iterator<Item = i64>) -> i64 {
 
 /// Tracks the agreed offset.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct OffsetTracker {
     /// The cluster has only this node.
     is_alone: bool,
     agreed: Option<i64>,
@@ -43,16 +43,16 @@ pub(super) struct Judge {
     jumped_at_us: Option<i64>,
 }
 
-impl Judge {
-    pub(super) fn new(is_alone: bool) -> Judge {
-        Judge {
+impl OffsetTracker {
+    pub(super) fn new(is_alone: bool) -> OffsetTracker {
+        OffsetTracker {
             is_alone,
             agreed: None,
             jumped_at_us: None,
         }
     }
 
-    /// Returns the median from the last call to [`Judge::judge`], or `None` if this node has no clock to
+    /// Returns the median from the last call to [`OffsetTracker::judge`], or `None` if this node has no clock to
     /// compare with.
     pub(super) fn agreed(&self) -> Option<i64> {
         self.agreed
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_jumps_is_not_used_and_one_that_is_a_little_off_is() {
-        let mut judge = Judge::new(false);
+        let mut judge = OffsetTracker::new(false);
         let agreed = judge.judge(0, &[-3, 5], 0);
         for own in [0, 10 * SECOND, -10 * SECOND] {
             assert_eq!(effective_offset(own, agreed), own);
@@ -138,18 +138,18 @@ mod tests {
     #[test]
     fn of_two_clocks_that_nobody_can_compare_the_lower_counts_on_both_nodes() {
         assert_eq!(
-            effective_offset(DAY, Judge::new(false).judge(DAY, &[0], 0)),
+            effective_offset(DAY, OffsetTracker::new(false).judge(DAY, &[0], 0)),
             0
         );
         assert_eq!(
-            effective_offset(0, Judge::new(false).judge(0, &[DAY], 0)),
+            effective_offset(0, OffsetTracker::new(false).judge(0, &[DAY], 0)),
             0
         );
     }
 
     #[test]
     fn what_was_agreed_before_decides_between_two() {
-        let (mut ahead, mut other) = (Judge::new(false), Judge::new(false));
+        let (mut ahead, mut other) = (OffsetTracker::new(false), OffsetTracker::new(false));
         ahead.judge(0, &[0, 0], 0);
         other.judge(0, &[0, 0], 0);
         // The third node has died, and one of the two clocks jumps, one way or the other.
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_node_alone_believes_its_clock_when_it_stays_set() {
-        let mut judge = Judge::new(true);
+        let mut judge = OffsetTracker::new(true);
         judge.judge(0, &[], 0);
         for glitch in [DAY, 0, -DAY, 0] {
             assert_eq!(
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_node_that_knows_no_other_clock_has_nothing_to_hold_against_them() {
-        let mut judge = Judge::new(false);
+        let mut judge = OffsetTracker::new(false);
         assert_eq!(effective_offset(DAY, judge.judge(DAY, &[], 0)), DAY);
         assert_eq!(effective_offset(DAY, judge.judge(DAY, &[0], SECOND)), 0);
     }
@@ -242,7 +242,7 @@ mod tests {
             own_is_wrong: bool,
             before in proptest::collection::vec((errors(), proptest::collection::vec(errors(), 0..4)), 0..4),
         ) {
-            let mut judge = Judge::new(false);
+            let mut judge = OffsetTracker::new(false);
             for (own, others) in before {
                 judge.judge(own, &others, 0);
             }
@@ -258,7 +258,7 @@ mod tests {
         fn the_time_stays_right_while_one_of_two_clocks_is(
             steps in proptest::collection::vec((any::<bool>(), errors()), 1..40),
         ) {
-            let mut judge = Judge::new(false);
+            let mut judge = OffsetTracker::new(false);
             judge.judge(0, &[0, 0], 0);
             for (step, (own_is_wrong, error)) in (1..).zip(steps) {
                 let (own, other) = if own_is_wrong { (error, 0) } else { (0, error) };

@@ -15,14 +15,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::judge::Accuracy;
-use super::judge::Judge;
 use super::judge::OTHERS_MIN;
+use super::judge::OffsetTracker;
 use super::offset_us;
 use super::reading::Reading;
 use super::seconds;
 use super::survey::ClockRequest;
 use super::survey::ClockResponse;
-use super::survey::Survey;
+use super::survey::ClockSamples;
 use crate::context::Context;
 use crate::kind;
 
@@ -89,8 +89,8 @@ async fn read_peer_clock(ctx: &Context, request: ClockRequest) -> (ClockRequest,
 /// Publishes the agreed time and logs clock skew.
 struct Monitor<'a, F> {
     ctx: &'a Context,
-    survey: Survey,
-    judge: Judge,
+    survey: ClockSamples,
+    judge: OffsetTracker,
     began: Instant,
     /// The nodes whose skew was logged while too few clocks were known to determine which is wrong.
     undecided: BTreeSet<NodeId>,
@@ -103,8 +103,8 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
     fn new(ctx: &'a Context, yield_leadership: F) -> Self {
         Monitor {
             ctx,
-            survey: Survey::default(),
-            judge: Judge::new(ctx.nodes().len() == 1),
+            survey: ClockSamples::default(),
+            judge: OffsetTracker::new(ctx.nodes().len() == 1),
             began: Instant::now(),
             undecided: BTreeSet::new(),
             was_wrong: false,

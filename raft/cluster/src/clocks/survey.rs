@@ -19,7 +19,7 @@ const JUMP_US: u64 = 500_000;
 const REQUESTS_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct ClockSamples {
     generation: u64,
     /// This node's offset after its last jump.
     own: i64,
@@ -51,7 +51,7 @@ struct PeerClock {
     last_answer: Option<ClockResponse>,
 }
 
-impl Survey {
+impl ClockSamples {
     /// Starts a new period, in which every peer is polled again.
     pub(super) fn start_period(&mut self) {
         for peer in self.peers.values_mut() {
@@ -127,7 +127,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::Index;
 
-    use super::super::judge::Judge;
+    use super::super::judge::OffsetTracker;
     use super::super::judge::effective_offset;
     use super::*;
 
@@ -136,8 +136,8 @@ mod tests {
     /// Node 0 and the clocks of its cluster. The true offset is 0.
     struct Cluster {
         clocks: Vec<i64>,
-        survey: Survey,
-        judge: Judge,
+        survey: ClockSamples,
+        judge: OffsetTracker,
         /// Questions in flight, each with the peer's offset once it has arrived there.
         in_flight: Vec<(ClockRequest, Option<i64>)>,
         answers: u32,
@@ -147,8 +147,8 @@ mod tests {
         fn new(nodes: usize) -> Cluster {
             let mut cluster = Cluster {
                 clocks: vec![0; nodes],
-                survey: Survey::default(),
-                judge: Judge::new(false),
+                survey: ClockSamples::default(),
+                judge: OffsetTracker::new(false),
                 in_flight: Vec::new(),
                 answers: 0,
             };
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn a_node_that_knows_no_clock_repeats_a_question_that_timed_out() {
         for (answer, repeats) in [(ClockResponse::TimedOut, 1), (ClockResponse::Failed, 0)] {
-            let mut survey = Survey::default();
+            let mut survey = ClockSamples::default();
             let request = survey.poll(0, &[1])[0];
             survey.record(request, answer);
             assert_eq!(survey.poll(0, &[1]).len(), repeats, "{answer:?}");

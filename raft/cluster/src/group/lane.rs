@@ -58,13 +58,13 @@ use super::gathering::GroupCommit;
 use super::handle::GroupHandle;
 use super::handle::WeakGroupHandle;
 use super::outbox::AttemptId;
+use super::outbox::CommandOutcome;
 use super::outbox::Completions;
 use super::outbox::Outbox;
 use super::outbox::OutgoingPart;
 use super::outbox::PARTS_IN_FLIGHT_MAX;
 use super::outbox::PendingCommand;
-use super::outbox::Settlement;
-use super::outbox::Verdict;
+use super::outbox::SendResult;
 use super::submit::Submitted;
 use crate::budget::Budget;
 use crate::budget::memory_of;
@@ -93,7 +93,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(160);
 
 /// The response channel of a command, and the capacity reserved for the command until it completes.
 pub(crate) struct Submitter {
-    verdict: oneshot::Sender<Verdict>,
+    verdict: oneshot::Sender<CommandOutcome>,
     /// Whether the command may be rejected under overload.
     is_post: bool,
     _reservation: Reservation,
@@ -105,7 +105,7 @@ enum Message {
     Part(ForwardedPart),
     /// A local proposal was applied or rejected.
     Proposed {
-        own: Vec<(AttemptId, Settlement)>,
+        own: Vec<(AttemptId, SendResult)>,
     },
     /// The replica has opened or the leader may have changed: retry without waiting for the backoff.
     CheckLeader,
@@ -177,12 +177,18 @@ struct ForwardedPart {
 impl LaneHandle {
     /// Enqueues a command, with the request timeout as its deadline. Commands are sent in call order. Returns
     /// `None` if the lane is full.
-    pub(crate) fn submit(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
+    pub(crate) fn submit(
+        &self,
+        command: EncodedCommand,
+    ) -> Option<oneshot::Receiver<CommandOutcome>> {
         self.enqueue(command, false)
     }
 
     /// Like [`LaneHandle::submit`], but for a client's post, which is rejected early under overload.
-    pub(crate) fn post(&self, command: EncodedCommand) -> Option<oneshot::Receiver<Verdict>> {
+    pub(crate) fn post(
+        &self,
+        command: EncodedCommand,
+    ) -> Option<oneshot::Receiver<CommandOutcome>> {
         self.enqueue(command, true)
     }
 
@@ -190,7 +196,7 @@ impl LaneHandle {
         &self,
         command: EncodedCommand,
         is_post: bool,
-    ) -> Option<oneshot::Receiver<Verdict>> {
+    ) -> Option<oneshot::Receiver<CommandOutcome>> {
         let place = Reservation::take(&self.waiting, Origin::Own, command.bytes_len())?;
         let (verdict, answer) = oneshot::channel();
         let reply = Submitter {
@@ -409,7 +415,7 @@ impl Lane {
     fn take(&mut self, message: Message, refuses_posts: bool) {
         match message {
             Message::Command(draft) if refuses_posts && draft.reply.is_post => {
-                self.refuse(vec![(draft.reply, Verdict::Overloaded)]);
+                self.refuse(vec![(draft.reply, CommandOutcome::Overloaded)]);
             }
             Message::Command(draft) => {
                 self.gathering.add(1);
@@ -422,8 +428,8 @@ impl Lane {
                 self.parts.push_back(forwarded);
             }
             Message::Proposed { own } => {
-                for (ticket, settlement) in own {
-                    self.settle(ticket, settlement);
+                for (ticket, send_result) in own {
+                    self.complete_attempt(ticket, send_result);
                 }
                 self.proposals -= 1;
                 if self.proposals == 0 {
@@ -638,7 +644,7 @@ impl Lane {
         answer: Result<Bytes, CallError>,
     ) {
         let mut may_lead = false;
-        let settlement = match answer {
+        let send_result = match answer {
             Ok(body) => {
                 let answer = Submitted::decode(&body).unwrap_or(Submitted::Unknown);
                 // A busy response does not suggest that another node leads.
@@ -646,21 +652,21 @@ impl Lane {
                 if let Submitted::NotLeader(leader) = answer {
                     self.hint = leader;
                 }
-                settlement(answer)
+                send_result(answer)
             }
             Err(CallError::Down | CallError::Full) => {
                 self.hint = None;
-                Settlement::Rejected
+                SendResult::Rejected
             }
             Err(CallError::Lost | CallError::TimedOut | CallError::Refused(_)) => {
                 self.hint = None;
-                Settlement::Unknown
+                SendResult::Unknown
             }
         };
-        release(permit, &settlement);
-        let is_refusal = !may_lead && !matches!(settlement, Settlement::Responses(_));
+        release(permit, &send_result);
+        let is_refusal = !may_lead && !matches!(send_result, SendResult::Responses(_));
         let was_stalled = self.outbox.is_stalled();
-        self.settle(ticket, settlement);
+        self.complete_attempt(ticket, send_result);
         // Move to the next replica once per stall, and not for late responses to earlier attempts.
         if is_refusal && !was_stalled && self.outbox.is_stalled() {
             self.turn += 1;
@@ -676,13 +682,13 @@ impl Lane {
         }
     }
 
-    fn settle(&mut self, ticket: AttemptId, settlement: Settlement) {
-        if matches!(settlement, Settlement::Responses(_)) {
+    fn complete_attempt(&mut self, ticket: AttemptId, send_result: SendResult) {
+        if matches!(send_result, SendResult::Responses(_)) {
             self.backoff = BACKOFF_MIN;
         }
         let above = |newest| self.sequences.above(newest);
         let traced = write_trace::is_enabled().then(|| self.outbox.part(ticket).cloned());
-        let answers = self.outbox.settle(ticket, settlement, above);
+        let answers = self.outbox.complete_attempt(ticket, send_result, above);
         match traced.flatten() {
             Some(part) if answers.is_empty() => self.trace(&part, Step::Failed),
             Some(part) => self.trace(&part, Step::Answered),
@@ -778,7 +784,7 @@ enum Source {
 }
 
 /// Responds to the forwarded parts of an entry, and returns the results of the local parts.
-fn complete_proposal(proposal: Proposal, sources: Vec<Source>) -> Vec<(AttemptId, Settlement)> {
+fn complete_proposal(proposal: Proposal, sources: Vec<Source>) -> Vec<(AttemptId, SendResult)> {
     let (mut responses, otherwise) = match proposal {
         Ok(parts) => (parts.into_iter(), Submitted::Unknown),
         Err(ProposeError::NotLeader { leader }) => {
@@ -793,9 +799,9 @@ fn complete_proposal(proposal: Proposal, sources: Vec<Source>) -> Vec<(AttemptId
             .map_or_else(|| otherwise.clone(), Submitted::Responses);
         match source {
             Source::Own(ticket, permit) => {
-                let settlement = settlement(answer);
-                release(permit, &settlement);
-                own.push((ticket, settlement));
+                let send_result = send_result(answer);
+                release(permit, &send_result);
+                own.push((ticket, send_result));
             }
             Source::Other { reply, .. } => reply.ok(answer.encode()),
         }
@@ -803,18 +809,18 @@ fn complete_proposal(proposal: Proposal, sources: Vec<Source>) -> Vec<(AttemptId
     own
 }
 
-fn release(permit: Option<Permit>, settlement: &Settlement) {
-    if let (Some(permit), Settlement::Responses(_)) = (permit, settlement) {
+fn release(permit: Option<Permit>, send_result: &SendResult) {
+    if let (Some(permit), SendResult::Responses(_)) = (permit, send_result) {
         permit.acknowledged();
     }
 }
 
-fn settlement(answer: Submitted) -> Settlement {
+fn send_result(answer: Submitted) -> SendResult {
     match answer {
-        Submitted::Responses(responses) => Settlement::Responses(responses),
-        Submitted::NotLeader(_) | Submitted::Busy => Settlement::Rejected,
-        Submitted::NoDiskSpace => Settlement::NoDiskSpace,
-        Submitted::Unknown => Settlement::Unknown,
+        Submitted::Responses(responses) => SendResult::Responses(responses),
+        Submitted::NotLeader(_) | Submitted::Busy => SendResult::Rejected,
+        Submitted::NoDiskSpace => SendResult::NoDiskSpace,
+        Submitted::Unknown => SendResult::Unknown,
     }
 }
 

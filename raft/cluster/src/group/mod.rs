@@ -12,11 +12,11 @@ pub(crate) mod handle;
 pub(crate) mod host;
 pub(crate) mod lane;
 pub(crate) mod outbox;
+mod outcome;
 mod reads;
 mod replica;
 pub(crate) mod submit;
 pub(crate) mod tap;
-mod verdict;
 
 use std::sync::Arc;
 use std::sync::OnceLock;

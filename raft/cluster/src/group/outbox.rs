@@ -51,7 +51,7 @@ pub(crate) struct PendingCommand<R> {
 
 /// The final result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum CommandOutcome {
     Applied(EncodedResult),
     /// Not applied: the group could not decode the command, or it exceeds a limit.
     Malformed,
@@ -68,7 +68,7 @@ pub(crate) enum Verdict {
 
 /// The result of one attempt to send a part.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Settlement {
+pub(crate) enum SendResult {
     Responses(Vec<Response>),
     /// This attempt certainly did not append the part to a log.
     Rejected,
@@ -118,7 +118,7 @@ pub(crate) struct Outbox<R> {
 }
 
 /// Completed commands: each response channel with its result.
-pub(crate) type Completions<R> = Vec<(R, Verdict)>;
+pub(crate) type Completions<R> = Vec<(R, CommandOutcome)>;
 
 impl<R> Outbox<R> {
     pub(crate) fn new(session: SessionId) -> Self {
@@ -206,7 +206,7 @@ impl<R> Outbox<R> {
         }
         let refused = refused.into_iter();
         refused
-            .map(|draft| (draft.reply, Verdict::Overloaded))
+            .map(|draft| (draft.reply, CommandOutcome::Overloaded))
             .collect()
     }
 
@@ -249,10 +249,10 @@ impl<R> Outbox<R> {
     }
 
     /// Records the result of an attempt, and returns the commands that it completes.
-    pub(crate) fn settle(
+    pub(crate) fn complete_attempt(
         &mut self,
         ticket: AttemptId,
-        settlement: Settlement,
+        send_result: SendResult,
         above: impl FnOnce(u128) -> u128,
     ) -> Completions<R> {
         let Some(position) = self.position(ticket) else {
@@ -262,17 +262,17 @@ impl<R> Outbox<R> {
         if flight.in_flight_epoch == Some(ticket.epoch) {
             flight.in_flight_epoch = None;
         }
-        match settlement {
-            Settlement::Responses(responses) => self.responses(position, ticket, responses, above),
-            Settlement::Rejected => {
+        match send_result {
+            SendResult::Responses(responses) => self.responses(position, ticket, responses, above),
+            SendResult::Rejected => {
                 self.stall(ticket);
                 Vec::new()
             }
-            Settlement::NoDiskSpace => {
+            SendResult::NoDiskSpace => {
                 self.stall(ticket);
                 self.reject_unsent()
             }
-            Settlement::Unknown => {
+            SendResult::Unknown => {
                 self.flights[position].may_be_logged = true;
                 self.stall(ticket);
                 Vec::new()
@@ -294,12 +294,12 @@ impl<R> Outbox<R> {
             .is_some_and(|draft| draft.deadline <= now)
         {
             let draft = self.waiting.pop_front().expect("the queue is not empty");
-            answers.push((draft.reply, Verdict::NoLeader));
+            answers.push((draft.reply, CommandOutcome::NoLeader));
         }
         for flight in &mut self.flights {
             for slot in &mut flight.drafts {
                 if let Some(draft) = slot.take_if(|draft| draft.deadline <= now) {
-                    answers.push((draft.reply, Verdict::Unknown));
+                    answers.push((draft.reply, CommandOutcome::Unknown));
                 }
             }
         }
@@ -331,13 +331,13 @@ impl<R> Outbox<R> {
         let waiting = self
             .waiting
             .drain(..)
-            .map(|draft| (draft.reply, Verdict::NoLeader));
+            .map(|draft| (draft.reply, CommandOutcome::NoLeader));
         let mut answers: Completions<R> = waiting.collect();
         for flight in self.flights.drain(..) {
             let verdict = if flight.may_be_logged || flight.in_flight_epoch.is_some() {
-                Verdict::Unknown
+                CommandOutcome::Unknown
             } else {
-                Verdict::NoLeader
+                CommandOutcome::NoLeader
             };
             answers.extend(
                 flight
@@ -433,7 +433,7 @@ impl<R> Outbox<R> {
                 .flights
                 .remove(position)
                 .expect("the position is in range");
-            return complete_all(flight, &Verdict::Unknown);
+            return complete_all(flight, &CommandOutcome::Unknown);
         }
         let flight = self
             .flights
@@ -443,10 +443,12 @@ impl<R> Outbox<R> {
         let drafts = flight.drafts.into_iter().zip(responses);
         answers.extend(drafts.filter_map(|(draft, outcome)| {
             let verdict = match outcome {
-                Response::Repeated => Verdict::Repeated,
-                Response::Applied(result) => Verdict::Applied(result),
-                Response::Malformed => Verdict::Malformed,
-                Response::OutOfTurn { .. } | Response::SessionUnknown { .. } => Verdict::Unknown,
+                Response::Repeated => CommandOutcome::Repeated,
+                Response::Applied(result) => CommandOutcome::Applied(result),
+                Response::Malformed => CommandOutcome::Malformed,
+                Response::OutOfTurn { .. } | Response::SessionUnknown { .. } => {
+                    CommandOutcome::Unknown
+                }
             };
             draft.map(|draft| (draft.reply, verdict))
         }));
@@ -496,7 +498,7 @@ impl<R> Outbox<R> {
         let mut again = VecDeque::new();
         for flight in self.flights.drain(..) {
             if flight.may_be_logged || flight.in_flight_epoch.is_some() {
-                answers.extend(complete_all(flight, &Verdict::Unknown));
+                answers.extend(complete_all(flight, &CommandOutcome::Unknown));
             } else {
                 again.extend(flight.drafts.into_iter().flatten());
             }
@@ -518,12 +520,12 @@ impl<R> Outbox<R> {
                 break;
             }
             self.next_number = flight.first;
-            answers.extend(complete_all(flight, &Verdict::NoDiskSpace));
+            answers.extend(complete_all(flight, &CommandOutcome::NoDiskSpace));
         }
         answers.extend(
             self.waiting
                 .drain(..)
-                .map(|draft| (draft.reply, Verdict::NoDiskSpace)),
+                .map(|draft| (draft.reply, CommandOutcome::NoDiskSpace)),
         );
         answers
     }
@@ -539,7 +541,7 @@ fn share_part_bytes<R>(part: &Bytes, drafts: &mut [Option<PendingCommand<R>>]) {
     }
 }
 
-fn complete_all<R>(flight: InFlightPart<R>, verdict: &Verdict) -> Completions<R> {
+fn complete_all<R>(flight: InFlightPart<R>, verdict: &CommandOutcome) -> Completions<R> {
     let drafts = flight.drafts.into_iter().flatten();
     drafts.map(|draft| (draft.reply, verdict.clone())).collect()
 }
@@ -602,16 +604,16 @@ mod tests {
         newest.max(1) + 8
     }
 
-    fn unknown(newest: u128) -> Settlement {
-        Settlement::Responses(vec![Response::SessionUnknown { newest }])
+    fn unknown(newest: u128) -> SendResult {
+        SendResult::Responses(vec![Response::SessionUnknown { newest }])
     }
 
-    fn is_posted(verdict: &Verdict) -> bool {
+    fn is_posted(verdict: &CommandOutcome) -> bool {
         matches!(verdict.result::<Post<'_>>(), Some(Ok(_)))
     }
 
-    fn done(count: usize) -> Settlement {
-        Settlement::Responses(vec![
+    fn done(count: usize) -> SendResult {
+        SendResult::Responses(vec![
             Response::of::<accord_machine::channel::Ban<'_>>(
                 &Ok(())
             );
@@ -625,7 +627,7 @@ mod tests {
         let sending = outbox.next(now, usize::MAX).unwrap();
         assert_eq!(Part::peek(&sending.part).unwrap().count, 3);
         assert_eq!(outbox.next(now, usize::MAX), None);
-        let answers = outbox.settle(sending.ticket, done(3), above);
+        let answers = outbox.complete_attempt(sending.ticket, done(3), above);
         assert_eq!(answers.len(), 3);
         assert_eq!(outbox.next_deadline(), None);
     }
@@ -638,7 +640,7 @@ mod tests {
         let second = outbox.next(now, usize::MAX).unwrap();
         assert!(
             outbox
-                .settle(first.ticket, Settlement::Unknown, above)
+                .complete_attempt(first.ticket, SendResult::Unknown, above)
                 .is_empty()
         );
         assert!(outbox.is_stalled());
@@ -650,7 +652,7 @@ mod tests {
         outbox.resume();
         assert_eq!(outbox.next(now, usize::MAX).unwrap().part, first.part);
         assert_eq!(outbox.next(now, usize::MAX).unwrap().part, second.part);
-        let late = outbox.settle(first.ticket, done(2), above);
+        let late = outbox.complete_attempt(first.ticket, done(2), above);
         assert_eq!(late.len(), 2, "a late answer is an answer");
     }
 
@@ -658,10 +660,13 @@ mod tests {
     fn what_reached_no_log_is_refused_in_time_with_certainty() {
         let (mut outbox, now) = outbox(2);
         let sending = outbox.next(now, usize::MAX).unwrap();
-        outbox.settle(sending.ticket, Settlement::Rejected, above);
+        outbox.complete_attempt(sending.ticket, SendResult::Rejected, above);
         outbox.resume();
         let answers = outbox.expire(now + WAIT, above);
-        assert_eq!(answers, [(0, Verdict::NoLeader), (1, Verdict::NoLeader)]);
+        assert_eq!(
+            answers,
+            [(0, CommandOutcome::NoLeader), (1, CommandOutcome::NoLeader)]
+        );
         outbox.push(draft(2, now + WAIT * 2));
         let sending = outbox.next(now + WAIT, usize::MAX).unwrap();
         assert_eq!(
@@ -675,11 +680,14 @@ mod tests {
     fn what_may_be_in_a_log_is_not_called_refused() {
         let (mut outbox, now) = outbox(1);
         let sending = outbox.next(now, usize::MAX).unwrap();
-        outbox.settle(sending.ticket, Settlement::Unknown, above);
+        outbox.complete_attempt(sending.ticket, SendResult::Unknown, above);
         outbox.resume();
         let again = outbox.next(now, usize::MAX).unwrap();
-        outbox.settle(again.ticket, Settlement::Rejected, above);
-        assert_eq!(outbox.expire(now + WAIT, above), [(0, Verdict::Unknown)]);
+        outbox.complete_attempt(again.ticket, SendResult::Rejected, above);
+        assert_eq!(
+            outbox.expire(now + WAIT, above),
+            [(0, CommandOutcome::Unknown)]
+        );
     }
 
     #[test]
@@ -688,8 +696,8 @@ mod tests {
         let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(1, now + WAIT));
         let second = outbox.next(now, usize::MAX).unwrap();
-        outbox.settle(second.ticket, Settlement::Rejected, above);
-        let answers = outbox.settle(first.ticket, unknown(0), above);
+        outbox.complete_attempt(second.ticket, SendResult::Rejected, above);
+        let answers = outbox.complete_attempt(first.ticket, unknown(0), above);
         assert!(answers.is_empty(), "{answers:?}");
         assert!(outbox.is_stalled(), "the next try waits");
         outbox.resume();
@@ -706,7 +714,11 @@ mod tests {
         let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(1, now + WAIT));
         let second = outbox.next(now, usize::MAX).unwrap();
-        assert!(outbox.settle(second.ticket, unknown(0), above).is_empty());
+        assert!(
+            outbox
+                .complete_attempt(second.ticket, unknown(0), above)
+                .is_empty()
+        );
         assert!(outbox.is_stalled());
         outbox.resume();
         assert_eq!(outbox.next(now, usize::MAX).unwrap().part, first.part);
@@ -720,9 +732,12 @@ mod tests {
         let second = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(3, now + WAIT));
         // Nothing can have been taken, whatever becomes of the second part.
-        let refused = Settlement::Responses(vec![Response::SessionUnknown { newest: 40 }; 2]);
-        assert_eq!(outbox.settle(first.ticket, refused, above), []);
-        assert_eq!(outbox.settle(second.ticket, unknown(40), above), []);
+        let refused = SendResult::Responses(vec![Response::SessionUnknown { newest: 40 }; 2]);
+        assert_eq!(outbox.complete_attempt(first.ticket, refused, above), []);
+        assert_eq!(
+            outbox.complete_attempt(second.ticket, unknown(40), above),
+            []
+        );
         outbox.resume();
         let again = outbox.next(now, usize::MAX).unwrap();
         let header = Part::peek(&again.part).unwrap();
@@ -730,7 +745,7 @@ mod tests {
             (header.session, header.first, header.count),
             (session(48), 1, 4)
         );
-        let answers = outbox.settle(again.ticket, done(4), above);
+        let answers = outbox.complete_attempt(again.ticket, done(4), above);
         let numbers: Vec<_> = answers.iter().map(|(number, _)| *number).collect();
         assert_eq!(numbers, [0, 1, 2, 3]);
     }
@@ -739,15 +754,21 @@ mod tests {
     fn what_an_old_session_may_have_done_is_unknown_and_not_sent_again() {
         let (mut outbox, now) = outbox(1);
         let first = outbox.next(now, usize::MAX).unwrap();
-        outbox.settle(first.ticket, Settlement::Unknown, above);
+        outbox.complete_attempt(first.ticket, SendResult::Unknown, above);
         outbox.resume();
         let first = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(1, now + WAIT));
         let second = outbox.next(now, usize::MAX).unwrap();
         outbox.push(draft(2, now + WAIT));
-        let answers = outbox.settle(first.ticket, unknown(40), above);
-        assert_eq!(answers, [(0, Verdict::Unknown), (1, Verdict::Unknown)]);
-        assert_eq!(outbox.settle(second.ticket, unknown(40), above), []);
+        let answers = outbox.complete_attempt(first.ticket, unknown(40), above);
+        assert_eq!(
+            answers,
+            [(0, CommandOutcome::Unknown), (1, CommandOutcome::Unknown)]
+        );
+        assert_eq!(
+            outbox.complete_attempt(second.ticket, unknown(40), above),
+            []
+        );
         outbox.resume();
         let header = Part::peek(&outbox.next(now, usize::MAX).unwrap().part).unwrap();
         assert_eq!(
@@ -780,11 +801,13 @@ mod tests {
                 outbox.push(draft(number, now + WAIT));
                 outbox.resume();
                 let sending = outbox.next(now, usize::MAX).unwrap();
-                let responses = Settlement::Responses(group.take(&sending.part));
-                answers
-                    .extend(outbox.settle(sending.ticket, responses, |newest| after.above(newest)));
+                let responses = SendResult::Responses(group.take(&sending.part));
+                answers.extend(
+                    outbox
+                        .complete_attempt(sending.ticket, responses, |newest| after.above(newest)),
+                );
             }
-            let taken = |verdict: &Verdict| is_posted(verdict);
+            let taken = |verdict: &CommandOutcome| is_posted(verdict);
             assert!(
                 answers.iter().all(|(_, verdict)| taken(verdict)),
                 "{answers:?}"
@@ -904,34 +927,34 @@ mod tests {
                 if release {
                     for sending in delayed.drain(..) {
                         let responses = group.take(&sending.part);
-                        note(outbox.settle(sending.ticket, Settlement::Responses(responses), &mut above));
+                        note(outbox.complete_attempt(sending.ticket, SendResult::Responses(responses), &mut above));
                     }
                 }
                 if outbox.is_stalled() {
                     outbox.resume();
                 }
                 if let Some(sending) = outbox.next(now, usize::MAX) {
-                    let settlement = match fate {
-                        Fate::Applied => Settlement::Responses(group.take(&sending.part)),
+                    let send_result = match fate {
+                        Fate::Applied => SendResult::Responses(group.take(&sending.part)),
                         Fate::AppliedAnswerLost => {
                             group.take(&sending.part);
-                            Settlement::Unknown
+                            SendResult::Unknown
                         }
-                        Fate::Rejected => Settlement::Rejected,
-                        Fate::Lost => Settlement::Unknown,
+                        Fate::Rejected => SendResult::Rejected,
+                        Fate::Lost => SendResult::Unknown,
                         Fate::Delayed => {
                             delayed.push(sending);
                             continue;
                         }
                     };
-                    note(outbox.settle(sending.ticket, settlement, &mut above));
+                    note(outbox.complete_attempt(sending.ticket, send_result, &mut above));
                 }
             }
             for _ in 0..1_000 {
                 outbox.resume();
                 while let Some(sending) = outbox.next(now, usize::MAX) {
                     let responses = group.take(&sending.part);
-                    note(outbox.settle(sending.ticket, Settlement::Responses(responses), &mut above));
+                    note(outbox.complete_attempt(sending.ticket, SendResult::Responses(responses), &mut above));
                 }
             }
             // What was on its way all the time comes last, and does nothing any more.
@@ -945,10 +968,10 @@ mod tests {
             for (number, verdict) in &answered {
                 let taken = group.posted.binary_search(number).is_ok();
                 match verdict {
-                    Verdict::Repeated => prop_assert!(taken),
-                    Verdict::Applied(_) => prop_assert!(taken && is_posted(verdict)),
+                    CommandOutcome::Repeated => prop_assert!(taken),
+                    CommandOutcome::Applied(_) => prop_assert!(taken && is_posted(verdict)),
                     // With one session, all are taken in the end.
-                    Verdict::Unknown => prop_assert!(taken || others),
+                    CommandOutcome::Unknown => prop_assert!(taken || others),
                     verdict => prop_assert!(false, "{:?}", verdict),
                 }
             }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::handle::GroupHandle;
 use super::reads;
 use super::reads::ReadBatcher;
-use super::tap::Tap;
+use super::tap::DeliveryBuffer;
 use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::kind;
@@ -28,7 +28,7 @@ const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Replica {
     pub(crate) consensus: Consensus,
-    pub(crate) tap: Arc<Tap>,
+    pub(crate) tap: Arc<DeliveryBuffer>,
     pub(crate) rows: GroupRows,
     /// Batches this node's read-index requests to the leader.
     reads: ReadBatcher,
@@ -40,7 +40,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(consensus: Consensus, tap: Arc<Tap>, rows: GroupRows) -> Replica {
+    pub(crate) fn new(consensus: Consensus, tap: Arc<DeliveryBuffer>, rows: GroupRows) -> Replica {
         let last = consensus.group().log_state().last;
         Replica {
             opened_length: AtomicU64::new(last.map_or(0, |last| last.index + 1)),

@@ -23,7 +23,7 @@ use crate::clocks::Clocks;
 const RECENT_MAX: usize = 64;
 const RECENT_BYTES_MAX: usize = 512 * 1024;
 
-pub(crate) struct Tap {
+pub(crate) struct DeliveryBuffer {
     delivery: Arc<dyn Delivery>,
     group: GroupId,
     timers: Arc<Timers>,
@@ -64,7 +64,7 @@ fn bytes_of(batch: &Committed) -> usize {
     bodies.sum()
 }
 
-impl Tap {
+impl DeliveryBuffer {
     /// Creates a tap. `heads` outlives the replica while a feed is subscribed to it.
     pub(crate) fn new(
         delivery: Arc<dyn Delivery>,
@@ -74,7 +74,7 @@ impl Tap {
         clocks: Arc<Clocks>,
         recent: &Arc<MemoryPool>,
     ) -> Self {
-        Tap {
+        DeliveryBuffer {
             delivery,
             group,
             timers,
@@ -115,7 +115,7 @@ impl Tap {
     }
 }
 
-impl Commits for Tap {
+impl Commits for DeliveryBuffer {
     fn committed(&self, batch: &Arc<Committed>) {
         {
             let mut recent = lock(&self.recent);

@@ -17,7 +17,7 @@ use crate::api::ReadError;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::group::storage_error;
-use crate::group::tap::Tap;
+use crate::group::tap::DeliveryBuffer;
 use crate::recovery::promise::promise;
 
 /// The time that opening an empty replica waits for the channel's directory record.
@@ -56,7 +56,7 @@ impl Groups {
         }
         // Create the tap first: the replica applies entries before other tasks can see it, and those must be
         // delivered too.
-        let tap = Arc::new(Tap::new(
+        let tap = Arc::new(DeliveryBuffer::new(
             Arc::clone(&ctx.delivery),
             id,
             self.feeds.of(id).unwrap_or_default(),

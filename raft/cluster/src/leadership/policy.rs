@@ -17,7 +17,7 @@ const NEAR_MARGIN: Duration = Duration::from_millis(5);
 
 /// A reason why a node should not lead, ordered from mildest to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Handicap {
+pub(crate) enum Penalty {
     None,
     WrongClock,
     OneWayLink,
@@ -29,7 +29,7 @@ pub(crate) enum Handicap {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
-    pub(crate) handicap: Handicap,
+    pub(crate) handicap: Penalty,
     /// The round-trip time to the farthest member of the candidate's nearest quorum, if measured.
     pub(crate) round_trip: Option<Duration>,
 }
@@ -71,16 +71,16 @@ fn is_far(candidate: Candidate, nearest: Option<Duration>) -> bool {
     both.is_some_and(|(own, nearest)| own > nearest * 3 / 2 + FAR_MARGIN)
 }
 
-impl fmt::Display for Handicap {
+impl fmt::Display for Penalty {
     /// Formats the handicap as the reason for a transfer, for the log.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Handicap::None => "it is far from a majority",
-            Handicap::WrongClock => "its clock is wrong",
-            Handicap::OneWayLink => "one of its links works in only one direction",
-            Handicap::Slow => "it is much slower than its peers",
-            Handicap::LowDiskSpace => "it is low on disk space",
-            Handicap::Draining => "it is stopping",
+            Penalty::None => "it is far from a majority",
+            Penalty::WrongClock => "its clock is wrong",
+            Penalty::OneWayLink => "one of its links works in only one direction",
+            Penalty::Slow => "it is much slower than its peers",
+            Penalty::LowDiskSpace => "it is low on disk space",
+            Penalty::Draining => "it is stopping",
         })
     }
 }
@@ -89,11 +89,11 @@ impl fmt::Display for Handicap {
 mod tests {
     use proptest::prelude::*;
 
-    use super::Handicap::*;
+    use super::Penalty::*;
     use super::*;
 
-    fn candidates(all: &[(Handicap, u64)]) -> Vec<Candidate> {
-        let candidate = |(node, (handicap, ms)): (NodeId, &(Handicap, u64))| Candidate {
+    fn candidates(all: &[(Penalty, u64)]) -> Vec<Candidate> {
+        let candidate = |(node, (handicap, ms)): (NodeId, &(Penalty, u64))| Candidate {
             node,
             handicap: *handicap,
             round_trip: (*ms > 0).then(|| Duration::from_millis(*ms)),
@@ -103,7 +103,7 @@ mod tests {
 
     /// Node 1 leads; a round trip of 0 is unknown.
     #[track_caller]
-    fn check(all: &[(Handicap, u64)], expected: &[NodeId]) {
+    fn check(all: &[(Penalty, u64)], expected: &[NodeId]) {
         let all = candidates(all);
         assert_eq!(successors(all[0], &all[1..]), expected);
     }

@@ -8,24 +8,24 @@ use accord_transport::NodeId;
 
 use super::policy;
 use super::policy::Candidate;
-use super::policy::Handicap;
+use super::policy::Penalty;
 use crate::context::Context;
 use crate::disk_space;
 
 /// Returns a node's most severe handicap.
-pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Handicap {
+pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Penalty {
     if node == ctx.node() && ctx.is_draining() {
-        Handicap::Draining
+        Penalty::Draining
     } else if disk_space::is_low_on_space(ctx, node) {
-        Handicap::LowDiskSpace
+        Penalty::LowDiskSpace
     } else if ctx.vitals.slowness(node).is_some() {
-        Handicap::Slow
+        Penalty::Slow
     } else if ctx.half_linked.contains(node) {
-        Handicap::OneWayLink
+        Penalty::OneWayLink
     } else if ctx.clocks.is_wrong(node) {
-        Handicap::WrongClock
+        Penalty::WrongClock
     } else {
-        Handicap::None
+        Penalty::None
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn candidates(ctx: &Context, available: &[NodeId], voters: usize) -> 
         node,
         handicap: match handicap(ctx, node) {
             // Without a quorum of fast nodes, every commit waits for a slow node regardless of the leader.
-            Handicap::Slow if !has_quick_quorum => Handicap::None,
+            Penalty::Slow if !has_quick_quorum => Penalty::None,
             handicap => handicap,
         },
         round_trip: round_trip(ctx, node, available, voters),

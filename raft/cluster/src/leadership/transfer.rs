@@ -12,7 +12,7 @@ use futures_util::stream;
 use tokio::time::Instant;
 
 use super::policy;
-use super::policy::Handicap;
+use super::policy::Penalty;
 use super::standings;
 use crate::context::Context;
 use crate::group::Group;
@@ -40,12 +40,12 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
             .has_resigned(ctx.node())
             .then(|| resigned_since.unwrap_or_else(Instant::now));
         let is_due = match handicap {
-            Handicap::None => may_be_far(ctx),
-            Handicap::WrongClock => clock_stays_wrong.load(Ordering::Relaxed),
-            Handicap::Slow => resigned_since.is_none_or(|it| it.elapsed() >= REPLACED_WITHIN),
-            Handicap::OneWayLink | Handicap::LowDiskSpace => true,
+            Penalty::None => may_be_far(ctx),
+            Penalty::WrongClock => clock_stays_wrong.load(Ordering::Relaxed),
+            Penalty::Slow => resigned_since.is_none_or(|it| it.elapsed() >= REPLACED_WITHIN),
+            Penalty::OneWayLink | Penalty::LowDiskSpace => true,
             // `Node::drain` transfers leadership, under its own deadline.
-            Handicap::Draining => false,
+            Penalty::Draining => false,
         };
         if is_due {
             transfer_all(&groups, handicap).await;
@@ -69,7 +69,7 @@ fn may_be_far(ctx: &Context) -> bool {
     distances.any(|distance| distance > policy::FAR_MARGIN)
 }
 
-async fn transfer_all(groups: &Groups, reason: Handicap) {
+async fn transfer_all(groups: &Groups, reason: Penalty) {
     let mut led = groups.all();
     // If a group rejects writes anyway, its leader does not matter.
     led.retain(|group| leads(group) && group.admit().is_ok() && !successors(group).is_empty());
@@ -150,7 +150,7 @@ fn successors(group: &Group) -> Vec<NodeId> {
     let mut current = others.clone();
     current.retain(|it| !behind.contains(&it.node));
     match policy::successors(leader, &current) {
-        none if none.is_empty() && leader.handicap >= Handicap::LowDiskSpace => {
+        none if none.is_empty() && leader.handicap >= Penalty::LowDiskSpace => {
             policy::successors(leader, &others)
         }
         successors => successors,

@@ -32,6 +32,7 @@ use crate::agenda::wire;
 use crate::agenda::wire::AgendaQuery;
 use crate::agenda::wire::QueryResult;
 use crate::agenda::wire::Request;
+use crate::api::AttemptResult;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::Draft;
@@ -49,7 +50,6 @@ use crate::api::ReadError;
 use crate::api::Scheduled;
 use crate::api::ScheduledCursor;
 use crate::api::ScheduledReceipt;
-use crate::api::Settlement;
 use crate::api::WriteError;
 use crate::group::Group;
 use crate::kind;
@@ -106,7 +106,7 @@ impl Node {
         channel: &Arc<Channel>,
         job: Uuid,
         attempt: u32,
-        settlement: Settlement,
+        settlement: AttemptResult,
     ) -> Result<Option<Position>, JobError> {
         let group = self.group(channel);
         group.admit()?;
@@ -123,13 +123,13 @@ impl Node {
             body,
         };
         let result = match &settlement {
-            Settlement::Reply { body } => {
+            AttemptResult::Reply { body } => {
                 let (operation, lost) = (reply(body.as_str()), async { Err(SUPERSEDED) });
                 self.execute_or_recover(&group, &operation, lost)
                     .await
                     .map(Some)
             }
-            Settlement::Fail { body, reason } => {
+            AttemptResult::Fail { body, reason } => {
                 let operation = Fail {
                     reply: reply(body.as_str()),
                     reason,
@@ -139,7 +139,7 @@ impl Node {
                     .await
                     .map(Some)
             }
-            Settlement::Retry { after, reason } => {
+            AttemptResult::Retry { after, reason } => {
                 let until_ms = self
                     .now_ms()
                     .saturating_add(millis(*after).min(RETRY_MS_MAX));
@@ -162,9 +162,9 @@ impl Node {
         let found = self.current_job(channel, job).await?;
         match (found.state, &settlement) {
             _ if found.attempt != attempt => Err(SUPERSEDED),
-            (JobState::Waiting { .. }, Settlement::Retry { .. }) => Ok(None),
-            (JobState::Done { reply }, Settlement::Reply { .. })
-            | (JobState::Failed { reply }, Settlement::Fail { .. }) => {
+            (JobState::Waiting { .. }, AttemptResult::Retry { .. }) => Ok(None),
+            (JobState::Done { reply }, AttemptResult::Reply { .. })
+            | (JobState::Failed { reply }, AttemptResult::Fail { .. }) => {
                 self.position(channel, reply).await.map(Some)
             }
             _ => Err(SUPERSEDED),

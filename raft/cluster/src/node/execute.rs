@@ -14,7 +14,7 @@ use crate::api::ExecuteResult;
 use crate::api::WriteError;
 use crate::group::Group;
 use crate::group::GroupHandle;
-use crate::group::outbox::Verdict;
+use crate::group::outbox::CommandOutcome;
 
 impl Node {
     /// Commits an operation in a channel's log and returns its result. The operation is applied at most once,
@@ -62,7 +62,7 @@ impl Node {
             .lane()
             .submit(operation.to_command())
             .ok_or(WriteError::Busy)?;
-        let verdict = response.await.unwrap_or(Verdict::Unknown);
+        let verdict = response.await.unwrap_or(CommandOutcome::Unknown);
         if let Some(result) = verdict.result::<O>() {
             return result;
         }

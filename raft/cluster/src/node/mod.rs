@@ -102,7 +102,8 @@ impl Node {
     /// # Errors
     /// See [`UpgradeError`].
     pub async fn raise_feature_level(&self) -> Result<u32, UpgradeError> {
-        self.raise_feature_level_to(witness::OURS.highest).await
+        self.raise_feature_level_to(witness::SUPPORTED_LEVELS.highest)
+            .await
     }
 
     async fn raise_feature_level_to(&self, level: u32) -> Result<u32, UpgradeError> {

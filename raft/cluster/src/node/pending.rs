@@ -25,7 +25,7 @@ use crate::api::Position;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::WriteError;
-use crate::group::outbox::Verdict;
+use crate::group::outbox::CommandOutcome;
 
 /// The maximum number of messages searched for a post whose result was lost. The search also stops at the
 /// head that the channel had when the post was submitted.
@@ -45,7 +45,7 @@ pub struct Pending {
 enum PendingState {
     Refused(Option<WriteError>),
     Waiting {
-        answer: oneshot::Receiver<Verdict>,
+        answer: oneshot::Receiver<CommandOutcome>,
         /// The data needed to recover a lost result.
         origin: Option<Box<Origin>>,
     },
@@ -76,7 +76,7 @@ impl Pending {
         channel: Arc<Channel>,
         draft: &Draft,
         head_before: u64,
-        answer: oneshot::Receiver<Verdict>,
+        answer: oneshot::Receiver<CommandOutcome>,
     ) -> Self {
         let origin = Box::new(Origin {
             node,
@@ -147,7 +147,10 @@ impl Future for Pending {
                     };
                     // A lane answers all its commands before it exits. A dropped sender means an unknown
                     // outcome.
-                    match verdict.unwrap_or(Verdict::Unknown).result::<Post<'_>>() {
+                    match verdict
+                        .unwrap_or(CommandOutcome::Unknown)
+                        .result::<Post<'_>>()
+                    {
                         Some(result) => return Poll::Ready(result.map(Position::from)),
                         None => match origin.take() {
                             Some(origin) => {

@@ -54,7 +54,7 @@ impl HeadsSeen {
         seen.map_or(0, |seen| seen.1)
     }
 
-    fn see(&self, group: GroupId, era: ChannelEra, head: u64) {
+    fn record(&self, group: GroupId, era: ChannelEra, head: u64) {
         let mut heads = lock(&self.0);
         let seen = heads.entry(group).or_insert((era, head));
         *seen = (
@@ -259,7 +259,7 @@ impl Node {
                             tracing::debug!(node = peer.node(), "a replica is behind the last read")
                         }
                         Ok(found) => {
-                            self.0.heads_seen.see(group.id, era, found.head);
+                            self.0.heads_seen.record(group.id, era, found.head);
                             return Ok(found);
                         }
                         Err(ReadError::NotFound) => return Err(ReadError::NotFound),

@@ -303,9 +303,9 @@ mod tests {
         while node.ready().is_err() {
             pause(POLL_INTERVAL).await;
         }
-        assert_eq!(node.feature_level(), witness::OURS.highest);
+        assert_eq!(node.feature_level(), witness::SUPPORTED_LEVELS.highest);
         // As a later program finalizes its upgrade.
-        let level = witness::OURS.highest + 1;
+        let level = witness::SUPPORTED_LEVELS.highest + 1;
         let raise = machine::directory::RaiseLevel { level };
         node.execute_in(&node.groups().directory(), &raise)
             .await

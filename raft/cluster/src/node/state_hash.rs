@@ -65,7 +65,7 @@ fn hash(view: &storage::Snapshot, replica: &Replica) -> Result<Option<StateHash>
         return Ok(None);
     };
     let mut hash = Sha256::new();
-    for chunk in view.chunks(storage::Have::default(), CHUNK_BYTES) {
+    for chunk in view.chunks(storage::HeldData::default(), CHUNK_BYTES) {
         hash.update(chunk.map_err(storage_error)?);
     }
     Ok(Some(StateHash {

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use super::rules;
+use super::rules::NoTerm;
 use super::rules::Report;
-use super::rules::Undecided;
 
 /// The enabled safeguards.
 #[derive(Clone, Copy)]
@@ -377,12 +377,12 @@ impl World {
                 self.overlapped += usize::from(reports.any(|it| *it == Report::DiskLost));
                 RecoveryPhase::CatchingUp(0, None)
             }
-            Err(Undecided::Silent(_)) => RecoveryPhase::Inquiring(round),
-            Err(Undecided::NeedsSecondRound(known_lost)) => RecoveryPhase::Inquiring(Round {
+            Err(NoTerm::Silent(_)) => RecoveryPhase::Inquiring(round),
+            Err(NoTerm::NeedsSecondRound(known_lost)) => RecoveryPhase::Inquiring(Round {
                 known_lost,
                 ..Round::default()
             }),
-            Err(Undecided::MajorityLost) => RecoveryPhase::Inquiring(Round::default()),
+            Err(NoTerm::MajorityLost) => RecoveryPhase::Inquiring(Round::default()),
         };
     }
 

@@ -10,8 +10,8 @@ use accord_transport::CallError;
 use accord_transport::NodeId;
 
 use super::rules::Inquiry;
+use super::rules::NoTerm;
 use super::rules::Report;
-use super::rules::Undecided;
 use super::state::Recovery;
 use crate::api::ReadError;
 use crate::group::Group;
@@ -43,7 +43,7 @@ pub(crate) async fn promise(
     let away: Vec<NodeId> = others.iter().copied().filter(is_away).collect();
     if !away.is_empty() {
         // An inquiry opens the group on the peers, which is wasted work while any voter is down.
-        return Err(log_blocked(recovery, group, &Undecided::Silent(away)));
+        return Err(log_blocked(recovery, group, &NoTerm::Silent(away)));
     }
     if group.id == DIRECTORY && witness.repairs.are_incomplete() {
         // Clients can find channels as soon as the directory has recovered, and must then see the correct
@@ -56,7 +56,7 @@ pub(crate) async fn promise(
         source: witness.repair_source(group.id),
     };
     let decided = match inquire(group, inquiry).await {
-        Err(Undecided::NeedsSecondRound(lost)) => {
+        Err(NoTerm::NeedsSecondRound(lost)) => {
             inquiry.known_lost = &lost;
             inquire(group, inquiry).await
         }
@@ -81,7 +81,7 @@ pub(crate) async fn promise(
 }
 
 /// Runs one round of inquiry, and returns the term to vote in.
-async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, Undecided> {
+async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
     let calls = inquiry.others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::TERM, INQUIRY_DEADLINE)?;
         Some(async move { (*node, call.await) })
@@ -105,19 +105,19 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, Undecided> 
 }
 
 /// Logs, with a rate limit, why a group cannot recover yet. Returns `Recovering`.
-fn log_blocked(recovery: &Recovery, group: &Group, why: &Undecided) -> ReadError {
+fn log_blocked(recovery: &Recovery, group: &Group, why: &NoTerm) -> ReadError {
     match why {
-        Undecided::NeedsSecondRound(_) => {}
+        NoTerm::NeedsSecondRound(_) => {}
         _ if !recovery.should_log() => {}
-        Undecided::Silent(nodes) => tracing::warn!(
+        NoTerm::Silent(nodes) => tracing::warn!(
             group = group.id.0,
             waits_for = ?nodes,
             "a group cannot recover before these nodes answer"
         ),
-        Undecided::MajorityLost if group.id == DIRECTORY => tracing::error!(
+        NoTerm::MajorityLost if group.id == DIRECTORY => tracing::error!(
             "a majority of the nodes lost their disks, so rejoining cannot finish: see `accord recover`"
         ),
-        Undecided::MajorityLost => tracing::error!(
+        NoTerm::MajorityLost => tracing::error!(
             group = group.id.0,
             "a channel lost the majority of its replicas: stop this node and run `accord recover --channels`"
         ),

@@ -21,7 +21,7 @@ pub(crate) enum Report {
 
 /// The reason why a round of inquiry yields no term.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Undecided {
+pub(crate) enum NoTerm {
     /// These voters did not respond.
     Silent(Vec<NodeId>),
     /// These voters lost their disks. A second round is needed, because only terms reported after a loss are
@@ -52,7 +52,7 @@ impl Inquiry<'_> {
     pub(crate) fn promised_term(
         self,
         reported: impl Fn(NodeId) -> Option<Report>,
-    ) -> Result<u64, Undecided> {
+    ) -> Result<u64, NoTerm> {
         let (mut silent, mut lost, mut intact, mut highest) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
         for node in self.others.iter().copied() {
@@ -66,17 +66,17 @@ impl Inquiry<'_> {
             }
         }
         if !silent.is_empty() {
-            return Err(Undecided::Silent(silent));
+            return Err(NoTerm::Silent(silent));
         }
         let is_enough = (lost.is_empty() && !intact.is_empty())
             || intact.len() >= quorum(self.others.len() + 1)
             || self.source.is_some_and(|source| intact.contains(&source));
         if !is_enough {
-            return Err(Undecided::MajorityLost);
+            return Err(NoTerm::MajorityLost);
         }
         match lost.iter().all(|node| self.known_lost.contains(node)) {
             true => Ok(highest),
-            false => Err(Undecided::NeedsSecondRound(lost)),
+            false => Err(NoTerm::NeedsSecondRound(lost)),
         }
     }
 }
@@ -97,7 +97,7 @@ mod tests {
         reports: &[Option<Report>],
         known_lost: &[NodeId],
         source: Option<NodeId>,
-    ) -> Result<u64, Undecided> {
+    ) -> Result<u64, NoTerm> {
         let others: Vec<NodeId> = (0..reports.len() as u64).collect();
         let inquiry = Inquiry {
             others: &others,
@@ -113,9 +113,9 @@ mod tests {
         assert_eq!(decide(&[term(4)], &[], None), Ok(4));
         assert_eq!(
             decide(&[term(4), term(9), term(9), SILENT], &[], None),
-            Err(Undecided::Silent(vec![3]))
+            Err(NoTerm::Silent(vec![3]))
         );
-        assert_eq!(decide(&[], &[], None), Err(Undecided::MajorityLost));
+        assert_eq!(decide(&[], &[], None), Err(NoTerm::MajorityLost));
     }
 
     #[test]
@@ -123,11 +123,11 @@ mod tests {
         let five = [LOST, term(4), term(9), term(5)];
         assert_eq!(
             decide(&five, &[], None),
-            Err(Undecided::NeedsSecondRound(vec![0]))
+            Err(NoTerm::NeedsSecondRound(vec![0]))
         );
         assert_eq!(decide(&five, &[0], None), Ok(9));
         for too_few in [&five[..2], &five[..3]] {
-            assert_eq!(decide(too_few, &[0], None), Err(Undecided::MajorityLost));
+            assert_eq!(decide(too_few, &[0], None), Err(NoTerm::MajorityLost));
         }
     }
 
@@ -135,10 +135,10 @@ mod tests {
     fn a_repair_needs_its_source_and_still_awaits_silent_voters() {
         let three = [LOST, term(4)];
         assert_eq!(decide(&three, &[0], Some(1)), Ok(4));
-        assert_eq!(decide(&three, &[0], Some(0)), Err(Undecided::MajorityLost));
+        assert_eq!(decide(&three, &[0], Some(0)), Err(NoTerm::MajorityLost));
         assert_eq!(
             decide(&[SILENT, term(4)], &[], Some(1)),
-            Err(Undecided::Silent(vec![0]))
+            Err(NoTerm::Silent(vec![0]))
         );
     }
 }

@@ -18,13 +18,13 @@ use super::report::Slowness;
 const VALID_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(crate) struct Board {
+pub(crate) struct ReportTable {
     reports: Mutex<BTreeMap<NodeId, (Instant, Arc<Report>)>>,
     /// Whether this node has resigned. Its report announces the resignation after a short delay.
     has_resigned: AtomicBool,
 }
 
-impl Board {
+impl ReportTable {
     pub(crate) fn post(&self, node: NodeId, report: Report) {
         lock(&self.reports).insert(node, (Instant::now(), Arc::new(report)));
     }

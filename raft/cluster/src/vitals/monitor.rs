@@ -25,7 +25,7 @@ use super::probes::Probes;
 use super::report::Report;
 use super::stragglers::Stragglers;
 use super::verdict;
-use super::verdict::Verdict;
+use super::verdict::SlownessDetector;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::hibernation::Hibernation;
@@ -57,7 +57,7 @@ struct Monitor {
     pauses: DelayGauge,
     stragglers: Stragglers,
     probes: Probes,
-    verdict: Verdict,
+    verdict: SlownessDetector,
     report: Report,
     measured_at: Instant,
     resigned_at: Option<Instant>,
@@ -87,7 +87,7 @@ pub(crate) async fn run(
         pauses: DelayGauge::of_pauses(),
         stragglers: Stragglers::default(),
         probes: Probes::default(),
-        verdict: Verdict::default(),
+        verdict: SlownessDetector::default(),
         report: Report::default(),
         measured_at: Instant::now(),
         resigned_at: None,

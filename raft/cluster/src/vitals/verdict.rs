@@ -42,13 +42,13 @@ pub(super) struct Bottleneck {
 }
 
 #[derive(Default)]
-pub(super) struct Verdict {
+pub(super) struct SlownessDetector {
     suspected_since: Option<Instant>,
     /// The current verdict and its expiry time.
     slow: Option<(Slowness, Instant)>,
 }
 
-impl Verdict {
+impl SlownessDetector {
     /// Updates the verdict from the latest reports of this node and its peers, and returns it.
     pub(super) fn update(
         &mut self,
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_verdict_needs_lasting_evidence_and_outlasts_it() {
-        let (mut verdict, start, peer) = (Verdict::default(), Instant::now(), disk(1));
+        let (mut verdict, start, peer) = (SlownessDetector::default(), Instant::now(), disk(1));
         let mut at = |second, ms| {
             let now = start + Duration::from_secs(second);
             verdict.update(1, &disk(ms), &[&peer, &peer], now).is_some()

@@ -54,7 +54,7 @@ impl Witness {
             return None;
         }
         let others = met.values().map(|met| met.levels);
-        levels::common(others.chain([levels::OURS]))
+        levels::common(others.chain([levels::SUPPORTED_LEVELS]))
     }
 }
 
@@ -66,7 +66,7 @@ impl Witness {
 pub(crate) fn check_stored_level(store: &Store) -> Result<(), StartError> {
     let rows = UnopenedRows::new(store.clone(), DIRECTORY);
     let found = directory::level(&rows).map_err(|error| ReadError::Storage(error.to_string()))?;
-    let supported = levels::OURS.highest;
+    let supported = levels::SUPPORTED_LEVELS.highest;
     match found > supported {
         true => Err(StartError::NewerLevel { found, supported }),
         false => Ok(()),

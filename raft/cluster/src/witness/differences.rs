@@ -183,7 +183,7 @@ fn has_conflicting_entry(store: &Store, group: GroupId, at: LogId) -> Result<boo
 ///
 /// # Errors
 /// If the request is malformed, or an entry cannot be read.
-pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferError> {
+pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferencesError> {
     let positions: Vec<Position> = codec::decode::<_, BYTES_MAX>(body)?;
     let mut answer = Vec::with_capacity(positions.len());
     for (group, term, index) in positions {
@@ -195,7 +195,7 @@ pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferError> {
 
 /// An error in handling a `DIFFERS` request.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DifferError {
+pub(crate) enum DifferencesError {
     #[error("{0}")]
     Malformed(#[from] Malformed),
     #[error("{0}")]

@@ -28,7 +28,7 @@ impl Era {
 
 /// The reason why a node cannot continue in its era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outvoted {
+pub(crate) enum EraConflict {
     /// The nodes that are not in a later era no longer form a majority.
     ByLater,
     /// A majority still runs in an earlier era, so the recovery was not needed.
@@ -37,13 +37,13 @@ pub(crate) enum Outvoted {
 
 /// Decides whether a node must stop, given the eras that other nodes of a cluster of `nodes` claim. A node that can
 /// still be part of a majority never stops.
-pub(crate) fn outvoted(ours: Era, claims: &[Era], nodes: usize) -> Option<Outvoted> {
+pub(crate) fn outvoted(ours: Era, claims: &[Era], nodes: usize) -> Option<EraConflict> {
     let later = claims.iter().filter(|era| **era > ours).count();
     let earlier = claims.iter().filter(|era| **era < ours).count();
     if nodes.saturating_sub(later) < quorum(nodes) {
-        Some(Outvoted::ByLater)
+        Some(EraConflict::ByLater)
     } else {
-        (earlier >= quorum(nodes)).then_some(Outvoted::ByEarlier)
+        (earlier >= quorum(nodes)).then_some(EraConflict::ByEarlier)
     }
 }
 
@@ -90,9 +90,12 @@ mod tests {
         assert_eq!(outvoted(ours, &[later, earlier], 3), None);
         assert_eq!(outvoted(ours, &[later, later, ours], 5), None);
         assert_eq!(outvoted(ours, &[earlier, earlier], 4), None);
-        assert_eq!(outvoted(ours, &[later], 2), Some(Outvoted::ByLater));
-        assert_eq!(outvoted(ours, &[later; 2], 3), Some(Outvoted::ByLater));
-        assert_eq!(outvoted(ours, &[earlier; 2], 3), Some(Outvoted::ByEarlier));
+        assert_eq!(outvoted(ours, &[later], 2), Some(EraConflict::ByLater));
+        assert_eq!(outvoted(ours, &[later; 2], 3), Some(EraConflict::ByLater));
+        assert_eq!(
+            outvoted(ours, &[earlier; 2], 3),
+            Some(EraConflict::ByEarlier)
+        );
     }
 
     /// Clients keep the text across upgrades.

@@ -30,7 +30,7 @@ pub(crate) const FIRST: Levels = Levels {
 ///
 /// Some level-3 versions do not check the stored level at startup. So a higher level also raises the disk
 /// format version, which they do check (`raft/consensus/src/applier.rs`).
-pub(crate) const OURS: Levels = Levels {
+pub(crate) const SUPPORTED_LEVELS: Levels = Levels {
     lowest: 1,
     highest: 4,
 };
@@ -68,8 +68,11 @@ mod tests {
 
     #[test]
     fn the_oldest_program_limits_the_level() {
-        assert_eq!(common([OURS, OURS]), Some(OURS.highest));
-        assert_eq!(common([OURS, FIRST]), Some(1));
+        assert_eq!(
+            common([SUPPORTED_LEVELS, SUPPORTED_LEVELS]),
+            Some(SUPPORTED_LEVELS.highest)
+        );
+        assert_eq!(common([SUPPORTED_LEVELS, FIRST]), Some(1));
     }
 
     #[test]

@@ -54,10 +54,10 @@ use crate::recovery::state::Recovery;
 pub(crate) use active_level::check_stored_level;
 pub use era::ChannelEra;
 use era::Era;
-use era::Outvoted;
+use era::EraConflict;
 use history::History;
 pub use levels::Levels;
-pub(crate) use levels::OURS;
+pub(crate) use levels::SUPPORTED_LEVELS;
 use memory::DiskRecord;
 use memory::MergeResult;
 use repairs::Repairs;
@@ -114,7 +114,7 @@ enum Refusal {
     /// This node's disk was rolled back, so this node exits.
     SelfOutOfDate(Rejection),
     /// This node exits because the cluster is in another era. Its disk is intact, so it may restart.
-    Outvoted(Rejection),
+    EraConflict(Rejection),
 }
 
 /// The kind of connection on which an introduction arrived.
@@ -318,7 +318,7 @@ impl Witness {
         // Read this first: the count must not claim more than the state that is read below.
         let records = store.synced_sequence();
         let introduction = Introduction {
-            levels: levels::OURS,
+            levels: levels::SUPPORTED_LEVELS,
             level: self.level(),
             era: self.era(),
             has_directory: store.position(DIRECTORY)?.last.is_some(),
@@ -475,7 +475,8 @@ impl Witness {
     fn validate_levels(&self, node: NodeId, received: &Introduction) -> Result<(), Refusal> {
         let level = self.level();
         levels::admit(node, received.levels, level).map_err(Refusal::PeerAtFault)?;
-        levels::admit(self.node, levels::OURS, received.level).map_err(Refusal::PeerAtFault)
+        levels::admit(self.node, levels::SUPPORTED_LEVELS, received.level)
+            .map_err(Refusal::PeerAtFault)
     }
 
     fn validate_era(
@@ -528,8 +529,8 @@ impl Witness {
         self.is_superseded.store(is_superseded, Ordering::Relaxed);
         match era::outvoted(ours, &claims, self.others.len() + 1) {
             None => Ok(()),
-            Some(Outvoted::ByLater) => Err(Refusal::Outvoted(of_earlier_era(self.node))),
-            Some(Outvoted::ByEarlier) => Err(Refusal::Outvoted(needless_recovery(self.node))),
+            Some(EraConflict::ByLater) => Err(Refusal::EraConflict(of_earlier_era(self.node))),
+            Some(EraConflict::ByEarlier) => Err(Refusal::EraConflict(needless_recovery(self.node))),
         }
     }
 
@@ -588,7 +589,7 @@ impl Witness {
             Ok(()) => return Ok(()),
             Err(Refusal::PeerAtFault(why) | Refusal::OutOfDate(why)) => return Err(why),
             Err(Refusal::SelfOutOfDate(why)) => (why, true),
-            Err(Refusal::Outvoted(why)) => (why, false),
+            Err(Refusal::EraConflict(why)) => (why, false),
         };
         if self.is_out_of_date.swap(true, Ordering::AcqRel) {
             return Err(why);

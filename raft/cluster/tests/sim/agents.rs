@@ -11,13 +11,13 @@ use std::sync::MutexGuard;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use accord_raft::AttemptResult;
 use accord_raft::Channel;
 use accord_raft::Executor;
 use accord_raft::Job;
 use accord_raft::JobError;
 use accord_raft::JobState;
 use accord_raft::Node;
-use accord_raft::Settlement;
 use accord_raft::WriteError;
 use accord_raft::names::MessageBody;
 use accord_storage::sim::random;
@@ -100,7 +100,7 @@ pub async fn run(node: Node, agent: Arc<Agent>) {
 async fn attempt(node: &Node, channel: &Arc<Channel>, job: &Job) {
     if matches!(job.state, JobState::Running { node: of, .. } if of == node.id()) {
         // Nobody makes that attempt any more, or it would not have come to be this one.
-        let settlement = Settlement::Retry {
+        let settlement = AttemptResult::Retry {
             after: Duration::ZERO,
             reason: "it was left".to_owned(),
         };
@@ -122,12 +122,12 @@ async fn attempt(node: &Node, channel: &Arc<Channel>, job: &Job) {
     let body = body.expect("it is short and not blank");
     let reason = "the dice".to_owned();
     let settlement = match random() % 4 {
-        0 if number < job.attempts_max => Settlement::Retry {
+        0 if number < job.attempts_max => AttemptResult::Retry {
             after: Duration::from_millis(random() % WAIT_MS_MAX),
             reason,
         },
-        1 => Settlement::Fail { body, reason },
-        _ => Settlement::Reply { body },
+        1 => AttemptResult::Fail { body, reason },
+        _ => AttemptResult::Reply { body },
     };
     settle(node, channel, job.id, number, settlement).await;
 }
@@ -137,7 +137,7 @@ async fn settle(
     channel: &Arc<Channel>,
     job: Uuid,
     attempt: u32,
-    settlement: Settlement,
+    settlement: AttemptResult,
 ) {
     for _ in 0..TRIES_MAX {
         let settled = node.settle(channel, job, attempt, settlement.clone());

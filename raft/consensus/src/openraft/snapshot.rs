@@ -68,7 +68,7 @@ pub async fn send_snapshot(
     let transfer = have.transfer;
     let mut chunks = read_chunks(
         view,
-        storage::Have {
+        storage::HeldData {
             applied_index: have.applied_index,
             index_after: have.index_after,
         },
@@ -112,7 +112,7 @@ pub async fn send_snapshot(
 /// Reads on a thread of its own: the rows may have to come from the disk.
 fn read_chunks(
     view: storage::Snapshot,
-    have: storage::Have,
+    have: storage::HeldData,
 ) -> mpsc::Receiver<Result<Bytes, storage::Error>> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD_MAX);
     accord_runtime::feed(sender, view.chunks(have, CHUNK_BYTES_MAX));
