@@ -380,10 +380,10 @@ impl Consensus {
         request: FastVoteRequest,
         is_dead: impl FnOnce(NodeId) -> bool,
     ) -> Result<Bytes, Rejection> {
-        let dead = self.leadership().likely().filter(|leader| is_dead(*leader));
         if self.is_fast_path_disabled() {
-            return self.grant_with_full_raft(&request, dead).await;
+            return self.grant_with_full_raft(&request, is_dead).await;
         }
+        let dead = self.leadership().likely().filter(|leader| is_dead(*leader));
         let driver = self.engine.fast_path();
         let Some(written) = driver.and_then(|driver| driver.grant(request, dead)) else {
             return Err("this replica would have to vote by openraft".into());
@@ -398,7 +398,10 @@ impl Consensus {
         if let Some(vote) = self.vote_above(term_of(&request)) {
             return Ok(encode_higher_vote(vote));
         }
-        self.confirm_leader();
+        // A delayed request of an earlier term says nothing about this term's leader.
+        if term_of(&request) >= self.term() {
+            self.confirm_leader();
+        }
         let raft = self.full_raft("the leader uses openraft").await?;
         raft.on_append(request).await
     }
@@ -455,11 +458,13 @@ impl Consensus {
     async fn grant_with_full_raft(
         &self,
         request: &FastVoteRequest,
-        dead: Option<NodeId>,
+        is_dead: impl FnOnce(NodeId) -> bool,
     ) -> Result<Bytes, Rejection> {
         let raft = self.full_raft("the fast path is disabled").await?;
         // This check only protects a live leader. openraft enforces Raft's voting rules itself.
         let is_uncontested = self.place().is_some_and(|place| {
+            // The leader comes from the stored vote: a replica that has just opened has no report from openraft yet.
+            let dead = Some(place.leader).filter(|leader| is_dead(*leader));
             place.leader != self.engine.parts.options.node
                 && request.is_uncontested(place.last, place.leader, dead)
         });
@@ -563,9 +568,6 @@ mod tests {
             commit: first,
         };
         let mut changes = consensus.leader_changes();
-        while changes.leadership().likely() != Some(2) {
-            assert!(changes.changed().await);
-        }
         let live_leader = consensus.on_fast_vote(request(3, first), |_| false);
         assert!(live_leader.await.is_err());
         let longer_log = request(3, storage::LogId { term: 1, index: 1 });
@@ -581,6 +583,24 @@ mod tests {
         let same_term = consensus.on_fast_vote(request(2, first), |_| true);
         assert!(same_term.await.is_err());
         assert!(!consensus.is_on_fast_path());
+        consensus.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_replica_without_the_fast_path_votes_right_after_opening() {
+        let (_dir, store) = store();
+        let consensus = open_with(&store, [2, NODE, 3], false).await;
+        let first = storage::LogId { term: 0, index: 0 };
+        let request = FastVoteRequest {
+            candidate: 3,
+            term: 2,
+            last: first,
+            commit: first,
+        };
+        consensus
+            .on_fast_vote(request, |node| node == 2)
+            .await
+            .unwrap();
         consensus.stop().await;
     }
 

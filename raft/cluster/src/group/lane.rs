@@ -683,14 +683,15 @@ impl Lane {
     }
 
     fn complete_attempt(&mut self, ticket: AttemptId, send_result: SendResult) {
-        if matches!(send_result, SendResult::Responses(_)) {
+        let has_responses = matches!(send_result, SendResult::Responses(_));
+        if has_responses {
             self.backoff = BACKOFF_MIN;
         }
         let above = |newest| self.sequences.above(newest);
         let traced = write_trace::is_enabled().then(|| self.outbox.part(ticket).cloned());
         let answers = self.outbox.complete_attempt(ticket, send_result, above);
         match traced.flatten() {
-            Some(part) if answers.is_empty() => self.trace(&part, Step::Failed),
+            Some(part) if !has_responses || answers.is_empty() => self.trace(&part, Step::Failed),
             Some(part) => self.trace(&part, Step::Answered),
             None => {}
         }
