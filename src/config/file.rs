@@ -526,11 +526,11 @@ fn check_addresses(nodes: &[NodeConfig]) -> Result<(), ConfigError> {
         }
         // Nodes with their own `api_listen` may advertise one address, such as a load balancer's.
         let api_is_shared = node.api_listen.is_some() || is_wildcard(&node.api);
-        for (key, address, is_hmac) in [
+        for (key, address, is_shared) in [
             ("node.api", &node.api, api_is_shared),
             ("node.peer", &node.peer, is_wildcard(&node.peer)),
         ] {
-            if !is_hmac && taken.contains(&address.as_str()) {
+            if !is_shared && taken.contains(&address.as_str()) {
                 return Err(invalid(key, format!("uses {address} a second time")));
             }
             taken.push(address);

@@ -142,8 +142,8 @@ impl Node {
     }
 
     fn build(&self, request: &Request) -> reqwest::RequestBuilder {
-        let url = self.url.below(&request.path).to_string();
-        let mut builder = self.client.borrow().request(request.method.clone(), url);
+        let url = self.url.below(&request.path);
+        let mut builder = outbound::request(&self.client.borrow(), request.method.clone(), &url);
         if let Some(authorization) = &self.authorization {
             builder = builder.header(header::AUTHORIZATION, authorization);
         }

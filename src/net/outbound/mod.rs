@@ -17,8 +17,11 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::config::endpoint::Endpoint;
 
+mod hosts;
 #[cfg(test)]
 mod tests;
+
+pub use hosts::request;
 
 /// The maximum size of a response body in [`Client::get`].
 const BODY_BYTES_MAX: usize = 256 << 10;
@@ -59,7 +62,7 @@ impl Client {
         timeout: Duration,
     ) -> io::Result<(u16, Bytes)> {
         let exchange = Box::pin(async {
-            let mut request = self.0.get(endpoint.to_string());
+            let mut request = request(&self.0, reqwest::Method::GET, endpoint);
             if let Some(token) = token {
                 request = request.bearer_auth(token);
             }
@@ -98,6 +101,7 @@ pub fn build_client(
         .redirect(reqwest::redirect::Policy::none())
         .retry(reqwest::retry::never())
         .no_proxy()
+        .dns_resolver(hosts::Resolver)
         // Callers set their own timeouts.
         .tcp_keepalive(None)
         .tcp_keepalive_interval(None)

@@ -101,7 +101,7 @@ pub fn all() -> Vec<Case> {
         Case {
             letter: 'i',
             name: "noisy-neighbor",
-            about: "20 quiet channels, 1 message/s each, alone and beside f",
+            about: "20 quiet channels, 1 message/s each, alone and beside pipelined-writes",
             kind: Kind::Beside(Workload {
                 crews: [quiet, vec![loud]].concat(),
                 ..Workload::new(Crew::talkers(1, 1)).measured(30)
@@ -131,7 +131,7 @@ pub fn all() -> Vec<Case> {
         Case {
             letter: 'm',
             name: "chat-node-kill",
-            about: "c, with a node killed three times that leads some of the channels",
+            about: "chat, while a node that leads some channels is killed three times",
             kind: Kind::Kill {
                 load: Workload {
                     drain_max: Duration::from_secs(20),
