@@ -453,14 +453,14 @@ accord_groups 0.5
 # TYPE accord_peer_up gauge
 accord_peer_up{node=\"2\"} 1
 accord_peer_up{node=\"3\"} 0
-# HELP accord_peer_refused_total Refused connections of peers.
+# HELP accord_peer_refused_total Rejected peer connections, by reason.
 # TYPE accord_peer_refused_total counter
 accord_peer_refused_total{reason=\"cluster\"} 3
-# HELP accord_clock_offset_seconds How far a node's clock is ahead of the nodes' median, as this node sees it.
+# HELP accord_clock_offset_seconds Offset of a node's clock from the cluster's median, as measured by this node. Positive means ahead.
 # TYPE accord_clock_offset_seconds gauge
 accord_clock_offset_seconds{node=\"1\"} 0
 accord_clock_offset_seconds{node=\"2\"} -0.25
-# HELP accord_fsync_seconds Time that a synced write took.
+# HELP accord_fsync_seconds Duration of a write and its fsync.
 # TYPE accord_fsync_seconds histogram
 accord_fsync_seconds_bucket{le=\"0.001\"} 4
 accord_fsync_seconds_bucket{le=\"0.01\"} 5
