@@ -33,7 +33,7 @@ async fn agreed_hashes(cluster: &Cluster, channel: &ChannelRef, head: u64) -> (S
 }
 
 #[test]
-fn an_election_keeps_the_logical_hash_and_a_post_changes_it() {
+fn only_content_changes_the_logical_hash() {
     run(180, async {
         let cluster = own_cluster(3).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
@@ -55,8 +55,13 @@ fn an_election_keeps_the_logical_hash_and_a_post_changes_it() {
         elected.await.unwrap();
         cluster.start_node(leader).unwrap();
         cluster.wait_ready(leader).await.unwrap();
+        // A rejected post adds a log entry and advances a session.
+        let rejected = survivor
+            .post_with(&channel, "ann", "late", &[("if-match", "\"1\"")])
+            .await;
+        assert!(rejected.is_err());
         let after = agreed_hashes(&cluster, &channel, head).await;
-        assert_ne!(before.0, after.0, "the new term added a log entry");
+        assert_ne!(before.0, after.0);
         assert_eq!(before.1, after.1);
 
         survivor.post(&channel, "ann", "after").await.unwrap();

@@ -145,7 +145,8 @@ fn certificates_are_rotated_under_load_and_broken_ones_ignored() {
 fn recover_refuses_while_an_untrusted_node_runs() {
     run(120, async {
         let cluster = secure(3).await;
-        cluster.kill(3).unwrap();
+        // A graceful stop writes the applied state, without which there is nothing to recover.
+        cluster.stop(3, SOON).await.unwrap();
         certify(&cluster, "other", 30);
         let file = |name| cluster.directory().join(name);
         fs::copy(file("other/ca.pem"), file("tls/ca.pem")).unwrap();
