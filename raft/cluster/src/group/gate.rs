@@ -69,6 +69,8 @@ struct State {
     queue: VecDeque<(Demand, oneshot::Sender<Permit>)>,
     /// The times of the first and the last acknowledgement since the last stall.
     moved: Option<(Instant, Instant)>,
+    /// A decaying maximum of the time from sending a part to its acknowledgement.
+    latency: Duration,
 }
 
 /// A permit to have `bytes` in flight. Released when dropped.
@@ -93,6 +95,7 @@ impl Gate {
             generation_began: now,
             queue: VecDeque::new(),
             moved: None,
+            latency: Duration::ZERO,
         })))
     }
 
@@ -150,6 +153,11 @@ impl Gate {
     /// Returns the start of the current run of acknowledgements, or `None` if the gate is stalled.
     pub(super) fn progressing_since(&self, now: Instant) -> Option<Instant> {
         lock(&self.0).progressing_since(now)
+    }
+
+    /// Returns the time that recent parts took to be acknowledged, at worst.
+    pub(super) fn latency(&self) -> Duration {
+        lock(&self.0).latency
     }
 
     fn permit(
@@ -222,6 +230,7 @@ impl Drop for Permit {
         }
         if let Some((bytes, sent_at)) = self.sent.filter(|_| self.is_acknowledged) {
             state.moved = Some((state.progressing_since(now).unwrap_or(now), now));
+            state.latency = (state.latency * 7 / 8).max(now - sent_at);
             state.window.record(bytes, self.ahead, now - sent_at, now);
         }
         let has_queue = !state.queue.is_empty();

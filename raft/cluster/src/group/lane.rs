@@ -399,12 +399,19 @@ impl Lane {
     }
 
     /// Returns the latest deadline among commands that have been queued for `1 / divisor` of the request
-    /// timeout. Returns `None` unless there is such a command and the lane has been overloaded for that long.
+    /// timeout, or less on a slow path. Returns `None` unless there is such a command and the lane has been
+    /// overloaded for that long.
     fn overload_until(&self, divisor: u32) -> Option<Instant> {
         let oldest = self.outbox.waiting().next()?;
-        let (now, wait) = (Instant::now(), self.request_timeout / divisor);
+        let now = Instant::now();
+        let overloaded_for = self.admission.overloaded_for(now);
+        if overloaded_for.is_zero() {
+            return None;
+        }
+        let wait =
+            (self.request_timeout / divisor).min(self.admission.wait_max(self.request_timeout));
         let until = now + (self.request_timeout - wait);
-        (oldest.deadline <= until && self.admission.overloaded_for(now) >= wait).then_some(until)
+        (oldest.deadline <= until && overloaded_for >= wait).then_some(until)
     }
 
     fn refuse(&self, answers: Completions<Submitter>) {
