@@ -124,9 +124,15 @@ fn a_page_that_was_opened_in_an_outage_receives_messages_after_it() {
     run(240, async {
         let cluster = own_cluster(3).await;
         let api = cluster.api(1);
-        let channel = api.new_channel().await.unwrap();
+        // Node 1 must not know the channel, or it could serve the stream without a quorum.
+        cluster.kill(1).unwrap();
+        let other = cluster.api(2);
+        let created = wait_until("a channel", SOON, || async {
+            other.new_channel().await.map_err(|error| error.to_string())
+        });
+        let channel = created.await.unwrap();
         let proxy = Proxy::start(&nginx, api.address()).await;
-        for node in cluster.ids() {
+        for node in [2, 3] {
             cluster.kill(node).unwrap();
         }
         let url = format!("http://{}/page.html#{}", proxy.address, channel.path());
