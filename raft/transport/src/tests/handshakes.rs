@@ -107,7 +107,10 @@ async fn a_replaced_disk_is_refused_by_either_end_until_it_is_accepted() {
         let verb = if refusing == 1 {
             format!("refusing node 2 at {}", cluster.wires[&(1, 2)].addr)
         } else {
-            format!("node 2 at {} refuses", cluster.wires[&(1, 2)].addr)
+            format!(
+                "node 2 at {} refused the connection",
+                cluster.wires[&(1, 2)].addr
+            )
         };
         until("the refusal is known", || {
             node.peer(2).last_error() == Some(format!("{verb}: {text}"))
