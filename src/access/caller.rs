@@ -67,31 +67,30 @@ impl Caller {
         }
     }
 
-    /// Verifies a token or API key and adopts its identity. Charges one request to the rate limits, unless
-    /// the credential is a valid API key.
+    /// Verifies a token or API key and adopts its identity. Charges `act` to the rate limits, unless the
+    /// credential is a valid API key.
     pub async fn authenticate(
         &mut self,
         access: &Access,
         credential: Option<&str>,
+        act: LimitedAction,
     ) -> Result<(), Refusal> {
         let config = &access.config;
         let (Some(auth), Some(credential)) = (&config.auth, credential) else {
-            return self.count(access, LimitedAction::Request);
+            return self.count(access, act);
         };
         if credential.starts_with(API_KEY_PREFIX) {
             // The comparison need not be constant-time, because timing reveals only the hash.
             let sha256: [u8; 32] = Sha256::digest(credential).into();
             let Some(key) = config.api_keys.iter().find(|key| key.sha256 == sha256) else {
-                return self
-                    .count(access, LimitedAction::Request)
-                    .and(Err(Refusal::UnknownKey));
+                return self.count(access, act).and(Err(Refusal::UnknownKey));
             };
             self.identity = Identity::Key(key.name.clone());
             self.grants.push(Grant::new(Scope::All, key.rights));
             return Ok(());
         }
         // Check the address's rate limit first, because verifying a signature is expensive.
-        self.count(access, LimitedAction::Request)?;
+        self.count(access, act)?;
         let claims = access
             .keyring
             .verify(credential, auth, access.node.now_ms())
@@ -101,10 +100,10 @@ impl Caller {
         self.grants
             .push(Grant::new(Scope::All, auth.authenticated.rights()));
         self.grants.extend(claims.grants);
-        count(access, LimitedAction::Request, LimitKey::User(claims.user)).inspect_err(|_| {
+        count(access, act, LimitKey::User(claims.user)).inspect_err(|_| {
             // A rate-limited user must not use up the quota of other users at the same address.
             if let Some(rates) = &access.rates {
-                rates.refund(LimitedAction::Request, &LimitKey::at(self.address));
+                rates.refund(act, &LimitKey::at(self.address));
             }
         })
     }
@@ -251,6 +250,30 @@ impl Caller {
     pub fn can_act_for_others(&self, access: &Access, scope: Scope) -> bool {
         let has = |right| self.check(access, right, scope).is_ok();
         self.is_open || has(Right::Manage) || has(Right::Impersonate)
+    }
+
+    /// Rejects an anonymous caller, unless `anonymous_manage` applies to it. Edits and deletions need this,
+    /// because an anonymous caller can claim any author's name.
+    pub fn require_identified(&self, access: &Access) -> Result<(), Refusal> {
+        match self.name().is_some() || self.is_anonymous_manager(access) {
+            true => Ok(()),
+            false => Err(Refusal::NotIdentified),
+        }
+    }
+
+    /// Whether the caller has `manage` in `scope`, or is anonymous and `anonymous_manage` applies to it.
+    #[allow(dead_code, reason = "used by the message routes")]
+    pub fn manages(&self, access: &Access, scope: Scope) -> bool {
+        self.is_anonymous_manager(access) || self.check(access, Right::Manage, scope).is_ok()
+    }
+
+    /// A caller with a token does not get this power, although it could omit the token. An application that
+    /// is developed against a local cluster then sees the same denials as in production.
+    fn is_anonymous_manager(&self, access: &Access) -> bool {
+        let auth = access.config.auth.as_ref();
+        self.identity == Identity::Anonymous
+            && self.is_open
+            && auth.is_some_and(|auth| auth.anonymous_manage)
     }
 
     pub fn is(&self, username: &str) -> bool {

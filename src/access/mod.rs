@@ -69,6 +69,8 @@ pub struct AccessFiles {
 #[derive(Debug)]
 pub enum Refusal {
     NoToken(Right),
+    /// The caller is anonymous, and `anonymous_manage` does not apply to it.
+    NotIdentified,
     Token(TokenError),
     UnknownKey,
     MissingRight(Right, Scope),

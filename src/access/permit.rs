@@ -58,7 +58,9 @@ impl Permit {
     /// Switches to a new token and returns its expiry time. A rejected token leaves the permit unchanged.
     pub async fn renew(&mut self, access: &Access, token: &str) -> Result<Option<u64>, Refusal> {
         let mut caller = Caller::anonymous(access, self.caller.address);
-        caller.authenticate(access, Some(token)).await?;
+        caller
+            .authenticate(access, Some(token), LimitedAction::Request)
+            .await?;
         caller.catch_up(access, false).await?;
         let mut next =
             Permit::authorize(access, caller, self.name.clone(), self.scope, self.needs).await?;

@@ -35,6 +35,8 @@ pub enum LimitedAction {
     Handshake,
     /// Joining a channel on a multiplexed socket.
     Join,
+    /// An append to a streamed message. It counts as neither a message nor a request.
+    Append,
 }
 
 /// The user or address that a limit applies to.
@@ -66,7 +68,7 @@ impl LimitKey {
 pub struct Rates {
     limits: RatesSection,
     /// Token buckets, indexed by [`LimitedAction`].
-    buckets: [Mutex<Buckets>; 6],
+    buckets: [Mutex<Buckets>; 7],
     /// Open sockets and event streams.
     streams: Counts,
     /// Plain HTTP usage: open connections per address, and in-flight requests per user.
@@ -119,6 +121,8 @@ impl Rates {
             (LimitKey::Address(_), LimitedAction::Connection) => {
                 limits.address_connections_per_second
             }
+            (LimitKey::User(_), LimitedAction::Append) => limits.user_appends_per_second,
+            (LimitKey::Address(_), LimitedAction::Append) => limits.address_appends_per_second,
             (LimitKey::User(_), LimitedAction::Join) => limits
                 .user_connections_per_second
                 .saturating_mul(JOINS_PER_CONNECTION),

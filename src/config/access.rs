@@ -39,6 +39,8 @@ pub struct AccessConfig {
 pub struct Auth {
     pub anonymous: Level,
     pub anonymous_from: Source,
+    /// Whether anonymous clients that may write may also edit, delete and use the management routes.
+    pub anonymous_manage: bool,
     /// The cluster-wide rights of every user with a valid token.
     pub authenticated: Level,
     pub issuer: Option<String>,
@@ -91,10 +93,12 @@ pub struct ApiKey {
 pub struct RatesSection {
     enabled: bool,
     pub user_messages_per_second: u32,
+    pub user_appends_per_second: u32,
     pub user_requests_per_second: u32,
     pub user_connections_per_second: u32,
     pub user_connections_max: u32,
     pub address_messages_per_second: u32,
+    pub address_appends_per_second: u32,
     pub address_requests_per_second: u32,
     pub address_connections_per_second: u32,
     pub address_connections_max: u32,
@@ -113,6 +117,7 @@ impl Default for Auth {
         Auth {
             anonymous: Level::None,
             anonymous_from: Source::Anywhere,
+            anonymous_manage: false,
             authenticated: Level::None,
             issuer: None,
             audience: None,
@@ -135,10 +140,12 @@ impl Default for RatesSection {
         RatesSection {
             enabled: true,
             user_messages_per_second: 10,
+            user_appends_per_second: 200,
             user_requests_per_second: 50,
             user_connections_per_second: 20,
             user_connections_max: 200,
             address_messages_per_second: 100,
+            address_appends_per_second: 1_000,
             address_requests_per_second: 200,
             address_connections_per_second: 50,
             address_connections_max: 1_000,

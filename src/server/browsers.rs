@@ -19,7 +19,8 @@ use crate::access::origin::Origin;
 use crate::ops::app::App;
 use crate::protocol::problem::Problem;
 
-const EXPOSED: &str = "Accord-Era, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
+const EXPOSED: &str =
+    "Accord-Era, Accord-Pos, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
 
 pub async fn add_browser_headers(
     State(app): State<Arc<App>>,
@@ -81,7 +82,7 @@ fn preflight(asked: &HeaderMap) -> Response {
     set_default_header(
         headers,
         header::ACCESS_CONTROL_ALLOW_METHODS,
-        "GET, POST, PUT, DELETE",
+        "GET, POST, PUT, PATCH, DELETE",
     );
     set_default_header(headers, header::ACCESS_CONTROL_MAX_AGE, "7200");
     if let Some(names) = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {

@@ -10,6 +10,7 @@ use axum::Extension;
 use axum::extract::Request;
 use axum::extract::State;
 use axum::http::Method;
+use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::IntoResponse as _;
@@ -22,6 +23,7 @@ use crate::access::Refusal;
 use crate::access::audit::Event;
 use crate::access::credential;
 use crate::access::origin::Origin;
+use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::api::extract;
 use crate::api::paging::VisibleIds;
@@ -48,6 +50,10 @@ pub enum Need {
     List,
     Read,
     Write,
+    /// Requires `write`. The guard charges the append limit instead of the request limit, so the handler
+    /// charges nothing.
+    #[allow(dead_code, reason = "used by the message routes")]
+    Append,
     /// Requires `read`, and accepts the token in the query string.
     Stream,
     /// Like `Stream`, but a publish-only socket requires `write`, and a multiplexed socket is checked on each
@@ -55,6 +61,9 @@ pub enum Need {
     Socket,
     /// Requires `manage`, unless anonymous clients may write.
     Operate,
+    /// Requires `manage`, or an anonymous client to which `anonymous_manage` applies.
+    #[allow(dead_code, reason = "used by the message routes")]
+    Administer,
     Manage,
 }
 
@@ -79,10 +88,16 @@ pub async fn guard(
         .as_ref()
         .map_or(remote, |proxies| proxies.client(remote, &head.headers));
     let mut caller = Caller::anonymous(&app.access, address);
-    let admitted = admit(&app, need, &mut caller, &mut head).await;
+    let mut admitted = admit(&app, need, &mut caller, &mut head).await;
+    if need == Need::Append {
+        admitted = admitted.map_err(|problem| charge_denied_append(&app, &caller, problem));
+    }
     let admitted = admitted.and_then(|()| Ok(caller.begin_request(&app.access)?));
-    let manages = matches!(need, Need::Operate | Need::Manage) && !method.is_safe();
-    let administers = admitted.is_ok() && (manages || method == Method::DELETE);
+    let manages =
+        matches!(need, Need::Operate | Need::Administer | Need::Manage) && !method.is_safe();
+    // Removing a reaction is routine, and would crowd the audit log.
+    let deletes = method == Method::DELETE && !uri.path().contains("/reactions/");
+    let administers = admitted.is_ok() && (manages || deletes);
     let respond = async move {
         let response = match admitted {
             Ok(_counted) => {
@@ -98,7 +113,7 @@ pub async fn guard(
             .extensions()
             .get::<Problem>()
             .filter(|problem| problem.is_refusal());
-        // Do not audit failed cancellations, because any writer could flood the log with them.
+        // Do not audit failed cancellations and deletions, because any writer could flood the log with them.
         if administers && (manages || response.status().is_success()) || refusal.is_some() {
             let action = format!("{method} {:.PATH_CHARS_MAX$}", uri.path());
             app.access.audit.write(&Event {
@@ -119,6 +134,15 @@ pub async fn guard(
             .unwrap_or_else(|_| Problem::stopping().into_response()),
         false => respond.await,
     }
+}
+
+/// Charges an append without a valid credential or right as a request too, because that limit is lower.
+fn charge_denied_append(app: &App, caller: &Caller, problem: Problem) -> Problem {
+    if ![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&problem.status()) {
+        return problem;
+    }
+    let charged = caller.count(&app.access, LimitedAction::Request);
+    charged.map_or_else(Problem::from, |()| problem)
 }
 
 async fn admit(
@@ -145,15 +169,21 @@ async fn admit(
             auth.cookie.as_deref().filter(|_| takes_cookie),
         )
     });
+    let act = match need {
+        Need::Append => LimitedAction::Append,
+        _ => LimitedAction::Request,
+    };
     caller
-        .authenticate(&app.access, credential.as_deref())
+        .authenticate(&app.access, credential.as_deref(), act)
         .await?;
     let scope = path::scope(head).await?;
     head.extensions.insert(scope);
     match (need, head.method.is_safe()) {
         // Do not wait for the directory: operators need these routes on a partitioned node.
         (Need::Monitor | Need::Operate, true) => {}
-        (Need::Operate | Need::Manage, false) => caller.catch_up(&app.access, true).await?,
+        (Need::Operate | Need::Administer | Need::Manage, false) => {
+            caller.catch_up(&app.access, true).await?
+        }
         _ => caller.catch_up(&app.access, false).await?,
     }
     let right = match need {
@@ -183,9 +213,12 @@ async fn admit(
         Need::Socket => {
             socket::required_right(Query::parse(head.uri.query())?.flag("receive", true)?)
         }
-        Need::Write => Right::Write,
+        Need::Write | Need::Append => Right::Write,
         Need::Operate if caller.is_open => Right::Write,
-        Need::Monitor | Need::Operate | Need::Manage => Right::Manage,
+        Need::Administer if caller.identity == Identity::Anonymous => {
+            return Ok(caller.require_identified(&app.access)?);
+        }
+        Need::Monitor | Need::Operate | Need::Administer | Need::Manage => Right::Manage,
     };
     Ok(caller.require(&app.access, right, scope).await?)
 }

@@ -196,7 +196,9 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
         )
         .expect("writing to a String cannot fail");
     }
-    text.push_str("\n[auth]\nanonymous = \"write\"\nanonymous_from = \"loopback\"\n");
+    text.push_str(
+        "\n[auth]\nanonymous = \"write\"\nanonymous_from = \"loopback\"\nanonymous_manage = true\n",
+    );
     // Include the built-in agent, so that `/help` works without setup.
     text.push_str("\n[[agent]]\nname = \"accord\"\nkind = \"builtin\"\n");
     Ok(text)
