@@ -441,6 +441,10 @@ impl From<Refusal> for Problem {
                 );
                 Problem::new(Kind::UNAUTHENTICATED, detail)
             }
+            Refusal::NotIdentified => Problem::new(
+                Kind::UNAUTHENTICATED,
+                "This needs a token or an API key. To allow it for anonymous writers, set anonymous_manage = true under [auth].",
+            ),
             Refusal::Token(TokenError::NoKeys) => Problem::new(
                 Kind::UNAVAILABLE,
                 "This node cannot verify tokens before it has reached the identity provider. Try again.",
@@ -474,6 +478,7 @@ impl From<Refusal> for Problem {
                     LimitedAction::Message | LimitedAction::Typing => "messages",
                     LimitedAction::Request => "requests",
                     LimitedAction::Join => "joins",
+                    LimitedAction::Append => "appends",
                     LimitedAction::Connection | LimitedAction::Handshake => "new connections",
                 };
                 Problem::new(

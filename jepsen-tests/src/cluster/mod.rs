@@ -7,6 +7,7 @@
 
 pub(crate) mod config;
 mod guard;
+mod manage;
 pub(crate) mod ports;
 pub(crate) mod process;
 mod secure;
@@ -80,6 +81,8 @@ pub struct ClusterOptions {
     /// [`Cluster::api`] speaks TLS and trusts this CA file, which it reads at each call. The nodes'
     /// side is left to `extra`.
     pub trust: Option<PathBuf>,
+    /// Turns on `auth.anonymous_manage`, unless the file sets it or the binary is too old to know it.
+    pub anonymous_manage: bool,
 }
 
 impl ClusterOptions {
@@ -101,6 +104,7 @@ impl ClusterOptions {
             parent: None,
             secure: false,
             trust: None,
+            anonymous_manage: true,
         }
     }
 }
@@ -349,10 +353,14 @@ impl Cluster {
         {
             return Err(self.node_error(node, "is already running"));
         }
-        let launch = Launch {
+        let mut launch = Launch {
             binary: binary.to_owned(),
             ..slot.launch.clone()
         };
+        if self.options.anonymous_manage {
+            launch.config = manage::config_for(binary, &launch.config)
+                .map_err(|source| io_error("adding anonymous_manage to a cluster file", source))?;
+        }
         let started = NodeProcess::start(&launch, &self.guard)
             .map_err(|source| io_error(&format!("starting node {node}"), source))?;
         *process = Some(started);
