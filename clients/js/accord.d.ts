@@ -3,7 +3,17 @@ type Problem = {
     status: number;
     problem?: string;
     message: string;
+    oldest?: number;
+    head?: number;
+    expected?: number;
 };
+/**
+ * A frame with a position.
+ */
+type Entry = Change | ({
+    type: "message";
+    pos?: string;
+} & Message);
 type Delta = Answer & {
     offset: number;
 };
@@ -30,6 +40,7 @@ type ServerFrame = {
 } | ({
     type: "joined";
     seq: number;
+    pos?: string;
     era?: string;
 } & Presence) | ({
     type: "left";
@@ -37,8 +48,10 @@ type ServerFrame = {
     status?: undefined;
 })) | ({
     type: "error";
-} & Problem) | ({
-    type: "message" | "ack";
+} & Problem) | Entry | ({
+    type: "ack";
+    pos?: string;
+    index?: number;
 } & Message) | {
     type: "typing";
     username: string;
@@ -64,6 +77,12 @@ declare class AccordError extends Error {
     problem: string;
     /** @type {string | undefined} The key or nonce of a write that may have taken effect all the same. */
     key: string | undefined;
+    /** @type {number | undefined} With 410: the `seq` of the oldest retained message. */
+    oldest: number | undefined;
+    /** @type {number | undefined} With 412: the channel's head. */
+    head: number | undefined;
+    /** @type {number | undefined} The index that the next append must have. */
+    expected: number | undefined;
 }
 
 type Options = {
@@ -156,10 +175,128 @@ type Message = {
      * The agent that wrote it.
      */
     agent?: string | undefined;
+    data?: Data | undefined;
+    /**
+     * The `seq` of the root, if this is a reply in a thread.
+     */
+    thread?: number | undefined;
+    /**
+     * Of a root. Deleted replies still count.
+     */
+    replies?: {
+        count: number;
+        last_seq: number;
+    } | undefined;
+    /**
+     * In order of first use.
+     */
+    reactions?: readonly Reaction[] | undefined;
+    /**
+     * Unix milliseconds.
+     */
+    edited_at?: number | undefined;
+    /**
+     * The text is then empty.
+     */
+    deleted?: boolean | undefined;
+    /**
+     * More text will be appended.
+     */
+    streaming?: boolean | undefined;
+    /**
+     * The stream was stopped before its end.
+     */
+    interrupted?: boolean | undefined;
+    /**
+     * The position of the last change that this form includes.
+     */
+    updated?: string | undefined;
     /**
      * Only in the result of `send`: advice on a mistyped command.
      */
     hint?: string | undefined;
+};
+/**
+ * A JSON object.
+ */
+type Data = Record<string, any>;
+type Reaction = {
+    key: string;
+    count: number;
+    me: boolean;
+};
+/**
+ * A change that a majority has on disk.
+ */
+type Receipt = {
+    seq: number;
+    pos: string;
+};
+type Change = {
+    pos: string;
+} & ({
+    type: "edited";
+    seq: number;
+    message: string;
+    data?: Data;
+    edited_at: number;
+} | {
+    type: "deleted";
+    seq: number;
+} | {
+    type: "reaction";
+    seq: number;
+    key: string;
+    username: string;
+    on: boolean;
+    count: number;
+} | {
+    type: "appended";
+    seq: number;
+    index: number;
+    text: string;
+    end?: boolean;
+    interrupted?: boolean;
+} | {
+    type: "trimmed";
+    oldest: number;
+});
+type MessageOptions = {
+    /**
+     * The `id` of a message.
+     */
+    replyTo?: string | undefined;
+    data?: Data | undefined;
+    /**
+     * The `seq` of the thread's root.
+     */
+    thread?: number | undefined;
+};
+type SendConditions = {
+    /**
+     * The nonce. Sends of one user with the same key store one message.
+     */
+    key?: string | undefined;
+    /**
+     * Fail with 409 unless the send with this key is stored.
+     */
+    follows?: string | undefined;
+    /**
+     * Fail with 412 unless this is the channel's newest `seq`. Such a send is a
+     * request: it does not wait in `pending`.
+     */
+    ifMatch?: number | undefined;
+    /**
+     * For imports. Needs `manage` and `impersonate`.
+     */
+    timestamp?: number | undefined;
+};
+type SendOptions = MessageOptions & SendConditions;
+/**
+ * `signal` stops the message.
+ */
+type StreamOptions = MessageOptions & {
+    signal?: AbortSignal;
 };
 /**
  * A message that has no acknowledgement yet.
@@ -172,6 +309,8 @@ type Pending = {
      */
     timestamp: number;
     reply_to?: string | undefined;
+    data?: Data | undefined;
+    thread?: number | undefined;
 };
 /**
  * What an agent has said so far. Its reply replaces it.
@@ -202,9 +341,9 @@ type ChannelOptions = {
      */
     history?: number | undefined;
     /**
-     * Begin after this `seq`. Wins over `history`.
+     * Begin after this `seq` or `state.pos`. Wins over `history`.
      */
-    after?: number | undefined;
+    after?: string | number | undefined;
     /**
      * The `state.era` that `after` belongs to. If it has changed, `gap` is emitted.
      */
@@ -227,11 +366,15 @@ type ChannelState = {
      */
     error?: AccordError | undefined;
     /**
-     * Oldest first, without gaps.
+     * Oldest first, without gaps, each in its current form.
      */
     messages: readonly Message[];
     /**
-     * Changes when a recovery may have reused numbers. Store it with a `seq`.
+     * The position up to which all messages and changes have arrived.
+     */
+    pos?: string | undefined;
+    /**
+     * Changes when a recovery may have reused numbers. Store it with `pos`.
      */
     era?: string | undefined;
     /**
@@ -249,6 +392,28 @@ type ChannelState = {
     typing: readonly string[];
     answers: readonly Answer[];
 };
+/**
+ * Immutable; a field that did not change keeps its identity.
+ */
+type ThreadState = {
+    /**
+     * `closed` is final, and has no messages.
+     */
+    status: "loading" | "ready" | "closed";
+    /**
+     * Why it is closed, or why loading stalls.
+     */
+    error?: AccordError | undefined;
+    root?: Message | undefined;
+    /**
+     * Oldest first.
+     */
+    replies: readonly Message[];
+    /**
+     * Whether `loadMore` has later replies.
+     */
+    hasMore: boolean;
+};
 type RequestOptions = {
     /**
      * Default: POST with a body, else GET.
@@ -260,26 +425,41 @@ type RequestOptions = {
     body?: unknown;
     headers?: Record<string, string> | undefined;
     /**
-     * The `Idempotency-Key` of a POST. Default: a random one.
+     * The `Idempotency-Key` of a write. Default: a random one.
      */
     key?: string | undefined;
     signal?: AbortSignal | undefined;
 };
+type CallOptions = Pick<RequestOptions, "key" | "signal">;
+type Retention = {
+    max_age_ms?: number;
+    max_messages?: number;
+};
+/**
+ * An absent field is kept, and `null` removes one.
+ */
+type SettingsChange = {
+    name?: string | undefined;
+    topic?: string | null | undefined;
+    data?: Data | null | undefined;
+    /**
+     * A channel without its own inherits the server's; `{}` keeps all.
+     */
+    retention?: Retention | null | undefined;
+};
 type ServerInfo = {
     id: string;
     name: string;
+    topic?: string;
+    data?: Data;
+    retention?: Retention;
 };
-type ChannelInfo = {
-    id: string;
-    name: string;
+type ChannelInfo = ServerInfo & {
     server_id: string;
+    effective_retention?: Retention;
 };
-type Scheduled = {
-    id: string;
+type Scheduled = Pick<Message, "id" | "username" | "message" | "reply_to" | "data" | "thread"> & {
     deliver_at: number;
-    username: string;
-    message: string;
-    reply_to?: string;
 };
 
 /** The token that the socket and all requests share; concurrent callers cause one fetch. */
@@ -359,12 +539,184 @@ declare class Emitter<Events> {
     protected emit<Name extends keyof Events>(event: Name, value: Events[Name]): void;
     #private;
 }
+/**
+ * An emitter with one immutable state, which is final once it is `closed`.
+ * @template {{status: string}} State
+ * @template {{state: State}} Events
+ * @extends {Emitter<Events>}
+ */
+declare class StateEmitter<State extends {
+    status: string;
+}, Events extends {
+    state: State;
+}> extends Emitter<Events> {
+    /** @param {State} state */
+    constructor(state: State);
+    get state(): State;
+    /**
+     * @protected
+     * @param {Partial<State>} change
+     */
+    protected update(change: Partial<State>): void;
+    #private;
+}
+
+declare class Appender {
+    /**
+     * @param {import("./connection.js").Connection} connection
+     * @param {string} channel
+     * @param {object} owner
+     * @param {(pos: string, isLast: boolean) => void} owner.progress
+     * @param {(error: AccordError) => void} owner.fail
+     */
+    constructor(connection: Connection, channel: string, owner: {
+        progress: (pos: string, isLast: boolean) => void;
+        fail: (error: AccordError) => void;
+    });
+    /** @type {number | undefined} Set once the message is stored. */
+    seq: number | undefined;
+    /** @type {string | undefined} The era of `seq`. */
+    era: string | undefined;
+    /** The length of the acknowledged text. */
+    stored: number;
+    /**
+     * @param {string} text
+     * @param {boolean} [isLast]
+     */
+    write(text: string, isLast?: boolean): void;
+    /** @param {string | undefined} era */
+    resume(era: string | undefined): void;
+    pause(): void;
+    /** @param {AccordError} error */
+    fail(error: AccordError): void;
+    /** @param {ServerFrame} frame */
+    onFrame(frame: ServerFrame): void;
+    #private;
+}
+
+/** Made by `channel.stream()`. */
+declare class Stream {
+    /**
+     * @param {object} host
+     * @param {import("./connection.js").Connection} host.connection
+     * @param {string} host.channel
+     * @param {(appender: Appender) => Promise<Message>} host.open
+     * @param {(appender: Appender) => void} host.release
+     * @param {(seq: number, era?: string) => Promise<Message>} host.stop
+     * @param {AbortSignal} [signal]
+     */
+    constructor(host: {
+        connection: Connection;
+        channel: string;
+        open: (appender: Appender) => Promise<Message>;
+        release: (appender: Appender) => void;
+        stop: (seq: number, era?: string) => Promise<Message>;
+    }, signal?: AbortSignal);
+    /**
+     * The empty message, once it is stored.
+     * @readonly
+     */
+    readonly opened: Promise<Message>;
+    /** Aborted when the message is stopped or fails. Pass it to the request that produces the text. */
+    get signal(): AbortSignal;
+    /**
+     * Queues text. It never waits: text that cannot be sent yet is combined into fewer appends.
+     * @param {string} text
+     * @returns {boolean} False if the text was dropped, because the message has ended. `end` tells why.
+     */
+    write(text: string): boolean;
+    /** Resolves once a majority has all text so far on disk. Rejects if the message is stopped or fails first. */
+    flush(): Promise<void>;
+    /**
+     * Completes the message.
+     * @param {string} [text] Written first.
+     * @returns {Promise<Message>} It has `interrupted` if someone stopped it earlier.
+     */
+    end(text?: string): Promise<Message>;
+    /** Stores the text so far, and ends the message with `interrupted`. After `end` it has no effect. */
+    stop(): Promise<Message>;
+    #private;
+}
+
+type Query = Record<string, string | number | boolean | undefined>;
+
+declare class History {
+    /**
+     * @param {import("./connection.js").Settings} settings
+     * @param {import("./connection.js").Connection} connection
+     * @param {string} path The channel's.
+     */
+    constructor(settings: Settings, connection: Connection, path: string);
+    get username(): string | undefined;
+    /**
+     * @param {string} route Below the channel.
+     * @param {Query} query
+     * @param {AbortSignal} [signal]
+     * @returns {Promise<Page>}
+     */
+    page(route: string, query: Query, signal?: AbortSignal): Promise<Page>;
+    /**
+     * Reads messages that frames keep up to date afterwards. A read is linearizable, so it includes each frame
+     * that arrived before it started. `use` gets the frames since then, and runs before any further frame.
+     * @template T, Result
+     * @param {() => Promise<T>} read
+     * @param {(value: T, frames: Entry[]) => Result} use
+     */
+    follow<T, Result>(read: () => Promise<T>, use: (value: T, frames: Entry[]) => Result): Promise<Result>;
+    /** @param {Entry} frame */
+    record(frame: Entry): void;
+    #private;
+}
+type Page = {
+    /**
+     * Oldest first.
+     */
+    messages: Message[];
+    era?: string | undefined;
+    /**
+     * The channel's position at the read. Nodes of an older version give none.
+     */
+    pos?: string | undefined;
+    /**
+     * The address of the following page.
+     */
+    next?: string | undefined;
+};
+
+/**
+ * Made by `channel.thread()`.
+ * @extends {StateEmitter<ThreadState, {state: ThreadState}>}
+ */
+declare class Thread extends StateEmitter<ThreadState, {
+    state: ThreadState;
+}> {
+    /**
+     * @param {number} seq
+     * @param {import("./history.js").History} history
+     * @param {Set<ThreadLink>} links
+     */
+    constructor(seq: number, history: History, links: Set<ThreadLink>);
+    /** @readonly */
+    readonly seq: number;
+    /** Appends up to 1,000 more replies to `state.replies`. Concurrent calls share one request. */
+    loadMore(): Promise<void>;
+    close(): void;
+    #private;
+}
+/**
+ * How a channel drives a thread.
+ */
+type ThreadLink = {
+    onJoined: (era?: string) => void;
+    onFrame: (frame: Entry) => void;
+    close: (error?: AccordError) => void;
+};
 
 /**
  * Made by `accord.channel()`.
- * @extends {Emitter<ChannelEvents>}
+ * @extends {StateEmitter<ChannelState, ChannelEvents>}
  */
-declare class Channel extends Emitter<ChannelEvents> {
+declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
     /**
      * @param {object} host
      * @param {import("./connection.js").Connection} host.connection
@@ -385,16 +737,84 @@ declare class Channel extends Emitter<ChannelEvents> {
     readonly server: string;
     /** @readonly */
     readonly id: string;
-    get state(): ChannelState;
     /**
      * Resolves once a majority has the message on disk, however often it had to be sent.
-     * @param {string} text
-     * @param {{replyTo?: string}} [options]
+     * @param {string} text May be empty if there is `data`.
+     * @param {SendOptions} [options]
      * @returns {Promise<Message>}
      */
-    send(text: string, { replyTo }?: {
-        replyTo?: string;
-    }): Promise<Message>;
+    send(text: string, options?: SendOptions): Promise<Message>;
+    /**
+     * Replaces the text or the `data` of the user's own message. `data: null` removes the data.
+     * @param {number} seq
+     * @param {string | {message?: string, data?: Data | null}} change
+     * @returns {Promise<Receipt & {edited_at: number}>}
+     */
+    edit(seq: number, change: string | {
+        message?: string;
+        data?: Data | null;
+    }): Promise<Receipt & {
+        edited_at: number;
+    }>;
+    /**
+     * Deletes the user's own message, or with `manage` any message.
+     * @param {number} seq
+     * @returns {Promise<Receipt>}
+     */
+    delete(seq: number): Promise<Receipt>;
+    /**
+     * Adds or removes the user's reaction.
+     * @param {number} seq
+     * @param {string} key Such as an emoji.
+     * @returns {Promise<Receipt>}
+     */
+    react(seq: number, key: string, on?: boolean): Promise<Receipt>;
+    /**
+     * Opens a message, to write its text piece by piece.
+     * @overload
+     * @param {StreamOptions} [options]
+     * @returns {Stream}
+     */
+    stream(options?: StreamOptions | undefined): Stream;
+    /**
+     * Streams all of `source` as one message. If a reader stops it, the result has `interrupted`.
+     * @overload
+     * @param {AsyncIterable<string> | Iterable<string>} source
+     * @param {StreamOptions} [options]
+     * @returns {Promise<Message>}
+     */
+    stream(source: AsyncIterable<string> | Iterable<string>, options?: StreamOptions | undefined): Promise<Message>;
+    /**
+     * Ends a streamed message that the user writes, asked for, or manages. It keeps its text.
+     * @param {number} seq
+     * @returns {Promise<Message>}
+     */
+    stop(seq: number): Promise<Message>;
+    /**
+     * Reads a message as it is now.
+     * @param {number} seq
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    get(seq: number, { signal }?: Pick<RequestOptions, "signal">): Promise<Message>;
+    /**
+     * Finds messages that contain all words of `query`, newest first.
+     * @param {string} query
+     * @param {{before?: number, limit?: number, signal?: AbortSignal}} [options]
+     * @returns {Promise<{messages: Message[], next?: number}>} Pass `next` as `before` to continue.
+     */
+    search(query: string, { before, limit, signal }?: {
+        before?: number;
+        limit?: number;
+        signal?: AbortSignal;
+    }): Promise<{
+        messages: Message[];
+        next?: number;
+    }>;
+    /**
+     * Opens a live view of a message and its replies. Close it when it is no longer shown.
+     * @param {number} seq The root.
+     */
+    thread(seq: number): Thread;
     /** Tells the others that the user is typing. Call it at every key; it limits its own rate. */
     sendTyping(): void;
     /** Prepends older messages to `state.messages` and returns them. Concurrent calls share one request. */
@@ -403,10 +823,10 @@ declare class Channel extends Emitter<ChannelEvents> {
      * Has the cluster post a message later.
      * @param {string} text
      * @param {Date | number} at
-     * @param {Pick<RequestOptions, "key" | "signal">} [options]
+     * @param {MessageOptions & CallOptions} [options]
      * @returns {Promise<Scheduled>}
      */
-    schedule(text: string, at: Date | number, options?: Pick<RequestOptions, "key" | "signal">): Promise<Scheduled>;
+    schedule(text: string, at: Date | number, options?: MessageOptions & CallOptions): Promise<Scheduled>;
     /**
      * `accord.request` below this channel's path: `/scheduled`, `/jobs`, `/presence` …
      * @template [T=any]
@@ -415,7 +835,7 @@ declare class Channel extends Emitter<ChannelEvents> {
      * @returns {Promise<T>}
      */
     request<T = any>(path: string, options?: RequestOptions): Promise<T>;
-    /** Undoes one `accord.channel()`; the last one closes the channel. Pending messages are still sent. */
+    /** Undoes one `accord.channel()`; the last one closes the channel. Pending writes and streams continue. */
     leave(): void;
     #private;
 }
@@ -424,6 +844,14 @@ type ChannelEvents = {
      * Each message once and in order: those of `history`, then all later ones.
      */
     message: Message;
+    /**
+     * The new form of a message in `state.messages`.
+     */
+    update: Message;
+    /**
+     * Each change, also of a message that is not loaded, unless the loaded one has it.
+     */
+    change: Change;
     state: ChannelState;
     /**
      * A send was given up, a restored one too.
@@ -462,7 +890,7 @@ declare class Accord extends Emitter<{
      */
     channel(serverId: string, channelId: string, options?: ChannelOptions): Channel;
     /**
-     * Any REST request, with the token. Tries each node up to three times; a POST takes effect once.
+     * Any REST request, with the token. Tries each node up to three times; a write takes effect once.
      * @template [T=any]
      * @param {string} path Such as `/api/cluster`.
      * @param {RequestOptions} [options]
@@ -478,17 +906,58 @@ declare class Accord extends Emitter<{
     channels(server: string): Promise<ChannelInfo[]>;
     /**
      * @param {string} name
-     * @param {Pick<RequestOptions, "key" | "signal">} [options]
+     * @param {CallOptions} [options]
      * @returns {Promise<ServerInfo>}
      */
-    createServer(name: string, options?: Pick<RequestOptions, "key" | "signal">): Promise<ServerInfo>;
+    createServer(name: string, options?: CallOptions): Promise<ServerInfo>;
     /**
      * @param {string} server
      * @param {string} name
-     * @param {Pick<RequestOptions, "key" | "signal">} [options]
+     * @param {CallOptions} [options]
      * @returns {Promise<ChannelInfo>}
      */
-    createChannel(server: string, name: string, options?: Pick<RequestOptions, "key" | "signal">): Promise<ChannelInfo>;
+    createChannel(server: string, name: string, options?: CallOptions): Promise<ChannelInfo>;
+    /**
+     * @param {string} server
+     * @param {Pick<RequestOptions, "signal">} [options]
+     * @returns {Promise<ServerInfo>}
+     */
+    getServer(server: string, options?: Pick<RequestOptions, "signal">): Promise<ServerInfo>;
+    /**
+     * @param {string} server
+     * @param {SettingsChange} change
+     * @param {CallOptions} [options]
+     * @returns {Promise<ServerInfo>}
+     */
+    updateServer(server: string, change: SettingsChange, options?: CallOptions): Promise<ServerInfo>;
+    /**
+     * Deletes a server with all its channels and messages.
+     * @param {string} server
+     * @param {CallOptions} [options]
+     */
+    deleteServer(server: string, options?: CallOptions): Promise<void>;
+    /**
+     * @param {string} server
+     * @param {string} id
+     * @param {Pick<RequestOptions, "signal">} [options]
+     * @returns {Promise<ChannelInfo>}
+     */
+    getChannel(server: string, id: string, options?: Pick<RequestOptions, "signal">): Promise<ChannelInfo>;
+    /**
+     * @param {string} server
+     * @param {string} id
+     * @param {SettingsChange} change
+     * @param {CallOptions} [options]
+     * @returns {Promise<ChannelInfo>}
+     */
+    updateChannel(server: string, id: string, change: SettingsChange, options?: CallOptions): Promise<ChannelInfo>;
+    /**
+     * Deletes a channel with all its messages.
+     * @param {string} server
+     * @param {string} id
+     * @param {CallOptions} [options]
+     */
+    deleteChannel(server: string, id: string, options?: CallOptions): Promise<void>;
     /**
      * Replaces the nodes for later requests and connections.
      * @param {string | readonly string[]} urls
@@ -501,5 +970,5 @@ declare class Accord extends Emitter<{
     #private;
 }
 
-export { Accord, AccordError, Channel };
-export type { Answer, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Message, Options, Pending, Presence, RequestOptions, Scheduled, ServerInfo, Store };
+export { Accord, AccordError, Channel, Stream, Thread };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, Message, MessageOptions, Options, Pending, Presence, Reaction, Receipt, RequestOptions, Retention, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Store, StreamOptions, ThreadState };

@@ -10,11 +10,29 @@ export function useConnection(accord: Accord | undefined): ConnectionState;
  * @param {string | undefined} server
  * @param {string | undefined} id
  * @param {Pick<ChannelOptions, "history" | "keep">} [options] `history` is 50 by default.
- * @returns {ChannelState & Pick<Channel, "send" | "sendTyping" | "loadOlder">}
+ * @returns {ChannelState & ChannelActions}
  */
-export function useChannel(accord: Accord | undefined, server: string | undefined, id: string | undefined, { history, keep }?: Pick<ChannelOptions, "history" | "keep">): ChannelState & Pick<Channel, "send" | "sendTyping" | "loadOlder">;
+export function useChannel(accord: Accord | undefined, server: string | undefined, id: string | undefined, { history, keep }?: Pick<ChannelOptions, "history" | "keep">): ChannelState & ChannelActions;
+/**
+ * The state of the thread whose root is `seq`. Nothing is loaded while an argument is missing.
+ * @param {Accord | undefined} accord
+ * @param {string | undefined} server
+ * @param {string | undefined} id
+ * @param {number | undefined} seq
+ * @param {Pick<ChannelOptions, "history" | "keep">} [options] The same as for `useChannel`: either hook may be
+ *   the one that opens the channel.
+ * @returns {ThreadState & Pick<Thread, "loadMore">}
+ */
+export function useThread(accord: Accord | undefined, server: string | undefined, id: string | undefined, seq: number | undefined, { history, keep }?: Pick<ChannelOptions, "history" | "keep">): ThreadState & Pick<Thread, "loadMore">;
+export type ChannelActions = Pick<Channel, "send" | "edit" | "delete" | "react" | "stop" | "search" | "sendTyping" | "loadOlder"> & {
+    stream(source: AsyncIterable<string> | Iterable<string>, options?: StreamOptions): Promise<Message>;
+};
 import type { Accord } from "./accord.js";
 import type { ConnectionState } from "./accord.js";
 import type { ChannelOptions } from "./accord.js";
 import type { ChannelState } from "./accord.js";
+import type { ThreadState } from "./accord.js";
+import type { Thread } from "./accord.js";
 import type { Channel } from "./accord.js";
+import type { StreamOptions } from "./accord.js";
+import type { Message } from "./accord.js";

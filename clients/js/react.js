@@ -3,6 +3,13 @@
 import { useCallback, useMemo, useSyncExternalStore } from "react";
 
 /** @import { Accord, Channel, ChannelOptions, ChannelState, ConnectionState } from "./accord.js" */
+/** @import { Message, StreamOptions, Thread, ThreadState } from "./accord.js" */
+
+/**
+ * @typedef {Pick<Channel, "send" | "edit" | "delete" | "react" | "stop" | "search" | "sendTyping" | "loadOlder">
+ *   & {stream(source: AsyncIterable<string> | Iterable<string>, options?: StreamOptions): Promise<Message>}
+ * } ChannelActions
+ */
 
 /** @type {ConnectionState} */
 const CONNECTING = { status: "connecting" };
@@ -16,6 +23,8 @@ const JOINING = {
   typing: [],
   answers: [],
 };
+/** @type {ThreadState} */
+const LOADING = { status: "loading", replies: [], hasMore: false };
 
 /**
  * @param {Accord | undefined} accord May be missing on a server, or before the user has signed in.
@@ -39,7 +48,7 @@ export function useConnection(accord) {
  * @param {string | undefined} server
  * @param {string | undefined} id
  * @param {Pick<ChannelOptions, "history" | "keep">} [options] `history` is 50 by default.
- * @returns {ChannelState & Pick<Channel, "send" | "sendTyping" | "loadOlder">}
+ * @returns {ChannelState & ChannelActions}
  */
 export function useChannel(accord, server, id, { history = 50, keep } = {}) {
   const store = useMemo(
@@ -51,12 +60,49 @@ export function useChannel(accord, server, id, { history = 50, keep } = {}) {
 }
 
 /**
+ * The state of the thread whose root is `seq`. Nothing is loaded while an argument is missing.
+ * @param {Accord | undefined} accord
+ * @param {string | undefined} server
+ * @param {string | undefined} id
+ * @param {number | undefined} seq
+ * @param {Pick<ChannelOptions, "history" | "keep">} [options] The same as for `useChannel`: either hook may be
+ *   the one that opens the channel.
+ * @returns {ThreadState & Pick<Thread, "loadMore">}
+ */
+export function useThread(accord, server, id, seq, { history = 50, keep } = {}) {
+  const store = useMemo(
+    () =>
+      threadStore(
+        () => (server && id && seq ? accord?.channel(server, id, { history, keep }) : undefined),
+        seq,
+      ),
+    [accord, server, id, seq, history, keep],
+  );
+  const state = useSyncExternalStore(store.subscribe, store.snapshot, () => LOADING);
+  return useMemo(() => ({ ...state, loadMore: store.loadMore }), [state, store]);
+}
+
+/**
  * Joins in `subscribe`, since React may discard a render without any cleanup.
  * @param {() => Channel | undefined} join
  */
 function channelStore(join) {
   /** @type {Channel | undefined} */
   let channel;
+  /**
+   * Holds the channel for one action: a child's effect runs before the parent has subscribed.
+   * @template T
+   * @param {(held: Channel) => Promise<T>} action
+   */
+  async function hold(action) {
+    const held = join();
+    if (!held) throw new TypeError("useChannel has no channel to send to.");
+    try {
+      return await action(held);
+    } finally {
+      held.leave();
+    }
+  }
   return {
     /** @param {() => void} notify */
     subscribe(notify) {
@@ -69,16 +115,42 @@ function channelStore(join) {
       };
     },
     snapshot: () => channel?.state ?? JOINING,
-    /** @type {Pick<Channel, "send" | "sendTyping" | "loadOlder">} */
+    /** @type {ChannelActions} */
     actions: {
-      // Holds the channel by itself: a child's effect runs before the parent has subscribed.
-      async send(text, options) {
-        const held = join();
-        if (!held) throw new TypeError("useChannel has no channel to send to.");
-        return held.send(text, options).finally(() => held.leave());
-      },
+      send: (text, options) => hold((held) => held.send(text, options)),
+      edit: (seq, change) => hold((held) => held.edit(seq, change)),
+      delete: (seq) => hold((held) => held.delete(seq)),
+      react: (seq, key, on) => hold((held) => held.react(seq, key, on)),
+      stream: (source, options) => hold((held) => held.stream(source, options)),
+      stop: (seq) => hold((held) => held.stop(seq)),
+      search: (query, options) => hold((held) => held.search(query, options)),
       sendTyping: () => channel?.sendTyping(),
       loadOlder: async (limit) => channel?.loadOlder(limit) ?? [],
     },
+  };
+}
+
+/**
+ * @param {() => Channel | undefined} join
+ * @param {number | undefined} seq
+ */
+function threadStore(join, seq) {
+  /** @type {Thread | undefined} */
+  let thread;
+  return {
+    /** @param {() => void} notify */
+    subscribe(notify) {
+      const joined = join();
+      const opened = seq ? joined?.thread(seq) : undefined;
+      const off = opened?.on("state", notify);
+      thread = opened;
+      return () => {
+        off?.();
+        opened?.close();
+        joined?.leave();
+      };
+    },
+    snapshot: () => thread?.state ?? LOADING,
+    loadMore: async () => thread?.loadMore(),
   };
 }

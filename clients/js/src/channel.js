@@ -1,16 +1,37 @@
 // What an application sees of a channel: one immutable state, and events.
 
 import { applyDelta, applyPresence, TYPING_INTERVAL_MS, Typists } from "./activity.js";
-import { Emitter } from "./emitter.js";
-import { AccordError, checkArgument, checkIntegers, parseId } from "./error.js";
-import { exchange, request } from "./rest.js";
-import { PAGE_MAX, Subscription } from "./subscription.js";
+import { applyFrame, messageOf } from "./changes.js";
+import { StateEmitter } from "./emitter.js";
+import {
+  AccordError,
+  checkArgument,
+  checkIntegers,
+  checkText,
+  parseData,
+  parseId,
+  parseSeq,
+  unsupported,
+} from "./error.js";
+import { History, PAGE_MAX } from "./history.js";
+import { request, withQuery } from "./rest.js";
+import { pipe, Stream } from "./stream.js";
+import { Subscription } from "./subscription.js";
+import { Thread } from "./thread.js";
 
-/** @import { ChannelOptions, ChannelState, Message, Pending, RequestOptions, Scheduled } from "./types.js" */
+/** @import { Entry } from "./frames.js" */
+/** @import { Page } from "./history.js" */
+/** @import { CallOptions, Change, ChannelOptions, ChannelState, Data, Message, MessageOptions } from "./types.js" */
+/** @import { Pending, Receipt, RequestOptions, Scheduled, SendOptions, StreamOptions } from "./types.js" */
+
+/** A node scans a bounded part of the channel per request. One `search` makes at most so many. */
+const SEARCH_REQUESTS_MAX = 20;
 
 /**
  * @typedef {object} ChannelEvents
  * @property {Message} message Each message once and in order: those of `history`, then all later ones.
+ * @property {Message} update The new form of a message in `state.messages`.
+ * @property {Change} change Each change, also of a message that is not loaded, unless the loaded one has it.
  * @property {ChannelState} state
  * @property {{pending: Pending, error: AccordError}} failed A send was given up, a restored one too.
  * @property {AccordError} gap Missed messages are no longer kept, or the channel was recovered
@@ -19,25 +40,21 @@ import { PAGE_MAX, Subscription } from "./subscription.js";
 
 /**
  * Made by `accord.channel()`.
- * @extends {Emitter<ChannelEvents>}
+ * @extends {StateEmitter<ChannelState, ChannelEvents>}
  */
-export class Channel extends Emitter {
-  /** @type {ChannelState} */
-  #state = {
-    status: "joining",
-    messages: [],
-    hasOlder: false,
-    pending: [],
-    presence: { count: 0, users: [] },
-    typing: [],
-    answers: [],
-  };
+export class Channel extends StateEmitter {
   #host;
   #subscription;
+  #history;
   #keep;
+  /** The oldest retained message, as far as this client knows. */
+  #oldest = 1;
+  /** Counts gaps. A page that was requested before one is discarded. */
+  #gaps = 0;
+  /** @type {Set<import("./thread.js").ThreadLink>} */
+  #threads = new Set();
   #typists = new Typists((typing) => this.#update({ typing }));
   #typedAt = 0;
-  #isChanged = false;
   /** @type {Promise<Message[]> | undefined} */
   #loading;
 
@@ -52,52 +69,172 @@ export class Channel extends Emitter {
    * @param {ChannelOptions} options
    */
   constructor(host, server, id, options) {
-    super();
+    super({
+      status: "joining",
+      messages: [],
+      hasOlder: false,
+      pending: [],
+      presence: { count: 0, users: [] },
+      typing: [],
+      answers: [],
+    });
     /** @readonly */
     this.server = server;
     /** @readonly */
     this.id = id;
     this.#host = host;
     this.#keep = options.keep ?? PAGE_MAX;
+    this.#history = new History(host.settings, host.connection, this.#path);
     const target = { ...options, server, channel: id, storage: host.settings.storage };
     this.#subscription = new Subscription(host.connection, target, {
-      page: (query, era) => this.#page(query, era),
+      page: (query) => this.#history.page("/messages", query),
       update: (change) => this.#update(change),
-      deliver: (messages) => this.#deliver(messages),
+      begin: (page) => this.#begin(page),
+      apply: (frame, isNew) => this.#apply(frame, isNew),
       activity: (frame) => this.#activity(frame),
       failed: (pending, error) => this.emit("failed", { pending, error }),
-      gap: (error) => {
-        this.#update({ messages: [], era: undefined });
-        this.emit("gap", error);
-      },
+      gap: (error) => this.#gap(error),
     });
     this.#subscription.start();
   }
 
-  get state() {
-    return this.#state;
+  /**
+   * Resolves once a majority has the message on disk, however often it had to be sent.
+   * @param {string} text May be empty if there is `data`.
+   * @param {SendOptions} [options]
+   * @returns {Promise<Message>}
+   */
+  async send(text, options = {}) {
+    const { key, follows, ifMatch, timestamp } = options;
+    checkText(text);
+    checkIntegers({ ifMatch }, 0);
+    checkIntegers({ timestamp }, 1);
+    for (const nonce of [key, follows])
+      checkArgument(nonce === undefined || isKey(nonce), "A key has 1 to 255 visible ASCII characters.");
+    this.#typedAt = 0;
+    const fields = { ...fieldsOf(options), message: text };
+    if (ifMatch === undefined) return this.#write({ ...fields, nonce: key, follows, posted_at: timestamp });
+    checkArgument(!follows, "ifMatch and follows exclude each other.");
+    return this.#post(
+      { ...fields, timestamp },
+      { key, headers: { "If-Match": `"${ifMatch}"` } },
+      this.state.era,
+    );
   }
 
   /**
-   * Resolves once a majority has the message on disk, however often it had to be sent.
-   * @param {string} text
-   * @param {{replyTo?: string}} [options]
+   * Replaces the text or the `data` of the user's own message. `data: null` removes the data.
+   * @param {number} seq
+   * @param {string | {message?: string, data?: Data | null}} change
+   * @returns {Promise<Receipt & {edited_at: number}>}
+   */
+  async edit(seq, change) {
+    const { message, data } = typeof change === "string" ? { message: change, data: undefined } : change;
+    if (message !== undefined) checkText(message);
+    return this.#write({
+      type: "edit",
+      seq: parseSeq(seq),
+      message,
+      data: data === null ? data : parseData(data),
+    });
+  }
+
+  /**
+   * Deletes the user's own message, or with `manage` any message.
+   * @param {number} seq
+   * @returns {Promise<Receipt>}
+   */
+  async delete(seq) {
+    return this.#write({ type: "delete", seq: parseSeq(seq) });
+  }
+
+  /**
+   * Adds or removes the user's reaction.
+   * @param {number} seq
+   * @param {string} key Such as an emoji.
+   * @returns {Promise<Receipt>}
+   */
+  async react(seq, key, on = true) {
+    checkText(key);
+    return this.#write({ type: "react", seq: parseSeq(seq), key, on: Boolean(on) });
+  }
+
+  /**
+   * Opens a message, to write its text piece by piece.
+   * @overload
+   * @param {StreamOptions} [options]
+   * @returns {Stream}
+   */
+  /**
+   * Streams all of `source` as one message. If a reader stops it, the result has `interrupted`.
+   * @overload
+   * @param {AsyncIterable<string> | Iterable<string>} source
+   * @param {StreamOptions} [options]
    * @returns {Promise<Message>}
    */
-  async send(text, { replyTo } = {}) {
+  /**
+   * @param {any} [first]
+   * @param {StreamOptions} [options]
+   */
+  stream(first = {}, options = {}) {
+    if (first[Symbol.asyncIterator] || first[Symbol.iterator]) return this.#pipe(first, options);
+    // A promise of a source would otherwise open a message that nothing ends.
     checkArgument(
-      typeof text === "string" && !/\p{Surrogate}/u.test(text),
-      "A message must be well-formed text.",
+      typeof first === "object" && !first.then,
+      "stream takes an iterable of strings, or options.",
     );
-    if (this.#isClosed)
-      throw this.#state.error ?? new AccordError("The channel was left.", 0, "/problems/closed");
-    this.#typedAt = 0;
-    return this.#subscription.send(text, replyTo ? parseId(replyTo) : undefined);
+    return this.#open(first);
+  }
+
+  /**
+   * Ends a streamed message that the user writes, asked for, or manages. It keeps its text.
+   * @param {number} seq
+   * @returns {Promise<Message>}
+   */
+  async stop(seq) {
+    return this.#stop(parseSeq(seq), this.state.era);
+  }
+
+  /**
+   * Reads a message as it is now.
+   * @param {number} seq
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async get(seq, { signal } = {}) {
+    return (await this.#history.page(`/messages/${parseSeq(seq)}`, {}, signal)).messages[0];
+  }
+
+  /**
+   * Finds messages that contain all words of `query`, newest first.
+   * @param {string} query
+   * @param {{before?: number, limit?: number, signal?: AbortSignal}} [options]
+   * @returns {Promise<{messages: Message[], next?: number}>} Pass `next` as `before` to continue.
+   */
+  async search(query, { before, limit = 50, signal } = {}) {
+    checkText(query);
+    checkIntegers({ before }, 1);
+    checkIntegers({ limit }, 1, PAGE_MAX);
+    for (let requests = 1; ; requests++) {
+      const { messages, next } = await this.#history.page("/search", { q: query, before, limit }, signal);
+      before = Number(next?.match(/[?&]before=(\d+)/)?.[1]) || undefined;
+      if (messages.length > 0 || !before || requests === SEARCH_REQUESTS_MAX)
+        return { messages: messages.reverse(), next: before };
+    }
+  }
+
+  /**
+   * Opens a live view of a message and its replies. Close it when it is no longer shown.
+   * @param {number} seq The root.
+   */
+  thread(seq) {
+    const thread = new Thread(parseSeq(seq), this.#history, this.#threads);
+    this.#notifyThreads();
+    return thread;
   }
 
   /** Tells the others that the user is typing. Call it at every key; it limits its own rate. */
   sendTyping() {
-    if (this.#state.status !== "joined" || Date.now() - this.#typedAt < TYPING_INTERVAL_MS) return;
+    if (this.state.status !== "joined" || Date.now() - this.#typedAt < TYPING_INTERVAL_MS) return;
     this.#typedAt = Date.now();
     this.#host.connection.send({ type: "typing", channel: this.id });
   }
@@ -114,17 +251,13 @@ export class Channel extends Emitter {
    * Has the cluster post a message later.
    * @param {string} text
    * @param {Date | number} at
-   * @param {Pick<RequestOptions, "key" | "signal">} [options]
+   * @param {MessageOptions & CallOptions} [options]
    * @returns {Promise<Scheduled>}
    */
-  async schedule(text, at, options) {
+  async schedule(text, at, options = {}) {
     // NaN would become `null`, which posts at once.
     checkIntegers({ at: Number(at) }, 1);
-    const { username } = this.#host.connection.state;
-    return this.request("/messages", {
-      ...options,
-      body: { username, message: text, deliver_at: Number(at) },
-    });
+    return this.#post({ ...fieldsOf(options), message: text, deliver_at: Number(at) }, options);
   }
 
   /**
@@ -138,7 +271,7 @@ export class Channel extends Emitter {
     return request(this.#host.settings, this.#path + path, options);
   }
 
-  /** Undoes one `accord.channel()`; the last one closes the channel. Pending messages are still sent. */
+  /** Undoes one `accord.channel()`; the last one closes the channel. Pending writes and streams continue. */
   leave() {
     if (this.#isClosed || !this.#host.release()) return;
     this.#update({ status: "closed", error: undefined });
@@ -150,53 +283,178 @@ export class Channel extends Emitter {
   }
 
   get #isClosed() {
-    return this.#state.status === "closed";
+    return this.state.status === "closed";
   }
 
   get #firstSeq() {
-    return this.#state.messages[0]?.seq ?? (this.#subscription.cursor ?? 0) + 1;
+    return this.state.messages[0]?.seq ?? this.#nextSeq;
+  }
+
+  get #nextSeq() {
+    return this.#subscription.cursor === undefined ? 1 : this.#subscription.seq + 1;
+  }
+
+  #checkOpen() {
+    if (this.#isClosed)
+      throw this.state.error ?? new AccordError("The channel was left.", 0, "/problems/closed");
+  }
+
+  /** @param {import("./outbox.js").Fields} fields */
+  #write(fields) {
+    this.#checkOpen();
+    return this.#subscription.write(fields);
+  }
+
+  /**
+   * @param {Record<string, unknown>} fields
+   * @param {RequestOptions} options
+   * @param {string} [era]
+   */
+  async #post(fields, options, era) {
+    const isKnown = this.#subscription.hasPositions || !(fields.data || fields.thread || fields.timestamp);
+    if (!isKnown && !(await this.#history.page("/messages", { limit: 1 }, options.signal)).pos)
+      throw unsupported();
+    const body = { username: this.#history.username, ...fields };
+    return this.request(withQuery("/messages", { era }), { ...options, body });
+  }
+
+  /**
+   * @param {AsyncIterable<string> | Iterable<string>} source
+   * @param {StreamOptions} options
+   */
+  async #pipe(source, options) {
+    return pipe(source, this.#open(options));
+  }
+
+  /** @param {StreamOptions} options */
+  #open(options) {
+    const fields = fieldsOf(options);
+    options.signal?.throwIfAborted();
+    this.#typedAt = 0;
+    return new Stream(
+      {
+        connection: this.#host.connection,
+        channel: this.id,
+        open: async (appender) => {
+          this.#checkOpen();
+          return this.#subscription.open(fields, appender);
+        },
+        release: (appender) => this.#subscription.release(appender),
+        stop: (seq, era) => this.#stop(seq, era),
+      },
+      options.signal,
+    );
+  }
+
+  /**
+   * @param {number} seq
+   * @param {string} [era]
+   * @returns {Promise<Message>}
+   */
+  #stop(seq, era) {
+    const { username } = this.#history;
+    return this.request(withQuery(`/messages/${seq}/stop`, { username, era }), { method: "POST" });
   }
 
   /** @param {number} limit */
   async #prepend(limit) {
     checkIntegers({ limit }, 1, PAGE_MAX);
-    if (!this.#state.hasOlder) return [];
+    if (!this.state.hasOlder) return [];
     // Raised first, so that new messages do not push out the one that the page must connect to.
-    this.#keep = Math.max(this.#keep, this.#state.messages.length + limit + PAGE_MAX);
-    const before = this.#firstSeq;
+    this.#keep = Math.max(this.#keep, this.state.messages.length + limit + PAGE_MAX);
+    const [before, gaps] = [this.#firstSeq, this.#gaps];
     const { era } = this.#subscription;
-    const { messages: older } = await this.#page(`limit=${limit}&before=${before}`, era);
-    if (before !== this.#firstSeq || era !== this.#subscription.era) return [];
-    this.#update({ messages: [...older, ...this.#state.messages] });
-    return older;
+    /** @returns {Promise<Page>} */
+    const read = () =>
+      this.#history.page("/messages", { limit, before, era }).catch((error) => {
+        if (error.problem !== "/problems/gone") throw error;
+        return { messages: [] };
+      });
+    return this.#history.follow(read, (page, frames) => {
+      if (before !== this.#firstSeq || gaps !== this.#gaps) return [];
+      /** @type {readonly Message[]} */
+      let older = page.messages;
+      for (const frame of frames) older = applyFrame(older, frame, this.#history.username);
+      this.#noteOldest(page, before);
+      this.#update({ messages: [...older, ...this.state.messages] });
+      return [...older];
+    });
   }
 
   /**
-   * @param {string} query
-   * @param {string} [known] The era that the query's numbers belong to.
-   * @returns {Promise<import("./subscription.js").Page>}
+   * @param {Page} page It was read backwards.
+   * @param {number} before
    */
-  async #page(query, known) {
-    const path = `${this.#path}/messages?${query}${known ? `&era=${encodeURIComponent(known)}` : ""}`;
-    const { body, era } = await exchange(this.#host.settings, path, {});
-    return { messages: body.reverse(), era };
+  #noteOldest({ messages, pos, next }, before) {
+    const isLast = messages.length === 0 || (pos && !next);
+    if (isLast) this.#oldest = Math.max(this.#oldest, messages[0]?.seq ?? before);
+  }
+
+  /** @param {Page} page */
+  #begin(page) {
+    this.#noteOldest(page, this.#nextSeq);
+    this.#deliver(page.messages);
+  }
+
+  /**
+   * @param {Entry} frame
+   * @param {boolean} isNew
+   */
+  #apply(frame, isNew) {
+    if (this.#isClosed) return;
+    const old = this.state.messages;
+    const messages = applyFrame(old, frame, this.#history.username, (message) =>
+      this.emit("update", message),
+    );
+    if (frame.type === "trimmed") this.#oldest = Math.max(this.#oldest, frame.oldest);
+    if (
+      frame.type !== "message" &&
+      (frame.type === "trimmed" || messages !== old || frame.seq < this.#firstSeq)
+    ) {
+      const { channel, ...change } = /** @type {Change & {channel?: string}} */ (frame);
+      this.emit("change", change);
+    }
+    this.#update({ messages, pos: this.#subscription.cursor });
+    if (frame.type === "message" && isNew) this.#deliver([messageOf(frame)]);
+    this.#history.record(frame);
+    for (const thread of this.#threads) thread.onFrame(frame);
   }
 
   /** @param {Message[]} messages */
   #deliver(messages) {
     if (this.#isClosed) return;
-    this.#update({ messages: [...this.#state.messages, ...messages].slice(-this.#keep) });
+    this.#update({
+      messages: [...this.state.messages, ...messages].slice(-this.#keep),
+      pos: this.#subscription.cursor,
+    });
     for (const message of messages) {
       if (message.agent)
-        this.#update({ answers: this.#state.answers.filter(({ job }) => job !== message.reply_to) });
+        this.#update({ answers: this.state.answers.filter(({ job }) => job !== message.reply_to) });
       this.#typists.remove(message.username);
       this.emit("message", message);
     }
   }
 
+  /** @param {AccordError} error */
+  #gap(error) {
+    this.#gaps++;
+    this.#oldest = error.oldest ?? 1;
+    this.#update({ messages: [], era: undefined, pos: undefined });
+    for (const thread of this.#threads) thread.close(error);
+    this.emit("gap", error);
+  }
+
+  #notifyThreads() {
+    const { status, era, error } = this.state;
+    for (const thread of this.#threads) {
+      if (status === "joined") thread.onJoined(era);
+      else if (status === "closed") thread.close(error);
+    }
+  }
+
   /** @param {import("./frames.js").ServerFrame} frame */
   #activity(frame) {
-    const { presence, answers, messages } = this.#state;
+    const { presence, answers, messages } = this.state;
     if (frame.type === "presence") {
       this.#update({ presence: applyPresence(presence, frame) });
     } else if (frame.type === "occupancy") {
@@ -216,14 +474,19 @@ export class Channel extends Emitter {
       this.#typists.clear();
       this.#host.forget();
     }
-    this.#state = { ...this.#state, ...change };
-    this.#state.hasOlder = this.#firstSeq > 1;
-    // All that one frame changes is one event.
-    if (this.#isChanged) return;
-    this.#isChanged = true;
-    queueMicrotask(() => {
-      this.#isChanged = false;
-      this.emit("state", this.#state);
-    });
+    const { messages } = { ...this.state, ...change };
+    this.update({ ...change, hasOlder: (messages[0]?.seq ?? this.#nextSeq) > this.#oldest });
+    if (change.status) this.#notifyThreads();
   }
+}
+
+/** @param {MessageOptions} options */
+function fieldsOf({ replyTo, data, thread }) {
+  checkIntegers({ thread }, 1);
+  return { reply_to: replyTo ? parseId(replyTo) : undefined, data: parseData(data), thread };
+}
+
+/** @param {unknown} key */
+function isKey(key) {
+  return typeof key === "string" && /^[!-~]{1,255}$/.test(key);
 }

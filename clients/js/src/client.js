@@ -2,15 +2,17 @@ import { Channel } from "./channel.js";
 import { Connection } from "./connection.js";
 import { Emitter } from "./emitter.js";
 import { checkArgument, checkIntegers, parseId } from "./error.js";
+import { PAGE_MAX } from "./history.js";
 import { Nodes } from "./nodes.js";
 import { request } from "./rest.js";
-import { PAGE_MAX } from "./subscription.js";
 import { Tokens } from "./tokens.js";
 
-/** @import { ChannelInfo, ChannelOptions, ConnectionState, Options, RequestOptions, ServerInfo } from "./types.js" */
+/** @import { CallOptions, ChannelInfo, ChannelOptions, ConnectionState, Options } from "./types.js" */
+/** @import { RequestOptions, ServerInfo, SettingsChange } from "./types.js" */
 
 /** Well below the delay at which timers overflow. */
 const TIMING_MS_MAX = 86_400_000;
+const POSITION = /^(0|[1-9]\d{0,14})(\.[1-9]\d{0,14})?$/;
 
 /**
  * One user's connection to a cluster: one socket for all channels, to whichever node is alive.
@@ -62,7 +64,8 @@ export class Accord extends Emitter {
     const [server, id] = [serverId, channelId].map(parseId);
     const { after, era, history, keep } = options;
     checkArgument(era === undefined || typeof era === "string", "era must be a string.");
-    checkIntegers({ after }, 0);
+    if (typeof after !== "string") checkIntegers({ after }, 0);
+    else checkArgument(POSITION.test(after), 'after must be a seq or a position, such as "7.3".');
     checkIntegers({ history }, 0, PAGE_MAX);
     checkIntegers({ keep }, 1);
     const shared = this.#open.get(id);
@@ -87,7 +90,7 @@ export class Accord extends Emitter {
   }
 
   /**
-   * Any REST request, with the token. Tries each node up to three times; a POST takes effect once.
+   * Any REST request, with the token. Tries each node up to three times; a write takes effect once.
    * @template [T=any]
    * @param {string} path Such as `/api/cluster`.
    * @param {RequestOptions} [options]
@@ -107,12 +110,12 @@ export class Accord extends Emitter {
    * @returns {Promise<ChannelInfo[]>}
    */
   async channels(server) {
-    return this.request(`/api/servers/${parseId(server)}/channels`);
+    return this.request(`${serverPath(server)}/channels`);
   }
 
   /**
    * @param {string} name
-   * @param {Pick<RequestOptions, "key" | "signal">} [options]
+   * @param {CallOptions} [options]
    * @returns {Promise<ServerInfo>}
    */
   createServer(name, options) {
@@ -122,11 +125,70 @@ export class Accord extends Emitter {
   /**
    * @param {string} server
    * @param {string} name
-   * @param {Pick<RequestOptions, "key" | "signal">} [options]
+   * @param {CallOptions} [options]
    * @returns {Promise<ChannelInfo>}
    */
   async createChannel(server, name, options) {
-    return this.request(`/api/servers/${parseId(server)}/channels`, { ...options, body: { name } });
+    return this.request(`${serverPath(server)}/channels`, { ...options, body: { name } });
+  }
+
+  /**
+   * @param {string} server
+   * @param {Pick<RequestOptions, "signal">} [options]
+   * @returns {Promise<ServerInfo>}
+   */
+  async getServer(server, options) {
+    return this.request(serverPath(server), options);
+  }
+
+  /**
+   * @param {string} server
+   * @param {SettingsChange} change
+   * @param {CallOptions} [options]
+   * @returns {Promise<ServerInfo>}
+   */
+  async updateServer(server, change, options) {
+    return this.request(serverPath(server), { ...options, method: "PATCH", body: change });
+  }
+
+  /**
+   * Deletes a server with all its channels and messages.
+   * @param {string} server
+   * @param {CallOptions} [options]
+   */
+  async deleteServer(server, options) {
+    await this.request(serverPath(server), { ...options, method: "DELETE" });
+  }
+
+  /**
+   * @param {string} server
+   * @param {string} id
+   * @param {Pick<RequestOptions, "signal">} [options]
+   * @returns {Promise<ChannelInfo>}
+   */
+  async getChannel(server, id, options) {
+    return this.request(channelPath(server, id), options);
+  }
+
+  /**
+   * @param {string} server
+   * @param {string} id
+   * @param {SettingsChange} change
+   * @param {CallOptions} [options]
+   * @returns {Promise<ChannelInfo>}
+   */
+  async updateChannel(server, id, change, options) {
+    return this.request(channelPath(server, id), { ...options, method: "PATCH", body: change });
+  }
+
+  /**
+   * Deletes a channel with all its messages.
+   * @param {string} server
+   * @param {string} id
+   * @param {CallOptions} [options]
+   */
+  async deleteChannel(server, id, options) {
+    await this.request(channelPath(server, id), { ...options, method: "DELETE" });
   }
 
   /**
@@ -146,4 +208,17 @@ export class Accord extends Emitter {
   close() {
     this.#connection.close(1000, "the application closed the client");
   }
+}
+
+/** @param {string} server */
+function serverPath(server) {
+  return `/api/servers/${parseId(server)}`;
+}
+
+/**
+ * @param {string} server
+ * @param {string} id
+ */
+function channelPath(server, id) {
+  return `${serverPath(server)}/channels/${parseId(id)}`;
 }

@@ -42,6 +42,8 @@ export class Connection {
   #socket;
   /** @type {string | undefined} */
   #token;
+  /** @type {Map<string | undefined, (string | undefined)[]>} The nonces of unanswered joins, by channel. */
+  #joins = new Map();
   #retry = new Timer();
   #renewal = new Timer();
   #readiness = new Timer();
@@ -64,7 +66,10 @@ export class Connection {
 
   /** @param {ClientFrame} frame Dropped without a connection; channels repeat what matters. */
   send(frame) {
-    if (this.state.node) this.#socket?.send(frame);
+    if (!this.state.node) return;
+    const { type, channel, nonce } = frame;
+    if (type === "join") this.#joins.set(channel, [...(this.#joins.get(channel) ?? []), nonce]);
+    this.#socket?.send(frame);
   }
 
   /** The network changed. Even `offline` is only a hint: a node on this machine stays reachable. */
@@ -146,9 +151,23 @@ export class Connection {
       });
     } else if (frame.type === "expiring") {
       this.#renewWithin(frame.in_ms);
-    } else {
+    } else if (!this.#answersEarlierJoin(frame)) {
       this.routes.get(frame.channel)?.onFrame(frame);
     }
+  }
+
+  /**
+   * After a quick leave and join, the first `joined` answers the earlier join, whose frames begin elsewhere.
+   * It has no nonce, but a node answers a channel's joins in order.
+   * @param {ServerFrame} frame
+   */
+  #answersEarlierJoin({ type, channel, nonce }) {
+    const joins = this.#joins.get(channel);
+    if (!joins) return false;
+    const rest = type === "joined" ? joins.slice(1) : joins.filter((other) => other !== nonce);
+    if (rest.length > 0) this.#joins.set(channel, rest);
+    else this.#joins.delete(channel);
+    return type === "joined" && rest.length > 0;
   }
 
   /**
@@ -198,6 +217,7 @@ export class Connection {
   #ended(code, reason) {
     const { nodes, tokens } = this.#settings;
     this.#socket = undefined;
+    this.#joins.clear();
     this.#renewal.clear();
     this.#readiness.clear();
     if (FINAL_CODES.includes(code)) this.close(code, reason);

@@ -31,3 +31,40 @@ export class Emitter {
     }
   }
 }
+
+/**
+ * An emitter with one immutable state, which is final once it is `closed`.
+ * @template {{status: string}} State
+ * @template {{state: State}} Events
+ * @extends {Emitter<Events>}
+ */
+export class StateEmitter extends Emitter {
+  #state;
+  #isChanged = false;
+
+  /** @param {State} state */
+  constructor(state) {
+    super();
+    this.#state = state;
+  }
+
+  get state() {
+    return this.#state;
+  }
+
+  /**
+   * @protected
+   * @param {Partial<State>} change
+   */
+  update(change) {
+    if (this.#state.status === "closed") return;
+    this.#state = { ...this.#state, ...change };
+    // All that one frame changes is one event.
+    if (this.#isChanged) return;
+    this.#isChanged = true;
+    queueMicrotask(() => {
+      this.#isChanged = false;
+      this.emit("state", this.#state);
+    });
+  }
+}

@@ -1,3 +1,5 @@
+const DATA_DEPTH_MAX = 32;
+
 /** A refusal by the cluster, or by the client on its behalf. */
 export class AccordError extends Error {
   /**
@@ -14,12 +16,27 @@ export class AccordError extends Error {
     this.problem = problem;
     /** @type {string | undefined} The key or nonce of a write that may have taken effect all the same. */
     this.key = undefined;
+    /** @type {number | undefined} With 410: the `seq` of the oldest retained message. */
+    this.oldest = undefined;
+    /** @type {number | undefined} With 412: the channel's head. */
+    this.head = undefined;
+    /** @type {number | undefined} The index that the next append must have. */
+    this.expected = undefined;
   }
 }
 
 /** @param {import("./frames.js").Problem} frame */
-export function errorOf({ message, status, problem }) {
-  return new AccordError(message, status, problem);
+export function errorOf({ message, status, problem, oldest, head, expected }) {
+  return Object.assign(new AccordError(message, status, problem), { oldest, head, expected });
+}
+
+/** A node without positions would drop `data` and `thread` silently. */
+export function unsupported() {
+  return new AccordError(
+    "This node is too old for that. Upgrade the cluster.",
+    501,
+    "/problems/not-finalized",
+  );
 }
 
 /**
@@ -42,6 +59,43 @@ export function checkIntegers(values, min, max = Number.MAX_SAFE_INTEGER) {
   }
 }
 
+/** @param {unknown} text */
+export function checkText(text) {
+  checkArgument(
+    typeof text === "string" && !/\p{Surrogate}/u.test(text),
+    "A message must be well-formed text.",
+  );
+}
+
+/** @param {number} seq */
+export function parseSeq(seq) {
+  checkIntegers({ seq: seq ?? 0 }, 1);
+  return seq;
+}
+
+/**
+ * Copies `data` as JSON, so that every attempt sends the same.
+ * @param {import("./types.js").Data | null | undefined} data
+ * @returns {import("./types.js").Data | undefined}
+ */
+export function parseData(data) {
+  if (data === undefined || data === null) return undefined;
+  // A node cannot parse a frame with half a surrogate pair, or one that nests very deeply. Its error would then
+  // lack the nonce, and the write would never be answered.
+  /** @type {(value: unknown, depth: number) => void} */
+  const check = (value, depth) => {
+    if (typeof value === "string") checkText(value);
+    if (typeof value !== "object" || !value) return;
+    checkArgument(depth <= DATA_DEPTH_MAX, `data nests at most ${DATA_DEPTH_MAX} levels deep.`);
+    for (const part of Object.entries(value).flat()) check(part, depth + 1);
+  };
+  const json = JSON.stringify(data);
+  checkArgument(json?.[0] === "{", "data must be a JSON object.");
+  const copy = JSON.parse(json);
+  check(copy, 1);
+  return copy;
+}
+
 /**
  * The id as nodes write it.
  * @param {string} id
@@ -56,6 +110,6 @@ export function parseId(id) {
  * @param {AccordError} error
  * @param {string} key
  */
-export function withKey({ message, status, problem }, key) {
-  return Object.assign(new AccordError(message, status, problem), { key });
+export function withKey(error, key) {
+  return Object.assign(errorOf(error), { key });
 }

@@ -1,8 +1,9 @@
 // The frames of `/api/connect`, as docs/protocol.md describes them.
 
-/** @import { Answer, Message, Presence } from "./types.js" */
+/** @import { Answer, Change, Message, Presence } from "./types.js" */
 
-/** @typedef {{status: number, problem?: string, message: string}} Problem */
+/** @typedef {{status: number, problem?: string, message: string, oldest?: number, head?: number, expected?: number}} Problem */
+/** @typedef {Change | {type: "message", pos?: string} & Message} Entry A frame with a position. */
 /** @typedef {Answer & {offset: number}} Delta */
 /** @typedef {{username: string, event: "join" | "leave"}} PresenceChange */
 /** @typedef {{type: string, channel?: string, nonce?: string, [field: string]: unknown}} ClientFrame */
@@ -11,10 +12,11 @@
  * @typedef {{channel?: string, nonce?: string} & (
  *   | {type: "hello", node: number, username: string}
  *   | {type: "expiring", in_ms: number}
- *   | {type: "joined", seq: number, era?: string} & Presence
+ *   | {type: "joined", seq: number, pos?: string, era?: string} & Presence
  *   | {type: "left"} & (Problem | {status?: undefined})
  *   | {type: "error"} & Problem
- *   | {type: "message" | "ack"} & Message
+ *   | Entry
+ *   | {type: "ack", pos?: string, index?: number} & Message
  *   | {type: "typing", username: string}
  *   | {type: "presence"} & PresenceChange
  *   | {type: "occupancy"} & Presence

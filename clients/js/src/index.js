@@ -1,4 +1,6 @@
 export { Channel } from "./channel.js";
 export { Accord } from "./client.js";
 export { AccordError } from "./error.js";
+export { Stream } from "./stream.js";
+export { Thread } from "./thread.js";
 export * from "./types.js";

@@ -1,10 +1,28 @@
-// A channel's unacknowledged messages, in order. Each is settled once.
+// A channel's unacknowledged writes, in order. Each is settled once.
 
 import { AccordError } from "./error.js";
 import { randomKey } from "./retry.js";
 
 /** @import { Saved } from "./saved.js" */
-/** @import { Message, Pending } from "./types.js" */
+/** @import { Pending } from "./types.js" */
+
+/**
+ * @typedef {object} Fields The fields of a write's frame.
+ * @property {"edit" | "delete" | "react"} [type] Absent for a send.
+ * @property {string} [nonce]
+ * @property {string} [message]
+ * @property {string} [reply_to]
+ * @property {import("./types.js").Data | null} [data]
+ * @property {number} [thread]
+ * @property {string} [follows]
+ * @property {number} [posted_at] Sent as `timestamp`.
+ * @property {boolean} [streaming]
+ * @property {number} [seq]
+ * @property {string} [key]
+ * @property {boolean} [on]
+ * @property {string} [era] The era of `seq` or `thread`. It is not sent.
+ */
+/** @typedef {Fields & {nonce: string, timestamp: number}} Write */
 
 /** Far more than a person writes offline; a program should await its sends. */
 const PENDING_MAX = 1_000;
@@ -12,13 +30,15 @@ const PENDING_MAX = 1_000;
 const AGE_MS_MAX = 23 * 3_600_000;
 
 export class Outbox {
-  /** @type {readonly Pending[]} */
+  /** @type {readonly Write[]} */
+  writes = [];
+  /** @type {readonly Pending[]} The writes that are whole messages. Only they are saved. */
   pending = [];
-  /** @type {Map<Pending, {resolve(message: Message): void, reject(error: AccordError): void}>} */
+  /** @type {Map<Write, {resolve(answer: any): void, reject(error: AccordError): void}>} */
   #callers = new Map();
   /** @type {Saved | undefined} */
   #saved;
-  /** @type {WeakMap<Pending, number>} Attempts that may have posted the message. */
+  /** @type {WeakMap<Write, number>} Attempts that may have taken effect. */
   #attempts = new WeakMap();
 
   /** @param {Saved} saved Used from the first call on; what it holds goes first. */
@@ -29,52 +49,68 @@ export class Outbox {
     for (const pending of restored) this.#attempts.set(pending, 1);
     for (const pending of this.pending) saved.add(pending);
     this.pending = [...restored, ...this.pending];
+    this.writes = [...restored, ...this.writes];
   }
 
   /**
-   * @param {string} message
-   * @param {string} [replyTo]
-   * @returns {Promise<Message>}
+   * @param {Fields} fields
+   * @returns {Promise<any>} The fields of the ack.
    */
-  add(message, replyTo) {
-    if (this.pending.length >= PENDING_MAX) {
+  add(fields) {
+    if (this.writes.length >= PENDING_MAX) {
       throw new AccordError("Too many messages wait to be sent.", 429, "/problems/too-many-sends");
     }
     // Strictly increasing, since it orders what is restored.
-    const timestamp = Math.max(Date.now(), (this.pending.at(-1)?.timestamp ?? 0) + 1);
-    const pending = { nonce: randomKey(), message, reply_to: replyTo, timestamp };
-    this.pending = [...this.pending, pending];
-    this.#saved?.add(pending);
-    return new Promise((resolve, reject) => this.#callers.set(pending, { resolve, reject }));
+    const timestamp = Math.max(Date.now(), (this.writes.at(-1)?.timestamp ?? 0) + 1);
+    const given = Object.entries(fields).filter(([, value]) => value !== undefined);
+    const write = { nonce: randomKey(), ...Object.fromEntries(given), timestamp };
+    this.writes = [...this.writes, write];
+    if (isPending(write)) {
+      this.pending = [...this.pending, write];
+      this.#saved?.add(write);
+    }
+    return new Promise((resolve, reject) => this.#callers.set(write, { resolve, reject }));
   }
 
-  /** @param {1 | -1} change 1 when the first message is sent, -1 when that certainly had no effect. */
+  /** @param {1 | -1} change 1 when the first write is sent, -1 when that certainly had no effect. */
   countAttempt(change) {
-    const [first] = this.pending;
+    const [first] = this.writes;
     this.#attempts.set(first, (this.#attempts.get(first) ?? 0) + change);
   }
 
-  /** Whether the first message may have been posted. */
+  /** Whether the first write may have taken effect. */
   get isInDoubt() {
-    return Boolean(this.#attempts.get(this.pending[0]));
+    return Boolean(this.#attempts.get(this.writes[0]));
   }
 
-  /** Whether the first message is too old to be sent safely. */
+  /** Whether the first write is too old to be sent safely. */
   get isExpired() {
-    return this.pending.length > 0 && Date.now() - this.pending[0].timestamp > AGE_MS_MAX;
+    return Date.now() - this.writes[0].timestamp > AGE_MS_MAX;
   }
 
   /**
-   * Takes the first message out, and answers its caller.
-   * @param {Message | AccordError} outcome
+   * Takes the first write out, and answers its caller.
+   * @param {object} outcome An `AccordError`, or the fields of the ack.
+   * @returns {Pending | undefined} The write, if it was in `pending`.
    */
   settle(outcome, staysSaved = false) {
-    const [first, ...rest] = this.pending;
-    this.pending = rest;
-    if (!staysSaved) this.#saved?.remove(first);
+    const [first, ...rest] = this.writes;
+    this.writes = rest;
     if (outcome instanceof AccordError) this.#callers.get(first)?.reject(outcome);
     else this.#callers.get(first)?.resolve(outcome);
     this.#callers.delete(first);
+    if (!isPending(first)) return;
+    this.pending = this.pending.slice(1);
+    if (!staysSaved) this.#saved?.remove(first);
     return first;
   }
+}
+
+/**
+ * A stream is not restored, because its text would never follow.
+ * @param {Write} write
+ * @returns {write is Write & Pending}
+ */
+function isPending(write) {
+  return !write.type && !write.streaming;
 }

@@ -1,7 +1,9 @@
-// Requests that fail over. Each can be repeated: a POST carries the same key in every attempt.
+// Requests that fail over. Each can be repeated: a write carries the same key in every attempt.
 
-import { AccordError, checkArgument, withKey } from "./error.js";
+import { AccordError, checkArgument, errorOf, withKey } from "./error.js";
 import { abortable, backoffMs, isTransient, mayHaveApplied, randomKey } from "./retry.js";
+
+/** @typedef {Record<string, string | number | boolean | undefined>} Query */
 
 /** How often each node is tried. */
 const ROUNDS = 3;
@@ -20,7 +22,16 @@ export async function request(settings, path, options) {
 }
 
 /**
- * Like `request`, and returns the header `Accord-Era` too.
+ * @param {string} path
+ * @param {Query} query Undefined values are left out.
+ */
+export function withQuery(path, query) {
+  const pairs = Object.entries(query).filter(([, value]) => value !== undefined);
+  return `${path}?${pairs.map(([name, value = ""]) => `${name}=${encodeURIComponent(value)}`).join("&")}`;
+}
+
+/**
+ * Like `request`, and returns the response's headers too.
  * @param {import("./connection.js").Settings} settings
  * @param {string} path
  * @param {import("./types.js").RequestOptions} options
@@ -56,8 +67,13 @@ async function tryNodes(settings, path, init, signal, onFailure) {
     if (token) init.headers.set("Authorization", `Bearer ${token}`);
     const [url] = nodes.urls;
     const deadline = AbortSignal.any([signal, AbortSignal.timeout(settings.timeoutMs + LEADER_WAIT_MS)]);
-    const { body, era, error, retryAfterMs = 0 } = await attempt(url + path, { ...init, signal: deadline });
-    if (!error) return { body, era };
+    const {
+      body,
+      headers,
+      error,
+      retryAfterMs = 0,
+    } = await attempt(url + path, { ...init, signal: deadline });
+    if (!error) return { body, headers };
     onFailure(error);
     signal.throwIfAborted();
     if (error.status === 401 && mayRenew) {
@@ -89,7 +105,7 @@ function prepare(options, cookie) {
   checkArgument(!body || method !== "GET", "A GET has no body.");
   const headers = new Headers(options.headers);
   if (body) headers.set("Content-Type", "application/json");
-  if (method === "POST" && !headers.has("Idempotency-Key"))
+  if (!/GET|HEAD/.test(method) && !headers.has("Idempotency-Key"))
     headers.set("Idempotency-Key", options.key ?? randomKey());
   return { method, headers, body, credentials: cookie ? "include" : "same-origin" };
 }
@@ -97,6 +113,10 @@ function prepare(options, cookie) {
 /**
  * @param {string} url
  * @param {RequestInit} init
+ * @returns {Promise<
+ *   | {body: any, headers: Headers, error?: undefined, retryAfterMs?: undefined}
+ *   | {body?: undefined, headers?: undefined, error: AccordError, retryAfterMs?: number}
+ * >}
  */
 async function attempt(url, init) {
   try {
@@ -104,9 +124,10 @@ async function attempt(url, init) {
     const { ok, status, headers } = response;
     const text = await response.text();
     const body = text && headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text || undefined;
-    if (ok) return { body, era: headers.get("Accord-Era") ?? undefined };
+    if (ok) return { body, headers };
+    const message = body?.message ?? `The node answered ${status}.`;
     return {
-      error: new AccordError(body?.message ?? `The node answered ${status}.`, status, body?.type),
+      error: errorOf({ ...body, message, status, problem: body?.type }),
       retryAfterMs: Number(headers.get("Retry-After")) * 1000 || 0,
     };
   } catch {

@@ -2,6 +2,8 @@
 
 const BACKOFF_MS = 250;
 const BACKOFF_MS_MAX = 15_000;
+/** After so many failures in a row the node is suspected rather than the cluster. */
+export const FAILURES_PER_NODE = 2;
 
 /**
  * Full jitter: the clients of a dead node must not all arrive at the next one together.
@@ -14,8 +16,17 @@ export function backoffMs(failures) {
 /** @param {import("./error.js").AccordError} error */
 export function isTransient({ status, problem }) {
   // These last until a user cancels something, and `/cancel` would wait behind the retries.
-  if (/too-many-(jobs|scheduled)$/.test(problem)) return false;
+  if (/too-many-(jobs|scheduled|streams)$/.test(problem)) return false;
   return [0, 408, 429, 500, 502, 503, 504, 507].includes(status);
+}
+
+/**
+ * Whether a frame may succeed later. The connection replaces an expired token, and a lost subscription is
+ * joined again.
+ * @param {import("./error.js").AccordError} error
+ */
+export function mayPass(error) {
+  return isTransient(error) || /(invalid-token|not-joined)$/.test(error.problem);
 }
 
 /** @param {import("./error.js").AccordError} error */

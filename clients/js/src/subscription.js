@@ -1,48 +1,55 @@
 // The protocol of one channel: joining, resuming and sending.
 //
-// Invariants: a message is delivered only if it directly follows the cursor, in the cursor's era.
-// Only the outbox's first message is under way, since a node that refuses one send still accepts the next.
+// Invariants: frames are accepted only from the latest join, in the cursor's era. Only a frame with a position
+// moves the cursor: an ack can overtake changes. Each message is delivered once, directly after its predecessor.
+// Only the outbox's first write is under way, since a node that refuses one still accepts the next.
 
+import { eraChanged } from "./appender.js";
+import { isAfter, messageOf, seqOf } from "./changes.js";
 import { STATUS_CODES } from "./connection.js";
-import { AccordError, errorOf, withKey } from "./error.js";
+import { AccordError, errorOf, unsupported, withKey } from "./error.js";
+import { PAGE_MAX } from "./history.js";
 import { Outbox } from "./outbox.js";
-import { backoffMs, isTransient, mayHaveApplied, randomKey, Timer } from "./retry.js";
+import { backoffMs, FAILURES_PER_NODE, mayHaveApplied, mayPass, randomKey, Timer } from "./retry.js";
 import { Saved } from "./saved.js";
 
-/** @import { ServerFrame } from "./frames.js" */
+/** @import { Appender } from "./appender.js" */
+/** @import { Entry, ServerFrame } from "./frames.js" */
+/** @import { Page } from "./history.js" */
+/** @import { Fields, Write } from "./outbox.js" */
 /** @import { ChannelOptions, ChannelState, Message, Pending, Store } from "./types.js" */
-
-/** @typedef {{messages: Message[], era?: string}} Page Oldest first. */
 
 /**
  * @typedef {object} Owner
- * @property {(query: string, era?: string) => Promise<Page>} page Reads history.
+ * @property {(query: import("./rest.js").Query) => Promise<Page>} page Reads history.
  * @property {(change: Partial<ChannelState>) => void} update
- * @property {(messages: Message[]) => void} deliver
+ * @property {(page: Page) => void} begin Takes the page of the `history` option.
+ * @property {(frame: Entry, isNew: boolean) => void} apply `isNew` is true once for each message.
  * @property {(frame: ServerFrame) => void} activity
  * @property {(pending: Pending, error: AccordError) => void} failed
  * @property {(error: AccordError) => void} gap
  */
 
-/** The most messages that a node returns at once. */
-export const PAGE_MAX = 1_000;
-/** After so many failures in a row the node is suspected rather than the cluster. */
-const FAILURES_PER_NODE = 2;
-
 export class Subscription {
-  /** @type {number | undefined} The last `seq` that was delivered or skipped. */
+  /** @type {string | undefined} The position of the last frame or page. */
   cursor;
+  /** The last `seq` that was delivered or skipped. It is ahead of the cursor after an ack. */
+  seq = 0;
   /** @type {string | undefined} The era of the cursor. Nodes of an older version give none. */
   era;
-  /** @type {Message | undefined} The last message that was delivered. */
+  /** Whether the node of the latest join knows positions and changes. */
+  hasPositions = false;
+  /** @type {{seq: number, timestamp: number} | undefined} The last message that was delivered. */
   #last;
   #connection;
   #target;
   #owner;
   #outbox = new Outbox();
+  /** @type {Set<Appender>} */
+  #appenders = new Set();
   #retry = new Timer();
   #failures = 0;
-  /** @type {{nonce: string, after?: number, era?: string} | undefined} The latest join on this socket. */
+  /** @type {string | undefined} The nonce of the latest join on this socket. */
   #attempt;
   #isJoined = false;
   #isSending = false;
@@ -57,8 +64,9 @@ export class Subscription {
     this.#connection = connection;
     this.#target = target;
     this.#owner = owner;
-    this.cursor = target.after;
-    if (target.after !== undefined) this.era = target.era;
+    if (target.after === undefined) return;
+    this.#beginAt(String(target.after));
+    this.era = target.era;
   }
 
   start() {
@@ -67,23 +75,43 @@ export class Subscription {
     // It was left but is still sending; its messages stay ahead of new ones.
     if (previous instanceof Subscription) {
       this.#outbox = previous.#outbox;
+      this.#appenders = previous.#appenders;
       previous.#detach();
     }
     routes.set(this.#target.channel, this);
     this.onState();
   }
 
-  /**
-   * @param {string} message
-   * @param {string} [replyTo]
-   */
-  send(message, replyTo) {
-    const sent = this.#outbox.add(message, replyTo);
+  /** @param {Fields} fields */
+  write(fields) {
+    const answered = this.#outbox.add({ ...fields, era: fields.seq || fields.thread ? this.era : undefined });
     this.#flush();
-    return sent;
+    return answered;
   }
 
-  /** Ends as soon as the outbox is empty. */
+  /**
+   * Posts a streamed message, and then lets its appender send.
+   * @param {Fields} fields
+   * @param {Appender} appender
+   * @returns {Promise<Message>}
+   */
+  async open(fields, appender) {
+    this.#appenders.add(appender);
+    const message = await this.write({ ...fields, message: "", streaming: true });
+    const current = this.#current;
+    appender.seq = message.seq;
+    appender.era = current.era;
+    if (current.#isJoined) appender.resume(current.era);
+    return message;
+  }
+
+  /** @param {Appender} appender */
+  release(appender) {
+    this.#appenders.delete(appender);
+    this.#current.#leaveIfIdle();
+  }
+
+  /** Ends as soon as all writes and streams have ended. */
   leave() {
     this.#isLeaving = true;
     this.#flush();
@@ -106,7 +134,8 @@ export class Subscription {
 
   /** @param {ServerFrame} frame */
   onFrame(frame) {
-    const isForSend = this.#isSending && frame.nonce === this.#outbox.pending[0]?.nonce;
+    const isForWrite = this.#isSending && frame.nonce === this.#outbox.writes[0]?.nonce;
+    if (this.#isJoined) for (const appender of this.#appenders) appender.onFrame(frame);
     switch (frame.type) {
       case "joined":
         return this.#joined(frame);
@@ -114,41 +143,55 @@ export class Subscription {
         if (frame.status && this.#isJoined) this.#interrupted(errorOf(frame));
         return;
       case "error":
-        if (isForSend) this.#refused(errorOf(frame));
-        else if (frame.nonce && frame.nonce === this.#attempt?.nonce) this.#interrupted(errorOf(frame));
+        if (isForWrite) this.#refused(errorOf(frame));
+        else if (frame.nonce && frame.nonce === this.#attempt) this.#interrupted(errorOf(frame));
         return;
       case "ack":
-      case "message": {
-        if (!this.#isJoined) return;
-        const { type, channel, nonce, hint, ...message } = frame;
-        const next = (this.cursor ?? 0) + 1;
-        // An ack counts too, so that a message leaves `pending` and enters `messages` in one step.
-        if (message.seq === next) this.#deliver([message]);
-        else if (message.seq > next && type === "message") this.#rejoin();
-        if (isForSend) this.#settle(hint ? { ...message, hint } : message);
+        if (isForWrite) this.#acknowledged(frame);
         return;
-      }
+      case "message":
+      case "edited":
+      case "deleted":
+      case "reaction":
+      case "appended":
+      case "trimmed":
+        if (this.#isJoined) this.#advance(frame);
+        return;
       default:
         if (this.#isJoined) this.#owner.activity(frame);
     }
   }
 
+  /** @returns {Subscription} The one that has this one's outbox and streams now. */
+  get #current() {
+    const route = this.#connection.routes.get(this.#target.channel);
+    return route instanceof Subscription && route.#outbox === this.#outbox ? route : this;
+  }
+
   async #join() {
     const { server, channel, history } = this.#target;
-    const attempt = { nonce: randomKey(), after: this.cursor, era: this.era };
-    this.#attempt = attempt;
+    const nonce = randomKey();
+    this.#attempt = nonce;
     if (this.#needsHistory) {
-      const reading = history ? this.#owner.page(`limit=${history}`) : this.#findKept();
+      const reading = history ? this.#owner.page({ limit: history }) : this.#findKept();
       const page = await reading.catch((/** @type {AccordError} */ error) => error);
-      if (attempt !== this.#attempt) return;
+      if (nonce !== this.#attempt) return;
       if (page instanceof Error) return this.#interrupted(page);
       this.era = page.era;
-      if (history) this.#deliver(page.messages);
-      else this.cursor = page.messages.at(-1)?.seq ?? 0;
-      attempt.after = this.cursor;
-      attempt.era = this.era;
+      this.#last = page.messages.at(-1);
+      this.#beginAt(page.pos ?? String(this.#last?.seq ?? 0));
+      if (history) this.#owner.begin(page);
     }
-    this.#connection.send({ type: "join", server, channel, ...attempt });
+    const { cursor, era } = this;
+    // Nodes of an older version accept only a number.
+    const after = cursor === undefined || cursor.includes(".") ? cursor : Number(cursor);
+    this.#connection.send({ type: "join", server, channel, nonce, after, era, changes: true });
+  }
+
+  /** @param {string} pos */
+  #beginAt(pos) {
+    this.cursor = pos;
+    this.seq = seqOf(pos);
   }
 
   /** Whether the cursor has to be read from the history before a join. */
@@ -167,22 +210,29 @@ export class Subscription {
     let page = { messages: [] };
     for (;;) {
       const before = page.messages[0]?.seq ?? seq + 1;
-      page = await this.#owner.page(`limit=${PAGE_MAX}&before=${before}`, page.era);
+      page = await this.#owner.page({ limit: PAGE_MAX, before, era: page.era });
       const kept = page.messages.filter((message) => message.timestamp <= timestamp);
-      if (kept.length > 0 || page.messages.length === 0) return { ...page, messages: kept };
+      if (kept.length > 0 || page.messages.length === 0) return { era: page.era, messages: kept };
     }
   }
 
   /** @param {ServerFrame & {type: "joined"}} frame */
-  #joined({ seq, count, users, era = this.era }) {
-    // After a quick leave and join, the first `joined` answers the earlier join. It must neither
-    // replace the history that is being read, nor leave a hole before the place where the later one begins.
-    if (!this.#attempt || this.#needsHistory || era !== (this.era ?? era)) return;
+  #joined({ seq, pos, count, users, era = this.era }) {
+    // While the history is being read, this answers the join of a channel that was left.
+    if (!this.#attempt || this.#needsHistory) return;
     this.era = era;
-    this.cursor ??= seq;
-    if (this.#attempt.after === undefined && seq > this.cursor) return this.#rejoin();
+    this.hasPositions = pos !== undefined;
+    if (this.cursor === undefined) this.#beginAt(pos ?? String(seq));
     this.#isJoined = true;
-    this.#owner.update({ status: "joined", era, error: undefined, presence: { count, users }, answers: [] });
+    this.#owner.update({
+      status: "joined",
+      era,
+      pos: this.cursor,
+      error: undefined,
+      presence: { count, users },
+      answers: [],
+    });
+    for (const appender of this.#appenders) appender.resume(era);
     this.#flush();
   }
 
@@ -192,44 +242,89 @@ export class Subscription {
     this.#join();
   }
 
-  /** @param {Message[]} messages */
-  #deliver(messages) {
-    this.#last = messages.at(-1);
-    this.cursor = this.#last?.seq ?? 0;
+  /** @param {Entry} frame */
+  #advance(frame) {
+    const isMessage = frame.type === "message";
+    const pos = isMessage ? String(frame.seq) : frame.pos;
+    if (!isAfter(pos, this.cursor)) return;
+    const preceding = seqOf(pos) - Number(isMessage);
+    if (preceding > this.seq) {
+      // The beginning is the oldest retained message. Elsewhere, a message is missing.
+      if (this.cursor !== "0") return this.#rejoin();
+      this.seq = preceding;
+    }
+    this.cursor = pos;
     if (!this.#isSending) this.#failures = 0;
-    this.#owner.deliver(messages);
+    this.#apply(frame);
+  }
+
+  /** @param {Entry} frame */
+  #apply(frame) {
+    const isNew = frame.type === "message" && frame.seq > this.seq;
+    if (isNew) {
+      this.seq = frame.seq;
+      this.#last = frame;
+    }
+    this.#owner.apply(frame, isNew);
+  }
+
+  /** @param {ServerFrame & {type: "ack"}} frame */
+  #acknowledged(frame) {
+    const { type, channel, nonce, ...answer } = frame;
+    if (this.#outbox.writes[0].type) return this.#settle(answer);
+    // The message leaves `pending` and enters `messages` in one step. Its own frame still follows.
+    if (frame.seq === this.seq + 1) this.#apply({ ...frame, type: "message" });
+    this.#settle({ ...messageOf(frame), ...(frame.hint && { hint: frame.hint }) });
   }
 
   /** @param {AccordError} error Why the join failed, or the node ended the subscription. */
   #interrupted(error) {
-    if (error.status === 410) {
-      const isRecovery = error.problem === "/problems/era-changed";
-      // The beginning is the same in every era.
-      if (!isRecovery || this.cursor !== 0 || this.#target.history) this.cursor = undefined;
-      if (!isRecovery) this.#last = undefined;
-      this.era = undefined;
-      this.#owner.gap(error);
-    } else if (!mayPass(error)) {
-      return this.#close(error, error.status === 401);
-    }
+    if (error.status === 410) this.#skipGap(error);
+    else if (!mayPass(error)) return this.#close(error, error.status === 401);
     this.#reset();
     this.#retryAfter(error, () => this.#join());
   }
 
+  /** @param {AccordError} error */
+  #skipGap(error) {
+    const isRecovery = error.problem === "/problems/era-changed";
+    // The beginning is the same in every era, and after retention it is the oldest retained message.
+    const isFromBeginning = isRecovery ? this.cursor === "0" && !this.seq : error.oldest !== undefined;
+    this.cursor = isFromBeginning && !this.#target.history ? "0" : undefined;
+    if (!isRecovery) this.#last = undefined;
+    if (isRecovery || !this.cursor) this.era = undefined;
+    this.#owner.gap(error);
+  }
+
   #flush() {
-    while (this.#isJoined && !this.#isSending && this.#outbox.isExpired) {
-      this.#fail(new AccordError("The message was not confirmed within a day.", 0, "/problems/expired"));
+    while (this.#isJoined && !this.#isSending && this.#outbox.writes.length > 0) {
+      const [write] = this.#outbox.writes;
+      const error = this.#obstacle(write);
+      if (error) this.#fail(error);
+      else this.#send(write);
     }
-    const { pending } = this.#outbox;
-    this.#owner.update({ pending });
-    if (pending.length === 0) {
-      if (this.#isLeaving) this.#detach();
-    } else if (this.#isJoined && !this.#isSending) {
-      const { nonce, message, reply_to } = pending[0];
-      this.#isSending = true;
-      this.#outbox.countAttempt(1);
-      this.#connection.send({ type: "send", channel: this.#target.channel, nonce, message, reply_to });
-    }
+    this.#owner.update({ pending: this.#outbox.pending });
+    this.#leaveIfIdle();
+  }
+
+  #leaveIfIdle() {
+    if (this.#isLeaving && this.#outbox.writes.length + this.#appenders.size === 0) this.#detach();
+  }
+
+  /** @param {Write} write The first one. */
+  #obstacle({ type, data, thread, follows, posted_at, streaming, era }) {
+    if (this.#outbox.isExpired)
+      return new AccordError("The message was not confirmed within a day.", 0, "/problems/expired");
+    if (era && era !== this.era) return eraChanged();
+    if (!this.hasPositions && (type || data || thread || follows || posted_at || streaming))
+      return unsupported();
+  }
+
+  /** @param {Write} write */
+  #send({ era, posted_at, ...fields }) {
+    this.#isSending = true;
+    this.#outbox.countAttempt(1);
+    this.#connection.send({ type: "send", channel: this.#target.channel, ...fields, timestamp: posted_at });
   }
 
   /** @param {AccordError} error */
@@ -242,7 +337,7 @@ export class Subscription {
     });
   }
 
-  /** @param {Message | AccordError} outcome */
+  /** @param {object} outcome An `AccordError`, or the fields of the ack. */
   #settle(outcome) {
     if (outcome instanceof AccordError) this.#fail(outcome);
     else this.#outbox.settle(outcome);
@@ -255,8 +350,9 @@ export class Subscription {
 
   /** @param {AccordError} error */
   #fail(error, staysSaved = false) {
-    const outcome = this.#outbox.isInDoubt ? withKey(error, this.#outbox.pending[0].nonce) : error;
-    this.#owner.failed(this.#outbox.settle(outcome, staysSaved), outcome);
+    const outcome = this.#outbox.isInDoubt ? withKey(error, this.#outbox.writes[0].nonce) : error;
+    const pending = this.#outbox.settle(outcome, staysSaved);
+    if (pending) this.#owner.failed(pending, outcome);
   }
 
   /**
@@ -274,6 +370,7 @@ export class Subscription {
     this.#attempt = undefined;
     this.#isJoined = false;
     this.#isSending = false;
+    for (const appender of this.#appenders) appender.pause();
     this.#owner.update({ status: "joining", pending: this.#outbox.pending });
   }
 
@@ -282,23 +379,17 @@ export class Subscription {
    * @param {boolean} staysSaved Whether a later session can still send what is pending.
    */
   #close(error, staysSaved) {
-    while (this.#outbox.pending.length > 0) this.#fail(error, staysSaved);
+    while (this.#outbox.writes.length > 0) this.#fail(error, staysSaved);
     this.#owner.update({ status: "closed", error, pending: [] });
     this.#detach();
+    for (const appender of this.#appenders) appender.fail(error);
   }
 
   #detach() {
     const { channel } = this.#target;
+    if (this.#connection.routes.get(channel) !== this) return;
     if (this.#attempt) this.#connection.send({ type: "leave", channel });
     this.#connection.routes.delete(channel);
     this.#reset();
   }
-}
-
-/**
- * An expired token is the connection's to replace, and a lost subscription is joined again.
- * @param {AccordError} error
- */
-function mayPass(error) {
-  return isTransient(error) || /(invalid-token|not-joined)$/.test(error.problem);
 }

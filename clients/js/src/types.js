@@ -44,8 +44,50 @@
  * @property {string} message
  * @property {string} [reply_to]
  * @property {string} [agent] The agent that wrote it.
+ * @property {Data} [data]
+ * @property {number} [thread] The `seq` of the root, if this is a reply in a thread.
+ * @property {{count: number, last_seq: number}} [replies] Of a root. Deleted replies still count.
+ * @property {readonly Reaction[]} [reactions] In order of first use.
+ * @property {number} [edited_at] Unix milliseconds.
+ * @property {boolean} [deleted] The text is then empty.
+ * @property {boolean} [streaming] More text will be appended.
+ * @property {boolean} [interrupted] The stream was stopped before its end.
+ * @property {string} [updated] The position of the last change that this form includes.
  * @property {string} [hint] Only in the result of `send`: advice on a mistyped command.
  */
+
+/** @typedef {Record<string, any>} Data A JSON object. */
+/** @typedef {{key: string, count: number, me: boolean}} Reaction */
+/** @typedef {{seq: number, pos: string}} Receipt A change that a majority has on disk. */
+
+/**
+ * @typedef {{pos: string} & (
+ *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number}
+ *   | {type: "deleted", seq: number}
+ *   | {type: "reaction", seq: number, key: string, username: string, on: boolean, count: number}
+ *   | {type: "appended", seq: number, index: number, text: string, end?: boolean, interrupted?: boolean}
+ *   | {type: "trimmed", oldest: number}
+ * )} Change
+ */
+
+/**
+ * @typedef {object} MessageOptions
+ * @property {string} [replyTo] The `id` of a message.
+ * @property {Data} [data]
+ * @property {number} [thread] The `seq` of the thread's root.
+ */
+
+/**
+ * @typedef {object} SendConditions
+ * @property {string} [key] The nonce. Sends of one user with the same key store one message.
+ * @property {string} [follows] Fail with 409 unless the send with this key is stored.
+ * @property {number} [ifMatch] Fail with 412 unless this is the channel's newest `seq`. Such a send is a
+ *   request: it does not wait in `pending`.
+ * @property {number} [timestamp] For imports. Needs `manage` and `impersonate`.
+ */
+
+/** @typedef {MessageOptions & SendConditions} SendOptions */
+/** @typedef {MessageOptions & {signal?: AbortSignal}} StreamOptions `signal` stops the message. */
 
 /**
  * @typedef {object} Pending A message that has no acknowledgement yet.
@@ -53,6 +95,8 @@
  * @property {string} message
  * @property {number} timestamp When `send` was called, by this device's clock.
  * @property {string} [reply_to]
+ * @property {Data} [data]
+ * @property {number} [thread]
  */
 
 /**
@@ -73,7 +117,7 @@
 /**
  * @typedef {object} ChannelOptions Without `history` and `after`, only new messages arrive.
  * @property {number} [history] Begin with so many of the latest messages, 1,000 at most.
- * @property {number} [after] Begin after this `seq`. Wins over `history`.
+ * @property {number | string} [after] Begin after this `seq` or `state.pos`. Wins over `history`.
  * @property {string} [era] The `state.era` that `after` belongs to. If it has changed, `gap` is emitted.
  * @property {number} [keep] Bound of `state.messages`, which `loadOlder` raises. Default: 1,000.
  */
@@ -82,8 +126,9 @@
  * @typedef {object} ChannelState Immutable; a field that did not change keeps its identity.
  * @property {"joining" | "joined" | "closed"} status `closed` is final.
  * @property {import("./error.js").AccordError} [error] Why it is closed, or why joining or sending stalls.
- * @property {readonly Message[]} messages Oldest first, without gaps.
- * @property {string} [era] Changes when a recovery may have reused numbers. Store it with a `seq`.
+ * @property {readonly Message[]} messages Oldest first, without gaps, each in its current form.
+ * @property {string} [pos] The position up to which all messages and changes have arrived.
+ * @property {string} [era] Changes when a recovery may have reused numbers. Store it with `pos`.
  * @property {boolean} hasOlder Whether `loadOlder` has more.
  * @property {readonly Pending[]} pending In sending order, with those restored from storage.
  * @property {Presence} presence
@@ -92,16 +137,39 @@
  */
 
 /**
+ * @typedef {object} ThreadState Immutable; a field that did not change keeps its identity.
+ * @property {"loading" | "ready" | "closed"} status `closed` is final, and has no messages.
+ * @property {import("./error.js").AccordError} [error] Why it is closed, or why loading stalls.
+ * @property {Message} [root]
+ * @property {readonly Message[]} replies Oldest first.
+ * @property {boolean} hasMore Whether `loadMore` has later replies.
+ */
+
+/**
  * @typedef {object} RequestOptions
  * @property {string} [method] Default: POST with a body, else GET.
  * @property {unknown} [body] Sent as JSON.
  * @property {Record<string, string>} [headers]
- * @property {string} [key] The `Idempotency-Key` of a POST. Default: a random one.
+ * @property {string} [key] The `Idempotency-Key` of a write. Default: a random one.
  * @property {AbortSignal} [signal]
  */
 
-/** @typedef {{id: string, name: string}} ServerInfo */
-/** @typedef {{id: string, name: string, server_id: string}} ChannelInfo */
-/** @typedef {{id: string, deliver_at: number, username: string, message: string, reply_to?: string}} Scheduled */
+/** @typedef {Pick<RequestOptions, "key" | "signal">} CallOptions */
+/** @typedef {{max_age_ms?: number, max_messages?: number}} Retention */
+
+/**
+ * @typedef {object} SettingsChange An absent field is kept, and `null` removes one.
+ * @property {string} [name]
+ * @property {string | null} [topic]
+ * @property {Data | null} [data]
+ * @property {Retention | null} [retention] A channel without its own inherits the server's; `{}` keeps all.
+ */
+
+/** @typedef {{id: string, name: string, topic?: string, data?: Data, retention?: Retention}} ServerInfo */
+/** @typedef {ServerInfo & {server_id: string, effective_retention?: Retention}} ChannelInfo */
+/**
+ * @typedef {Pick<Message, "id" | "username" | "message" | "reply_to" | "data" | "thread">
+ *   & {deliver_at: number}} Scheduled
+ */
 
 export {};

@@ -1,0 +1,148 @@
+// Positions, and how frames change messages.
+//
+// Invariant: a frame that a message includes already has no effect. A message can therefore come from any
+// read, and the frames since that read bring it up to date.
+
+/** @import { Entry } from "./frames.js" */
+/** @import { Change, Message, Reaction } from "./types.js" */
+
+/**
+ * Compares positions as pairs of integers: "3.10" follows "3.9".
+ * @param {string} [pos]
+ * @param {string} [other]
+ */
+export function isAfter(pos = "0", other = "0") {
+  const [[seq, change = 0], [otherSeq, otherChange = 0]] = [pos, other].map((text) =>
+    text.split(".").map(Number),
+  );
+  return (seq - otherSeq || change - otherChange) > 0;
+}
+
+/** @param {string} pos */
+export function seqOf(pos) {
+  return Number.parseInt(pos, 10);
+}
+
+/** @param {Message & {type?: string, channel?: string, nonce?: string, pos?: string}} frame */
+export function messageOf({ type, channel, nonce, pos, hint, ...message }) {
+  return message;
+}
+
+/**
+ * @param {readonly Message[]} messages Oldest first.
+ * @param {number} seq
+ * @returns {number} The index of the first message at or above `seq`.
+ */
+export function indexOf(messages, seq) {
+  let [low, high] = [0, messages.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (messages[middle].seq < seq) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+/**
+ * Applies a frame to the messages that it concerns. Adds none.
+ * @param {readonly Message[]} messages Oldest first.
+ * @param {Entry} frame
+ * @param {string | undefined} username The reader.
+ * @param {(message: Message) => void} [onUpdate]
+ * @returns {readonly Message[]} The same array if nothing changed.
+ */
+export function applyFrame(messages, frame, username, onUpdate) {
+  if (frame.type === "trimmed") {
+    const count = indexOf(messages, frame.oldest);
+    return count ? messages.slice(count) : messages;
+  }
+  /**
+   * @param {number} seq
+   * @param {(old: Message) => Message} change
+   */
+  const update = (seq, change) => {
+    const old = messages[indexOf(messages, seq)];
+    const next = old?.seq === seq ? change(old) : old;
+    if (next === old) return;
+    messages = messages.map((message) => (message === old ? next : message));
+    onUpdate?.(next);
+  };
+  const { seq } = frame;
+  if (frame.type === "message") {
+    update(seq, (old) => merge(old, messageOf(frame)));
+    if (frame.thread) update(frame.thread, (root) => countReply(root, seq));
+  } else {
+    update(seq, (old) =>
+      isAfter(frame.pos, old.updated) ? { ...applyChange(old, frame, username), updated: frame.pos } : old,
+    );
+  }
+  return messages;
+}
+
+/**
+ * Combines two forms of one message. A reply does not change `updated`, so `replies` is compared apart.
+ * @param {Message} old
+ * @param {Message} other
+ */
+function merge(old, other) {
+  const later = isAfter(other.updated, old.updated) ? other : old;
+  const { replies } = lastReply(other) > lastReply(old) ? other : old;
+  return replies === later.replies ? later : { ...later, replies };
+}
+
+/**
+ * @param {Message} root
+ * @param {number} seq
+ */
+function countReply(root, seq) {
+  const count = (root.replies?.count ?? 0) + 1;
+  return seq > lastReply(root) ? { ...root, replies: { count, last_seq: seq } } : root;
+}
+
+/** @param {Message} root */
+function lastReply(root) {
+  return root.replies?.last_seq ?? 0;
+}
+
+/**
+ * @param {Message} old
+ * @param {Exclude<Change, {type: "trimmed"}>} change
+ * @param {string | undefined} username
+ * @returns {Message}
+ */
+function applyChange(old, change, username) {
+  switch (change.type) {
+    case "edited": {
+      // A replay skips the appends of an edited message, including the one that ended it.
+      const { data, streaming, ...kept } = old;
+      const { message, edited_at } = change;
+      return { ...kept, message, edited_at, ...(change.data && { data: change.data }) };
+    }
+    case "deleted": {
+      const { data, reactions, edited_at, streaming, interrupted, ...kept } = old;
+      return { ...kept, message: "", deleted: true };
+    }
+    case "appended": {
+      const { streaming, ...ended } = old;
+      const { text, end, interrupted } = change;
+      return { ...(end ? ended : old), message: old.message + text, ...(interrupted && { interrupted }) };
+    }
+    case "reaction": {
+      const { reactions: before = [], ...kept } = old;
+      const reactions = applyReaction(before, change, username);
+      return reactions.length > 0 ? { ...kept, reactions } : kept;
+    }
+  }
+}
+
+/**
+ * @param {readonly Reaction[]} reactions
+ * @param {Change & {type: "reaction"}} change
+ * @param {string | undefined} reader
+ */
+function applyReaction(reactions, { key, count, on, username }, reader) {
+  const old = reactions.find((reaction) => reaction.key === key);
+  const next = { key, count, me: username === reader ? on : (old?.me ?? false) };
+  const all = old ? reactions.map((reaction) => (reaction === old ? next : reaction)) : [...reactions, next];
+  return all.filter((reaction) => reaction.count > 0);
+}

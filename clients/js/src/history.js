@@ -1,0 +1,89 @@
+// Reads of a channel's messages, and the frames that arrive while a read is in flight.
+
+import { AccordError } from "./error.js";
+import { exchange, withQuery } from "./rest.js";
+
+/** @import { Entry } from "./frames.js" */
+/** @import { Query } from "./rest.js" */
+/** @import { Message } from "./types.js" */
+
+/**
+ * @typedef {object} Page
+ * @property {Message[]} messages Oldest first.
+ * @property {string} [era]
+ * @property {string} [pos] The channel's position at the read. Nodes of an older version give none.
+ * @property {string} [next] The address of the following page.
+ */
+
+/** The most messages that a node returns at once. */
+export const PAGE_MAX = 1_000;
+/** A read that more frames overtake is repeated. */
+const RECORDED_MAX = 10_000;
+const READS_MAX = 3;
+
+export class History {
+  #settings;
+  #connection;
+  #path;
+  /** @type {Set<Entry[]>} */
+  #recordings = new Set();
+
+  /**
+   * @param {import("./connection.js").Settings} settings
+   * @param {import("./connection.js").Connection} connection
+   * @param {string} path The channel's.
+   */
+  constructor(settings, connection, path) {
+    this.#settings = settings;
+    this.#connection = connection;
+    this.#path = path;
+  }
+
+  get username() {
+    return this.#connection.state.username;
+  }
+
+  /**
+   * @param {string} route Below the channel.
+   * @param {Query} query
+   * @param {AbortSignal} [signal]
+   * @returns {Promise<Page>}
+   */
+  async page(route, query, signal) {
+    const path = withQuery(this.#path + route, { ...query, changes: true, username: this.username });
+    const { body, headers } = await exchange(this.#settings, path, { signal });
+    return {
+      messages: [body].flat().sort((a, b) => a.seq - b.seq),
+      era: headers.get("Accord-Era") ?? undefined,
+      pos: headers.get("Accord-Pos") ?? undefined,
+      next: headers.get("Link")?.match(/<(.*?)>/)?.[1],
+    };
+  }
+
+  /**
+   * Reads messages that frames keep up to date afterwards. A read is linearizable, so it includes each frame
+   * that arrived before it started. `use` gets the frames since then, and runs before any further frame.
+   * @template T, Result
+   * @param {() => Promise<T>} read
+   * @param {(value: T, frames: Entry[]) => Result} use
+   */
+  async follow(read, use) {
+    for (let reads = 0; reads < READS_MAX; reads++) {
+      /** @type {Entry[]} */
+      const frames = [];
+      this.#recordings.add(frames);
+      try {
+        const value = await read();
+        if (frames.length <= RECORDED_MAX) return use(value, frames);
+      } finally {
+        this.#recordings.delete(frames);
+      }
+    }
+    throw new AccordError("The channel changes faster than it can be read.", 0, "/problems/overloaded");
+  }
+
+  /** @param {Entry} frame */
+  record(frame) {
+    for (const frames of this.#recordings) if (frames.length <= RECORDED_MAX) frames.push(frame);
+  }
+}
