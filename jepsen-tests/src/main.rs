@@ -64,6 +64,9 @@ enum Command {
         /// A shell command that runs a client library meanwhile (docs/fault-tests.md); may be repeated
         #[arg(long = "client")]
         clients: Vec<String>,
+        /// Run the new program with fast_path = false
+        #[arg(long)]
+        no_fast_path: bool,
         /// Repeats the load of an earlier run; chosen if it is not given
         #[arg(long)]
         seed: Option<u64>,
@@ -166,6 +169,7 @@ async fn perform(command: Command) -> Result<Verdict, String> {
             old,
             binary,
             clients,
+            no_fast_path,
             seed,
             nodes,
         } => {
@@ -176,7 +180,11 @@ async fn perform(command: Command) -> Result<Verdict, String> {
                 network: NetworkKind::Plain,
                 idle_ms: Some(DOZE_MS),
                 binary: Some(old),
-                upgrade: Some(Upgrade { new, clients }),
+                upgrade: Some(Upgrade {
+                    new,
+                    clients,
+                    no_fast_path,
+                }),
                 ..Settings::new(seed.unwrap_or_else(new_seed))
             })
             .await

@@ -340,11 +340,17 @@ impl Cluster {
 
     /// Starts a node that is not running; does not wait until it is ready.
     pub fn start_node(&self, node: u64) -> Result<(), ClusterError> {
-        self.start_program(node, &self.binary)
+        self.start_program(node, &self.binary, &[])
     }
 
-    /// As [`Cluster::start_node`], but with another version of the product for this one start.
-    pub fn start_program(&self, node: u64, binary: &Path) -> Result<(), ClusterError> {
+    /// As [`Cluster::start_node`], but with another version of the product and additional environment
+    /// variables for this one start.
+    pub fn start_program(
+        &self,
+        node: u64,
+        binary: &Path,
+        environment: &[(String, String)],
+    ) -> Result<(), ClusterError> {
         let slot = self.slot(node);
         let mut process = lock(&slot.process);
         if process
@@ -355,6 +361,7 @@ impl Cluster {
         }
         let mut launch = Launch {
             binary: binary.to_owned(),
+            environment: [&slot.launch.environment, environment].concat(),
             ..slot.launch.clone()
         };
         if self.options.anonymous_manage {

@@ -108,8 +108,16 @@ impl Settings {
 
     /// The line that runs this episode again. What its seed decides is not repeated in it.
     pub fn replay(&self) -> String {
-        if self.upgrade.is_some() {
-            return format!("make test-upgrade SEED={} NODES={}", self.seed, self.nodes);
+        if let Some(upgrade) = &self.upgrade {
+            let arguments = if upgrade.no_fast_path {
+                " ARGS=--no-fast-path"
+            } else {
+                ""
+            };
+            return format!(
+                "make test-upgrade SEED={} NODES={}{arguments}",
+                self.seed, self.nodes
+            );
         }
         let mut line = format!(
             "make jepsen SEED={} NEMESIS={} TIME={} NODES={} NETWORK={}",

@@ -24,6 +24,8 @@ use library::Library;
 const DWELL: Duration = Duration::from_secs(3);
 const SERVES_WITHIN: Duration = Duration::from_secs(15);
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
+/// The metric that counts a node's groups on the fast path.
+const FAST_PATH_GROUPS: &str = "accord_groups_steady";
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -33,6 +35,8 @@ pub struct Upgrade {
     pub new: PathBuf,
     /// Shell commands that run client libraries throughout.
     pub clients: Vec<String>,
+    /// Runs the new program with `fast_path = false`. The old one keeps its default.
+    pub no_fast_path: bool,
 }
 
 impl Upgrade {
@@ -63,6 +67,12 @@ enum Stop {
     Kill,
 }
 
+#[derive(Debug)]
+struct Program<'a> {
+    binary: &'a Path,
+    no_fast_path: bool,
+}
+
 struct Operator<'a> {
     cluster: &'a Cluster,
     context: &'a Context,
@@ -74,7 +84,14 @@ struct Operator<'a> {
 
 impl Operator<'_> {
     async fn upgrade(&mut self, upgrade: &Upgrade) -> Result<(), Failure> {
-        let (old, new) = (self.cluster.binary(), upgrade.new.as_path());
+        let old = &Program {
+            binary: self.cluster.binary(),
+            no_fast_path: false,
+        };
+        let new = &Program {
+            binary: &upgrade.new,
+            no_fast_path: upgrade.no_fast_path,
+        };
         let api = self.cluster.api(1);
         self.probes = api
             .new_channels(PROBE_SERVER, self.cluster.ids().len())
@@ -102,7 +119,7 @@ impl Operator<'_> {
     }
 
     /// Restarts one node after the other with `program`.
-    async fn roll(&mut self, kind: &str, stop: Stop, program: &Path) -> Result<(), Failure> {
+    async fn roll(&mut self, kind: &str, stop: Stop, program: &Program<'_>) -> Result<(), Failure> {
         for node in self.cluster.ids() {
             let began = self.context.clock.now();
             let replaced = self.replace(node, stop, program).await;
@@ -112,7 +129,10 @@ impl Operator<'_> {
             (self.say)(&format!("{kind}: {evidence}"));
             self.records.push(FaultRecord {
                 kind: kind.to_owned(),
-                detail: format!("node {node} was restarted with {}", program.display()),
+                detail: format!(
+                    "node {node} was restarted with {}",
+                    program.binary.display()
+                ),
                 nodes: vec![node],
                 began,
                 ended: Some(self.context.clock.now()),
@@ -123,7 +143,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    async fn replace(&self, node: u64, stop: Stop, program: &Path) -> Result<(), Failure> {
+    async fn replace(&self, node: u64, stop: Stop, program: &Program<'_>) -> Result<(), Failure> {
         if let Some(status) = self.cluster.exit_status(node) {
             return Err(format!("it had ended by itself, {status}").into());
         }
@@ -138,9 +158,21 @@ impl Operator<'_> {
         }
         self.check_serving(&self.cluster.others(node)).await?;
         moment(DWELL).await;
-        self.cluster.start_program(node, program)?;
+        self.start(node, program)?;
         self.cluster.wait_ready(node).await?;
-        self.check_serving(&self.cluster.ids()).await
+        self.check_serving(&self.cluster.ids()).await?;
+        if program.no_fast_path && self.cluster.api(node).metric(FAST_PATH_GROUPS).await? > 0.0 {
+            return Err("it uses the fast path, which is disabled".into());
+        }
+        Ok(())
+    }
+
+    fn start(&self, node: u64, program: &Program<'_>) -> Result<(), Failure> {
+        let disabled = ("ACCORD_FAST_PATH".to_owned(), "false".to_owned());
+        let environment = program.no_fast_path.then_some(disabled);
+        Ok(self
+            .cluster
+            .start_program(node, program.binary, environment.as_slice())?)
     }
 
     /// Each of these nodes acknowledges a write to each probe channel, and shows it.
@@ -186,15 +218,15 @@ impl Operator<'_> {
     }
 
     /// The old program must refuse to start, and must leave the node's data usable.
-    async fn check_refused(&self, old: &Path, new: &Path) -> Result<(), Failure> {
+    async fn check_refused(&self, old: &Program<'_>, new: &Program<'_>) -> Result<(), Failure> {
         let node = 1;
         self.cluster.stop(node, STOPS_WITHIN).await?;
-        self.cluster.start_program(node, old)?;
+        self.start(node, old)?;
         self.cluster
             .wait_ended(node, Instant::now(), SERVES_WITHIN)
             .await?;
         (self.say)("the old program is refused");
-        self.cluster.start_program(node, new)?;
+        self.start(node, new)?;
         Ok(self.cluster.wait_ready(node).await?)
     }
 }
