@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
 
+use super::access::{Access, Stream};
 use super::answers::{self, Carrier};
 use super::wire::{ChannelRef, Frame, Kind, Message};
 
@@ -17,13 +17,16 @@ const EVENT_MAX: Duration = Duration::from_secs(20);
 /// One event: its data as a frame, and its id if it has one.
 #[derive(Debug, Clone)]
 pub struct SseEvent {
+    /// The id, if it is a `seq`.
     pub id: Option<u64>,
+    /// The id as it was sent: `ERA:POS` on a stream with `changes`.
+    pub raw_id: Option<String>,
     pub frame: Frame,
 }
 
 /// An open stream.
 pub struct Events {
-    lines: BufReader<TcpStream>,
+    lines: BufReader<Box<dyn Stream>>,
 }
 
 impl Events {
@@ -53,19 +56,39 @@ impl Events {
         target: &str,
         last_event_id: Option<u64>,
     ) -> Result<Events, (u16, String)> {
-        let opening = async {
-            let mut stream = TcpStream::connect(address).await?;
-            let last = last_event_id.map(|id| format!("Last-Event-ID: {id}\r\n"));
-            let last = last.unwrap_or_default();
-            let request = format!("GET {target} HTTP/1.0\r\nHost: {address}\r\n{last}\r\n");
+        let id = last_event_id.map(|id| id.to_string());
+        let header = id.as_deref().map(|id| ("Last-Event-ID", id));
+        Events::open_with(&Access::default(), address, target, header.as_slice()).await
+    }
+
+    /// The same with TLS or a token, and with any headers.
+    ///
+    /// # Errors
+    /// See [`Events::open`].
+    pub async fn open_with(
+        access: &Access,
+        address: SocketAddr,
+        target: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<Events, (u16, String)> {
+        let opening = Box::pin(async {
+            let mut stream = access
+                .connect(&address.ip().to_string(), address.port())
+                .await?;
+            let mut request = format!("GET {target} HTTP/1.0\r\nHost: {address}\r\n");
+            for (name, value) in access.headers(headers) {
+                request.push_str(&format!("{name}: {value}\r\n"));
+            }
+            request.push_str("\r\n");
             stream.write_all(request.as_bytes()).await?;
+            stream.flush().await?;
             let mut lines = BufReader::new(stream);
             let mut status = String::new();
             lines.read_line(&mut status).await?;
             let mut head = String::new();
             while lines.read_line(&mut head).await? > 2 {}
             Ok::<_, std::io::Error>((lines, status))
-        };
+        });
         let opened = tokio::time::timeout(EVENT_MAX, opening).await;
         let opened = opened.map_err(|_| (0, "no answer".to_owned()))?;
         let (lines, status) = opened.map_err(|error| (0, error.to_string()))?;
@@ -86,7 +109,7 @@ impl Events {
     }
 
     async fn read(&mut self) -> Result<SseEvent, String> {
-        let (mut id, mut data) = (None, String::new());
+        let (mut raw_id, mut data) = (None, String::new());
         loop {
             let mut line = String::new();
             let read = self.lines.read_line(&mut line).await;
@@ -95,13 +118,14 @@ impl Events {
             }
             let line = line.trim_end_matches(['\r', '\n']);
             if let Some(value) = line.strip_prefix("id: ") {
-                id = Some(value.parse().map_err(|_| format!("an odd id: {value}"))?);
+                raw_id = Some(value.to_owned());
             } else if let Some(value) = line.strip_prefix("data: ") {
                 data.push_str(value);
             } else if line.is_empty() && !data.is_empty() {
                 let frame = Frame::parse(&data)?;
                 answers::note_frame(Carrier::EventStream, &frame.raw);
-                return Ok(SseEvent { id, frame });
+                let id = raw_id.as_deref().and_then(|id| id.parse().ok());
+                return Ok(SseEvent { id, raw_id, frame });
             }
         }
     }

@@ -183,7 +183,8 @@ pub enum Kind {
     Authenticated {
         until: Option<u64>,
     },
-    /// Any other type, by its name. So is the `hello` of `/api/connect`, which has no `seq`.
+    /// Any other type, by its name. So are the `hello` of `/api/connect`, which has no `seq`, and the `ack` of a
+    /// change, which has no message.
     Other(String),
 }
 
@@ -204,7 +205,7 @@ fn kind(raw: &Value) -> Result<Kind, serde_json::Error> {
     }
     Ok(
         match raw.get("type").and_then(Value::as_str).unwrap_or("") {
-            "ack" => Kind::Ack {
+            "ack" if raw.get("id").is_some() || raw.get("pos").is_none() => Kind::Ack {
                 nonce: nonce(),
                 message: Message::deserialize(raw)?,
             },
