@@ -76,6 +76,7 @@ pub enum Refusal {
     MissingRight(Right, Scope),
     Banned,
     Origin,
+    Host,
     /// A rate limit was exceeded. Holds "user" or "address", the action, and the limit per second.
     RateLimited(&'static str, LimitedAction, u32),
     /// A connection limit was reached. Holds "user" or "address", and the limit.

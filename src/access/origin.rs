@@ -1,11 +1,14 @@
-//! Checks of the `Origin` header, which decide which web pages may send requests.
+//! Checks of the `Origin` and `Host` headers, which decide which web pages may send requests.
 
 use std::net::IpAddr;
 
 use axum::http::HeaderMap;
+use axum::http::Uri;
 use axum::http::header;
 use serde::Serialize;
 
+use crate::config::hosts::Host;
+use crate::config::hosts::Hosts;
 use crate::config::origins::Origins;
 use crate::config::origins::normalize_origin;
 
@@ -34,6 +37,25 @@ impl Origins {
             (true, _) => Origin::Trusted,
             (false, true) => Origin::Any,
             (false, false) => Origin::Foreign,
+        }
+    }
+}
+
+impl Hosts {
+    /// Whether every host that the request names is allowed. A request without one is not from a browser, and
+    /// passes.
+    pub fn admit(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+        let in_headers = headers.get_all(header::HOST).iter();
+        let mut named = in_headers
+            .map(|host| host.to_str().unwrap_or_default())
+            .chain(uri.authority().map(|authority| authority.as_str()));
+        let is_ip_address = |host| Host::parse(host).is_some_and(|host| host.is_ip_address());
+        match uri.path() {
+            // Load balancers send arbitrary hosts in health checks.
+            "/livez" | "/readyz" => true,
+            // Prometheus finds its targets by IP address, which DNS rebinding cannot produce.
+            "/metrics" => named.all(|host| self.allow(host) || is_ip_address(host)),
+            _ => named.all(|host| self.allow(host)),
         }
     }
 }
@@ -157,6 +179,24 @@ mod tests {
         ] {
             assert_eq!(classify("https://chat.test", origin), Origin::Foreign);
             assert_eq!(classify("*", origin), Origin::Any);
+        }
+        for origin in [
+            "http://localhost:5173",
+            "https://127.0.0.1",
+            "http://[::1]:3000",
+        ] {
+            assert_eq!(classify("loopback", origin), Origin::Trusted);
+            assert_eq!(classify("https://chat.test", origin), Origin::Foreign);
+        }
+        for origin in [
+            "http://localhost.other.test",
+            "http://127.0.0.1.other.test:5173",
+            "http://localhost:5173.other.test",
+            "other://localhost",
+            "loopback",
+            "null",
+        ] {
+            assert_eq!(classify("loopback", origin), Origin::Foreign);
         }
     }
 }

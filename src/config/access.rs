@@ -15,6 +15,8 @@ use super::endpoint::Endpoint;
 use super::error::ConfigError;
 use super::error::invalid;
 use super::error::within;
+use super::hosts::Hosts;
+use super::node::NodeConfig;
 use super::origins::Origins;
 use super::proxies::Proxies;
 use super::rights::Right;
@@ -28,6 +30,8 @@ pub struct AccessConfig {
     pub jwks: Option<Endpoint>,
     /// `None` disables `Origin` checks.
     pub origins: Option<Origins>,
+    /// `None` disables `Host` checks.
+    pub hosts: Option<Hosts>,
     pub api_keys: Vec<ApiKey>,
     pub rates: Option<RatesSection>,
     pub proxies: Option<Proxies>,
@@ -53,6 +57,7 @@ pub struct Auth {
     pub leeway_ms: u64,
     pub cookie: Option<String>,
     pub allowed_origins: Option<Vec<String>>,
+    pub allowed_hosts: Option<Vec<String>>,
     pub public_metrics: bool,
 }
 
@@ -129,6 +134,7 @@ impl Default for Auth {
             leeway_ms: 10_000,
             cookie: None,
             allowed_origins: None,
+            allowed_hosts: None,
             public_metrics: true,
         }
     }
@@ -171,11 +177,13 @@ impl AccessConfig {
         api_keys: Vec<ApiKeySection>,
         rates: Option<RatesSection>,
         audit: AuditSection,
+        nodes: &[NodeConfig],
     ) -> Result<AccessConfig, ConfigError> {
         let mut config = AccessConfig {
             auth: auth.map(Auth::check).transpose()?,
             jwks: None,
             origins: None,
+            hosts: None,
             api_keys: check_keys(api_keys)?,
             rates: None,
             proxies: rates
@@ -208,6 +216,10 @@ impl AccessConfig {
                 auth.allowed_origins.as_deref().unwrap_or_default(),
             )?);
         }
+        if let Some(listed) = &auth.allowed_hosts {
+            let apis = nodes.iter().map(|node| node.api.as_str());
+            config.hosts = Some(Hosts::parse(listed, apis)?);
+        }
         Ok(config)
     }
 
@@ -227,6 +239,24 @@ impl AccessConfig {
                 .auth
                 .as_ref()
                 .is_some_and(|auth| !auth.algorithms.is_empty())
+    }
+
+    /// Returns a warning if a website can use its visitor's browser to get anonymous access to this node.
+    pub fn browser_warning(&self) -> Option<&'static str> {
+        let Some(auth) = &self.auth else {
+            return Some(
+                "any website that is open in a browser that can reach this node can read and write: add an [auth] section with anonymous = \"write\", allowed_origins = [\"loopback\"] and allowed_hosts = [\"loopback\"]",
+            );
+        };
+        match (auth.anonymous, &self.origins, &self.hosts) {
+            (Level::None, ..) | (_, Some(_), Some(_)) => None,
+            (_, None, _) => Some(
+                "any website that is open in a browser that can reach this node can read and write: set auth.allowed_origins and auth.allowed_hosts, for example to [\"loopback\"]",
+            ),
+            (_, Some(_), None) => Some(
+                "a website can get anonymous access through DNS rebinding: set auth.allowed_hosts to this node's host names, or to [\"loopback\"]",
+            ),
+        }
     }
 
     /// Returns a security warning for a node that listens on a non-loopback address, if one applies.
@@ -366,6 +396,25 @@ mod tests {
     }
 
     #[test]
+    fn anonymous_access_without_browser_checks_gets_a_warning() {
+        let (write, origins) = ("[auth]\nanonymous = 'write'\n", "allowed_origins = []\n");
+        for (sections, named) in [
+            ("", Some("[auth] section")),
+            (write, Some("auth.allowed_origins")),
+            (&format!("{write}{origins}"), Some("auth.allowed_hosts")),
+            (&format!("{write}{origins}allowed_hosts = ['*']"), None),
+            ("[auth]\nhmac_secret_file = 's'", None),
+        ] {
+            let warning = parse(sections).unwrap().browser_warning();
+            assert_eq!(warning.is_some(), named.is_some(), "{sections}");
+            assert!(
+                warning.unwrap_or("").contains(named.unwrap_or("")),
+                "{warning:?}"
+            );
+        }
+    }
+
+    #[test]
     fn mistakes_are_named() {
         for (sections, named) in [
             ("[auth]", "rejects all clients"),
@@ -389,6 +438,10 @@ mod tests {
             (
                 "[auth]\n[[api_key]]\nname = 'b'\nsha256 = 'acc_x'\nallow = []",
                 "not the key",
+            ),
+            (
+                "[auth]\nanonymous = 'read'\nallowed_hosts = ['https://chat.test']",
+                "auth.allowed_hosts",
             ),
             ("[rates]\naddress_header = 'X-Real-IP'", "trusted_proxies"),
             ("[tls]\ncert_file = 'c'", "key_file"),

@@ -397,9 +397,9 @@ impl File {
         Ok(Config {
             cluster: self.cluster.name,
             replication,
-            nodes,
             agents: check_agents(self.agent)?,
-            access: AccessConfig::check(self.auth, self.api_key, self.rates, self.audit)?,
+            access: AccessConfig::check(self.auth, self.api_key, self.rates, self.audit, &nodes)?,
+            nodes,
             tls: self.tls.check()?,
             web: self.web.check()?,
             limits,

@@ -12,6 +12,7 @@ pub mod algorithm;
 pub mod endpoint;
 pub mod error;
 pub mod file;
+pub mod hosts;
 pub mod key_file;
 pub mod memory;
 mod mistakes;

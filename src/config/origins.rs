@@ -2,24 +2,44 @@
 
 use super::error::ConfigError;
 use super::error::invalid;
+use super::hosts::Host;
+use super::hosts::LOOPBACK;
 
 /// The allowed origins, normalized to the form that browsers send.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Origins(Vec<String>);
+pub struct Origins {
+    allows_loopback: bool,
+    entries: Vec<String>,
+}
 
 impl Origins {
     pub fn parse(listed: &[String]) -> Result<Origins, ConfigError> {
-        let origins = listed.iter().map(|text| {
+        let is_loopback = |text: &String| text.trim() == LOOPBACK;
+        let origins = listed.iter().filter(|text| !is_loopback(text)).map(|text| {
             let reason = format!(
-                "must be \"*\" or origins such as \"https://chat.example.org\", not {text:?}"
+                "must be \"loopback\", \"*\", or origins such as \"https://chat.example.org\", not {text:?}"
             );
             normalize_origin(text).ok_or_else(|| invalid("auth.allowed_origins", reason))
         });
-        origins.collect::<Result<_, _>>().map(Origins)
+        Ok(Origins {
+            allows_loopback: listed.iter().any(is_loopback),
+            entries: origins.collect::<Result<_, _>>()?,
+        })
     }
 
     pub fn lists(&self, origin: &[u8]) -> bool {
-        self.0.iter().any(|listed| listed.as_bytes() == origin)
+        self.entries
+            .iter()
+            .any(|listed| listed.as_bytes() == origin)
+            || self.allows_loopback && web_host(origin).is_some_and(|host| host.is_loopback())
+    }
+}
+
+/// Returns the host of an `http` or `https` origin.
+fn web_host(origin: &[u8]) -> Option<Host> {
+    match str::from_utf8(origin).ok()?.split_once("://")? {
+        ("http" | "https", host) => Host::parse(host),
+        _ => None,
     }
 }
 

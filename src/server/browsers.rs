@@ -76,6 +76,15 @@ pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
     }
 }
 
+/// Forbids storing a response, even if its handler allows that. A stored copy would outlive the user's session
+/// and rights.
+pub fn forbid_caching(headers: &mut HeaderMap) {
+    let directives = headers.get(header::CACHE_CONTROL);
+    if !directives.is_some_and(|directives| directives.as_bytes().starts_with(b"no-store")) {
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+}
+
 fn preflight(asked: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();

@@ -75,7 +75,10 @@ pub async fn guard(
 ) -> Response {
     let config = &app.access.config;
     let has_public_metrics = config.auth.as_ref().is_none_or(|auth| auth.public_metrics);
-    if need == Need::Nothing || need == Need::Monitor && has_public_metrics {
+    let is_public = need == Need::Nothing || need == Need::Monitor && has_public_metrics;
+    let hosts = config.hosts.as_ref();
+    let is_host_allowed = hosts.is_none_or(|hosts| hosts.admit(request.uri(), request.headers()));
+    if is_public && is_host_allowed {
         return next.run(request).await;
     }
     let upgrade = (need == Need::Socket)
@@ -88,7 +91,10 @@ pub async fn guard(
         .as_ref()
         .map_or(remote, |proxies| proxies.client(remote, &head.headers));
     let mut caller = Caller::anonymous(&app.access, address);
-    let mut admitted = admit(&app, need, &mut caller, &mut head).await;
+    let mut admitted = match is_host_allowed {
+        true => admit(&app, need, &mut caller, &mut head).await,
+        false => Err(Refusal::Host.into()),
+    };
     if need == Need::Append {
         admitted = admitted.map_err(|problem| charge_denied_append(&app, &caller, problem));
     }
@@ -99,7 +105,7 @@ pub async fn guard(
     let deletes = method == Method::DELETE && !uri.path().contains("/reactions/");
     let administers = admitted.is_ok() && (manages || deletes);
     let respond = async move {
-        let response = match admitted {
+        let mut response = match admitted {
             Ok(_counted) => {
                 head.extensions.insert(caller.clone());
                 next.run(Request::from_parts(head, body)).await
@@ -109,6 +115,9 @@ pub async fn guard(
                 problem.into_response()
             }
         };
+        if caller.name().is_some() {
+            browsers::forbid_caching(response.headers_mut());
+        }
         let refusal = response
             .extensions()
             .get::<Problem>()

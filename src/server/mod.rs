@@ -153,6 +153,9 @@ pub async fn serve(
             "this node listens beyond loopback, and {exposure_warning} (docs/security.md)"
         );
     }
+    if let Some(browser_warning) = config.access.browser_warning() {
+        tracing::warn!("{browser_warning} (docs/security.md)");
+    }
     if config.access.has_credentials()
         && config.tls.peer.is_none()
         && !peer_listen.ip().is_loopback()

@@ -197,7 +197,12 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
         .expect("writing to a String cannot fail");
     }
     text.push_str(
-        "\n[auth]\nanonymous = \"write\"\nanonymous_from = \"loopback\"\nanonymous_manage = true\n",
+        "\n[auth]\n\
+         anonymous = \"write\"\n\
+         anonymous_from = \"loopback\"\n\
+         anonymous_manage = true\n\
+         allowed_origins = [\"loopback\"]\n\
+         allowed_hosts = [\"loopback\"]\n",
     );
     // Include the built-in agent, so that `/help` works without setup.
     text.push_str("\n[[agent]]\nname = \"accord\"\nkind = \"builtin\"\n");

@@ -3,6 +3,7 @@
 mod browser;
 mod limits;
 mod multiplex;
+mod origins;
 mod provider;
 mod rights;
 mod tls;
@@ -16,7 +17,7 @@ use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, Response, Socket, 
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::UnixTime;
 
-use crate::support::{SOON, options};
+use crate::support::{SOON, options, started};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const RICH: (&str, &str) = ("sec-websocket-protocol", "accord.v1");
@@ -110,6 +111,16 @@ impl Guarded {
         });
         line.await.unwrap()
     }
+}
+
+/// Starts a node with exactly these sections.
+async fn node_with(sections: &str) -> Cluster {
+    started(ClusterOptions {
+        extra: sections.to_owned(),
+        anonymous_manage: false,
+        ..options(1)
+    })
+    .await
 }
 
 fn accord(arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> String {

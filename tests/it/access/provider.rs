@@ -109,6 +109,7 @@ impl Provider {
             ["token", user, seconds] => {
                 self.token(user, json!({ "exp": now() + seconds.parse::<u64>().ok()? }))
             }
+            ["origins"] => include_str!("origins.html").to_owned(),
             _ => include_str!("chat.html").to_owned(),
         };
         let answer = format!(

@@ -1,9 +1,9 @@
 //! What each route needs, and what grants and bans change.
 
-use accord_jepsen::{Api, Consistency, Events, Kind};
+use accord_jepsen::{Api, ChannelRef, Consistency, Events, Kind};
 use serde_json::{Value, json};
 
-use super::{Guarded, JSON, NO_RATES, close_code, now, say};
+use super::{Guarded, JSON, NO_RATES, close_code, node_with, now, say};
 use crate::support::{NOBODY, assert_problem, run};
 
 const FOR_BROWSERS: [&str; 7] = [
@@ -24,9 +24,104 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
         "GET" => "read",
+        _ if path.ends_with("{channel}") => "manage",
         _ if has("{channel}") => "write",
         _ => "manage",
     })
+}
+
+/// Whether an anonymous writer needs `anonymous_manage` for a route.
+fn needs_anonymous_manage(method: &str, path: &str) -> bool {
+    let is_object = ["{server}", "{channel}", "{seq}"]
+        .iter()
+        .any(|last| path.ends_with(last));
+    method != "GET" && is_object || path == "/api/cluster/erase"
+}
+
+/// Returns the method and path of every route.
+fn routes() -> Vec<(&'static str, &'static str)> {
+    let table = include_str!("../../../src/server/routes.rs");
+    let routes: Vec<_> = table
+        .split(".add(Method::")
+        .skip(1)
+        .map(|route| {
+            (
+                route.split(',').next().unwrap(),
+                route.split('"').nth(1).unwrap(),
+            )
+        })
+        .collect();
+    assert!(routes.len() >= 40);
+    routes
+}
+
+/// Creates a channel with one message by ada. Each route gets its own, because some routes delete it.
+async fn channel_with_message(api: &Api) -> ChannelRef {
+    let channel = api.new_channel().await.unwrap();
+    api.post(&channel, "ada", "hello").await.unwrap();
+    channel
+}
+
+/// Fills in a route's parameters. The cursor lies beyond the head, so that a stream ends.
+fn target(path: &str, channel: &ChannelRef) -> String {
+    let filled = path
+        .replace("{server}", &channel.server)
+        .replace("{channel}", &channel.channel)
+        .replace("{seq}", "1")
+        .replace("{key}", "up")
+        .replace("{job}", NOBODY)
+        .replace("{*file}", "main.js")
+        .replace("{node}", "1")
+        .replace("{scheduled}", NOBODY)
+        .replace("{user}", "events");
+    assert!(!filled.contains('{'), "{path} has an unknown parameter");
+    format!("{filled}?after=9")
+}
+
+#[test]
+fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
+    run(180, async {
+        let local = "[auth]\nanonymous = 'write'\nanonymous_from = 'loopback'\n";
+        let proxy = "[rates]\nenabled = false\naddress_header = 'X-Real-IP'\ntrusted_proxies = ['127.0.0.1']\n";
+        for (sections, manages) in [
+            (String::new(), false),
+            (format!("{local}{proxy}"), false),
+            (format!("{local}anonymous_manage = true\n{proxy}"), true),
+        ] {
+            let cluster = node_with(&sections).await;
+            let api = cluster.api(1);
+            for (method, path) in routes() {
+                if method == "GET" {
+                    continue;
+                }
+                let target = target(path, &channel_with_message(&api).await) + "&username=ada";
+                let body = if method.starts_with('P') {
+                    r#"{"message":"new"}"#
+                } else {
+                    ""
+                };
+                if manages {
+                    let remote = [JSON, ("x-real-ip", "203.0.113.1")];
+                    assert_problem(
+                        &api.send(method, &target, &remote, body).await.unwrap(),
+                        401,
+                    );
+                }
+                let answer = api.send(method, &target, &[JSON], body).await.unwrap();
+                let route = format!("{method} {path} with {sections:?}: {}", answer.text());
+                if path.contains("/grants") || path.contains("/bans") {
+                    assert_eq!(answer.status, 401, "{route}");
+                } else if !needs_anonymous_manage(method, path) {
+                    assert!(![401, 403].contains(&answer.status), "{route}");
+                } else if manages {
+                    assert!((200..300).contains(&answer.status), "{route}");
+                } else {
+                    assert_eq!(answer.status, 401, "{route}");
+                    assert!(answer.text().contains("anonymous_manage"), "{route}");
+                }
+            }
+        }
+    });
 }
 
 #[test]
@@ -38,27 +133,11 @@ fn no_route_answers_without_its_right() {
         let elsewhere = it.user(1, &format!("ada --allow manage --server {NOBODY}"));
         let banned = it.user(1, "eve --allow manage");
         it.rule("PUT", "/api/bans/eve", &[]).await;
-        let routes: Vec<_> = include_str!("../../../src/server/routes.rs")
-            .split(".add(Method::")
-            .skip(1)
-            .collect();
-        assert!(routes.len() >= 40);
-        for route in routes {
-            let (method, path) = (
-                route.split(',').next().unwrap(),
-                route.split('"').nth(1).unwrap(),
-            );
-            let target = path
-                .replace("{server}", &it.channel.server)
-                .replace("{channel}", &it.channel.channel);
-            let target = target
-                .replace("{job}", NOBODY)
-                .replace("{*file}", "main.js")
-                .replace("{node}", "1")
-                .replace("{scheduled}", NOBODY)
-                .replace("{user}", "events");
-            // Beyond the head, so that a stream ends.
-            let target = format!("{target}?after=9");
+        for (method, path) in routes() {
+            let target = match method {
+                "GET" => target(path, &it.channel),
+                _ => target(path, &channel_with_message(&it.admin).await),
+            };
             let body = if method.starts_with('P') { "{}" } else { "" };
             let ask = async |api: &Api| api.send(method, &target, &[JSON], body).await.unwrap();
             let anonymous = ask(&it.cluster.api(1)).await;
