@@ -473,6 +473,10 @@ impl From<Refusal> for Problem {
                 Kind::FORBIDDEN,
                 "The page's origin is not among allowed_origins.",
             ),
+            Refusal::Host => Problem::new(
+                Kind::FORBIDDEN,
+                "The request's Host is not among allowed_hosts.",
+            ),
             Refusal::RateLimited(party, act, rate) => {
                 let acts = match act {
                     LimitedAction::Message | LimitedAction::Typing => "messages",
