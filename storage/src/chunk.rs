@@ -25,10 +25,22 @@ pub const CHUNK_BYTES_MAX: usize = ITEM_BYTES_MAX + HEADER_BYTES + 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Item<'a> {
     Begin(Begin<'a>),
-    Entry { index: u64, record: &'a [u8] },
-    State { key: &'a [u8], value: &'a [u8] },
-    Index { key: &'a [u8], value: &'a [u8] },
+    Entry {
+        index: u64,
+        record: &'a [u8],
+    },
+    State {
+        key: &'a [u8],
+        value: &'a [u8],
+    },
+    Index {
+        key: &'a [u8],
+        value: &'a [u8],
+    },
     End(Counts),
+    /// Begins a snapshot that replaces all data, because the sender has deleted its entries before `first`.
+    /// Only a sender with a floor uses it, so older releases never receive it.
+    BeginReplacement(Begin<'a>),
 }
 
 /// The first item of a snapshot, which describes the range that it covers.
@@ -151,6 +163,7 @@ pub struct SnapshotRange {
     pub applied: LogId,
     pub first: u64,
     pub index_after: Option<Vec<u8>>,
+    pub is_replacement: bool,
 }
 
 impl SnapshotRange {
@@ -161,6 +174,7 @@ impl SnapshotRange {
             first: self.first,
             last: self.applied.index,
             index_after: self.index_after.clone(),
+            replaces_log: self.is_replacement,
         }
     }
 }
@@ -200,8 +214,13 @@ impl ChunkValidator {
             return Err("an item follows the end marker".into());
         }
         match (item, &self.begun) {
-            (Item::Begin(begin), None) => self.begun = Some(validate_begin(begin)?),
-            (Item::Begin(_), Some(_)) => return Err("duplicate begin marker".into()),
+            (Item::Begin(begin), None) => self.begun = Some(validate_begin(begin, false)?),
+            (Item::BeginReplacement(begin), None) => {
+                self.begun = Some(validate_begin(begin, true)?)
+            }
+            (Item::Begin(_) | Item::BeginReplacement(_), Some(_)) => {
+                return Err("duplicate begin marker".into());
+            }
             (_, None) => return Err("the begin marker is missing".into()),
             (Item::Entry { index, record }, Some(begun)) => {
                 let expected = begun.first.checked_add(self.counts.entries);
@@ -245,7 +264,7 @@ impl ChunkValidator {
     }
 }
 
-fn validate_begin(begin: &Begin<'_>) -> Result<SnapshotRange, String> {
+fn validate_begin(begin: &Begin<'_>, is_replacement: bool) -> Result<SnapshotRange, String> {
     let (term, index) = begin.applied;
     let next = index
         .checked_add(1)
@@ -259,7 +278,11 @@ fn validate_begin(begin: &Begin<'_>) -> Result<SnapshotRange, String> {
     {
         return Err("the lower bound of the index rows is too long".into());
     }
+    if is_replacement && begin.index_after.is_some() {
+        return Err("a replacement omits index rows".into());
+    }
     Ok(SnapshotRange {
+        is_replacement,
         applied: LogId { term, index },
         first: begin.first,
         index_after: begin.index_after.map(<[u8]>::to_vec),

@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicU64;
 use crate::alarm::Alarm;
 use crate::edge::Lock;
 use crate::engine::Engine;
+use crate::erasure::Tasks;
 use crate::mark::Mark;
 use crate::pool::MemoryPool;
 use crate::queue::Queue;
@@ -30,6 +31,7 @@ pub struct Core {
     pub queue: Arc<Queue>,
     pub counters: Counters,
     pub groups: Registry,
+    pub erasure: Tasks,
     pub space: SpaceLevel,
     /// The memory budget for the caches of recent entries, shared by all groups.
     pub recent: Arc<MemoryPool>,

@@ -6,6 +6,8 @@
 //! the database replays later records from the [`journal`](crate::journal). Every block read verifies its
 //! checksum.
 
+mod erase;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -86,6 +88,10 @@ const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// wakes from hibernation has no rows in the memtable, and without the filter each of its reads would search
 /// the memtable.
 const MEMTABLE_FILTER_RATIO: f64 = 0.012;
+
+/// The number of range deletions in a memtable that triggers a flush. After each one, the next read sorts
+/// them all again.
+const RANGE_DELETIONS_MAX: u32 = 4_096;
 
 const FAMILIES: [Family; 3] = [Family::Facts, Family::Log, Family::Rows];
 const LOG: &str = "log";
@@ -551,7 +557,8 @@ fn family_options(
 /// memtable.
 fn options_by_group() -> rocksdb::Options {
     let mut options = options_from(&format!(
-        "memtable_insert_with_hint_prefix_extractor=fixed:{}",
+        "memtable_insert_with_hint_prefix_extractor=fixed:{};\
+         memtable_max_range_deletions={RANGE_DELETIONS_MAX}",
         keys::GROUP_BYTES
     ));
     // Prefix Bloom filters let a seek skip the SST files and memtables that do not contain the group.

@@ -63,6 +63,28 @@ impl EntryCache {
         }
     }
 
+    /// Replaces the cached entry that has the same index, if there is one.
+    pub fn replace(&mut self, entry: Entry) {
+        let index = entry.log_id.index;
+        let found = self
+            .held
+            .binary_search_by_key(&index, |held| held.entry.log_id.index);
+        if let Ok(position) = found {
+            self.kept.add(entry.payload.len());
+            let old = std::mem::replace(&mut self.held[position].entry, entry);
+            self.kept.remove(old.payload.len());
+        }
+    }
+
+    /// Removes the entries before `index`, which the log no longer contains.
+    pub fn remove_before(&mut self, index: u64) {
+        while self.first().is_some_and(|first| first < index) {
+            let held = self.held.pop_front();
+            self.kept
+                .remove(held.map_or(0, |held| held.entry.payload.len()));
+        }
+    }
+
     /// Removes the entries after `index`.
     pub fn truncate_after(&mut self, index: u64) {
         while self

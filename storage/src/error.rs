@@ -32,6 +32,9 @@ pub enum Error {
     /// The group already has a handle. Two owners would overwrite each other's changes.
     #[error("group {0} is already open")]
     GroupOpen(GroupId),
+    /// The group was destroyed, and cannot be opened again.
+    #[error("group {0} was destroyed")]
+    Destroyed(GroupId),
     /// A snapshot is already being installed in this group.
     #[error("group {0} is already installing a snapshot")]
     Installing(GroupId),

@@ -6,6 +6,7 @@
 //! changes only after a snapshot install is durable.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
@@ -14,6 +15,7 @@ use tokio::sync::oneshot;
 use crate::core::Core;
 use crate::engine::{Family, Step};
 use crate::entry_cache::EntryCache;
+use crate::erasure::TOMBSTONE_KEY;
 use crate::error::Error;
 use crate::inline_rows::{self, InlineRows};
 use crate::keys;
@@ -25,9 +27,9 @@ use crate::types::{Done, Entry, GroupId, LogId, LogState, Table, Vote, Write};
 
 /// The maximum length of a row key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// The maximum number of entries that a truncation deletes individually. Longer truncations use a range
+/// The maximum number of consecutive keys that are deleted individually. Longer runs use a range
 /// deletion, whose tombstone slows down reads until compaction removes it.
-const POINT_DELETES_MAX: u64 = 64;
+pub const POINT_DELETES_MAX: u64 = 64;
 
 /// A handle to one group. The group cannot be opened again while any clone exists. Write methods return
 /// immediately and take effect in call order. Read methods may block on disk I/O.
@@ -72,6 +74,7 @@ pub struct QueuedState {
     pub last: Option<LogId>,
     pub entry_cache: EntryCache,
     pub installing: bool,
+    pub is_destroyed: bool,
 }
 
 /// One write to a group, prepared while the group's `QueuedState` is locked.
@@ -357,6 +360,7 @@ impl Shared {
                 inline_rows: hard.inline_rows.clone(),
             }),
             mem: Mutex::new(QueuedState {
+                is_destroyed: hard.inline_rows.get(TOMBSTONE_KEY).is_some(),
                 hard,
                 last,
                 entry_cache: EntryCache::of(&core.recent),
@@ -385,7 +389,14 @@ impl Shared {
     pub fn set_visible(&self, written: &VisibleState) {
         let index = |written: &VisibleState| written.applied.map(|id| id.index);
         let mut current = self.written();
-        if index(written) > index(&current) {
+        let is_tombstone = |state: &VisibleState| state.inline_rows.get(TOMBSTONE_KEY).is_some();
+        // A tombstone has no applied position, and is the last state of its group.
+        let is_newer = match (written.applied, current.applied) {
+            (None, _) => is_tombstone(written),
+            (_, None) => !is_tombstone(&current),
+            _ => index(written) > index(&current),
+        };
+        if is_newer {
             current.clone_from(written);
         }
     }
@@ -422,6 +433,10 @@ impl Shared {
         // Do not modify the in-memory state once the store has failed.
         if let Err(error) = self.core.queue.check() {
             return Err((error, done));
+        }
+        // A snapshot install can outlive the group's handles.
+        if mem.is_destroyed {
+            return Err((Error::Destroyed(self.id), done));
         }
         let change = match plan(&mut mem) {
             Ok(change) => change,
@@ -497,20 +512,9 @@ impl Shared {
         let generation = mem.hard.meta.layout.last_segment().generation;
         let first = keep.map_or(mem.hard.meta.layout.first(), |keep| keep.index + 1);
         let key = |index| keys::entry(self.id, generation, index).to_vec();
-        let steps = if end.index - first < POINT_DELETES_MAX {
-            (first..=end.index)
-                .map(|index| Step::Delete {
-                    family: Family::Log,
-                    key: key(index),
-                })
-                .collect()
-        } else {
-            vec![Step::DeleteRange {
-                family: Family::Log,
-                from: key(first),
-                to: keys::after(&key(end.index)),
-            }]
-        };
+        let (from, to) = (key(first), keys::after(&key(end.index)));
+        let mut steps = delete_entries(self.id, generation, first..end.index.saturating_add(1));
+        steps.push(self.core.erasure.stale(self.id, Family::Log, from, to));
         match keep {
             Some(keep) => mem.entry_cache.truncate_after(keep.index),
             None => mem.entry_cache.clear(),
@@ -591,6 +595,18 @@ impl Drop for Shared {
     }
 }
 
+/// Returns the mutations that delete the entries of one generation in `range`.
+pub fn delete_entries(id: GroupId, generation: u32, range: Range<u64>) -> Vec<Step> {
+    let family = Family::Log;
+    let key = |index| keys::entry(id, generation, index).to_vec();
+    if range.end - range.start > POINT_DELETES_MAX {
+        let (from, to) = (key(range.start), key(range.end));
+        return vec![Step::DeleteRange { family, from, to }];
+    }
+    let keys = range.map(key);
+    keys.map(|key| Step::Delete { family, key }).collect()
+}
+
 /// Reads a group's hard state from the database. Returns the default for a new group.
 pub fn load_hard_state(core: &Core, id: GroupId) -> Result<HardState, Error> {
     let record = core
@@ -606,7 +622,7 @@ pub fn load_hard_state(core: &Core, id: GroupId) -> Result<HardState, Error> {
 }
 
 impl QueuedState {
-    fn is_pristine(&self) -> bool {
+    pub fn is_pristine(&self) -> bool {
         self.hard.vote.is_none() && self.last.is_none() && self.hard.applied.is_none()
     }
 

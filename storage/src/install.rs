@@ -17,7 +17,7 @@ use crate::layout::Garbage;
 use crate::queue::Completion;
 use crate::read::Row;
 use crate::records;
-use crate::types::{Done, GroupId, LogId, Table};
+use crate::types::{Done, GroupId, LogId, LogSpan, Table};
 
 /// A snapshot install in progress. Dropping it discards the staged data.
 pub struct Install {
@@ -54,6 +54,7 @@ impl Group {
                     .staged
                     .replace(generation)
                     .map_or(Vec::new(), |left| discard(shared.id, left));
+                shared.core.erasure.add_stale_ranges(shared.id, &mut steps);
                 steps.push(mem.put_hard_state(shared.id));
                 mem.installing = true;
                 Ok(Change::unsynced(steps))
@@ -165,7 +166,7 @@ impl Install {
         let steps = items
             .iter()
             .filter_map(|item| match item {
-                Item::Begin(_) | Item::End(_) => None,
+                Item::Begin(_) | Item::BeginReplacement(_) | Item::End(_) => None,
                 Item::Entry { index, record } => Some(Step::Put {
                     family: Family::Log,
                     key: keys::entry(id, generation, *index).to_vec(),
@@ -187,7 +188,7 @@ impl Install {
     fn check_contiguous(&self, begun: &SnapshotRange) -> Result<(), Error> {
         let applied = self.shared.applied();
         let joins = applied.is_none_or(|held| begun.first <= held.index.saturating_add(1));
-        if !joins {
+        if !joins && !begun.is_replacement {
             let detail = format!("this replica lacks entries before {}", begun.first);
             return Err(Error::Chunk(detail));
         }
@@ -232,6 +233,15 @@ impl Install {
         mem.hard.inline_rows = inline_rows;
         let mut steps = vec![mem.put_hard_state(id)];
         steps.extend(garbage.iter().map(|part| delete(id, part)));
+        let tasks = &self.shared.core.erasure;
+        tasks.add_stale_ranges(id, &mut steps);
+        // This replica never applies the staged entries, so nothing else would queue them.
+        let span = LogSpan {
+            first: staged.first,
+            last: staged.last,
+            index_after: staged.index_after,
+        };
+        steps.push(tasks.review(id, &span));
         Ok(Change {
             then: Completion::Switched(layout, mem.next_visible()),
             ..Change::synced(steps)
@@ -249,6 +259,7 @@ impl Drop for Install {
             mem.installing = false;
             mem.hard.meta.staged = None;
             let mut steps = discard(id, generation);
+            self.shared.core.erasure.add_stale_ranges(id, &mut steps);
             steps.push(mem.put_hard_state(id));
             Ok(Change::unsynced(steps))
         });

@@ -9,6 +9,8 @@
 //! | `default` | `format`, `cluster`, `node`, `identity`     | metadata of the store     |
 //! | `default` | `due/` due_ms u64, group u64                | a version byte: see [`crate::due`] |
 //! | `default` | `fact/` name                                | a fact: metadata set by the node |
+//! | `default` | `review/` group u64, task u128              | log entries to examine: see [`crate::erasure`] |
+//! | `default` | `stale/` group u64, task u128               | a key range to compact    |
 //! | `default` | `journal`                                   | sequence number u64 of the last journal record in the database |
 //! | `log`     | group u64, generation u32, index u64        | a log entry: see [`crate::records`] |
 //! | `rows`    | group u64, 1                                | the hard state, with the inline rows of `Table::State`: see [`crate::inline_rows`] |
@@ -46,6 +48,49 @@ const ROW_PREFIX_BYTES: usize = GROUP_BYTES + 1 + 4;
 const HARD_STATE: u8 = 1;
 const STATE: u8 = 16;
 const INDEX: u8 = 17;
+
+/// The kinds of task in the erasure queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskKind {
+    Review,
+    Stale,
+}
+
+impl TaskKind {
+    fn prefix(self) -> &'static [u8] {
+        match self {
+            Self::Review => b"review/",
+            Self::Stale => b"stale/",
+        }
+    }
+}
+
+pub fn task(kind: TaskKind, group: GroupId, id: u128) -> Vec<u8> {
+    [kind.prefix(), &group.0.to_be_bytes(), &id.to_be_bytes()].concat()
+}
+
+/// Parses a key built by [`task`]. Returns `None` for any other key.
+pub fn parse_task(key: &[u8]) -> Option<(TaskKind, GroupId, u128)> {
+    let mut kinds = [TaskKind::Review, TaskKind::Stale].into_iter();
+    let (kind, rest) = kinds.find_map(|kind| Some((kind, key.strip_prefix(kind.prefix())?)))?;
+    let (group, id) = rest.split_first_chunk()?;
+    let id = u128::from_be_bytes(id.try_into().ok()?);
+    Some((kind, GroupId(u64::from_be_bytes(*group)), id))
+}
+
+/// Returns the half-open range of a group's keys in the `log` or `rows` column family.
+pub fn group_range(group: GroupId) -> (Vec<u8>, Vec<u8>) {
+    let start = group.0.to_be_bytes();
+    (
+        start.to_vec(),
+        [&start[..], &[u8::MAX; ENTRY_BYTES]].concat(),
+    )
+}
+
+/// Returns the half-open range of a table's keys in all generations.
+pub fn table_range(group: GroupId, table: Table) -> (Vec<u8>, Vec<u8>) {
+    (row(group, table, 0, &[]), rows_end(group, table, u32::MAX))
+}
 
 pub fn fact(name: &str) -> Vec<u8> {
     [FACT_PREFIX, name.as_bytes()].concat()

@@ -9,6 +9,7 @@
 //! `after` of segment `i + 1`.
 //!
 //! Invariants:
+//! - The entries before the first log segment are deleted. Its `first` index is the *floor*.
 //! - Both lists are non-empty and strictly ascending.
 //! - The first index segment has no lower bound.
 //! - All entries above the purge mark are in the last log segment.
@@ -52,6 +53,8 @@ pub struct Staged {
     pub last: u64,
     /// The exclusive lower bound on the keys of the staged index rows.
     pub index_after: Option<Vec<u8>>,
+    /// Whether the staged entries replace the whole log, including the entries before `first`.
+    pub replaces_log: bool,
 }
 
 /// A range of data that the layout no longer references.
@@ -136,6 +139,15 @@ impl Layout {
         self.log = vec![Segment { first, generation }];
     }
 
+    /// Makes the log start at `first`, unless it starts later already.
+    pub fn raise_first(&mut self, first: u64) {
+        let at_or_below = self.log.partition_point(|segment| segment.first <= first);
+        if let Some(covering) = at_or_below.checked_sub(1) {
+            self.log.drain(..covering);
+            self.log[0].first = first;
+        }
+    }
+
     /// Returns the layout after installing `staged`, and the data that becomes garbage. If `keep_tail` is
     /// set, the entries after `staged.last` remain in the log.
     pub fn install(&self, staged: &Staged, keep_tail: bool) -> (Layout, Vec<Garbage>) {
@@ -163,15 +175,16 @@ impl Layout {
         kept_from: Option<u64>,
         garbage: &mut Vec<Garbage>,
     ) -> Vec<Segment> {
+        let replaced_from = if staged.replaces_log { 0 } else { staged.first };
         let cut: Vec<Segment> = self
             .log
             .iter()
-            .filter(|segment| segment.first < staged.first)
+            .filter(|segment| segment.first < replaced_from)
             .cloned()
             .collect();
         let ends = self.log.iter().skip(1).map(|next| Some(next.first));
         for (segment, end) in self.log.iter().zip(ends.chain([kept_from])) {
-            let first = segment.first.max(staged.first);
+            let first = segment.first.max(replaced_from);
             if end.is_none_or(|end| first < end) {
                 garbage.push(Garbage::Log {
                     generation: segment.generation,
@@ -188,7 +201,9 @@ impl Layout {
             first: staged.first,
             generation: staged.generation,
         };
-        cut.into_iter().chain([middle]).chain(tail).collect()
+        // A sender whose floor is above its last entry sends none.
+        let middle = Some(middle).filter(|middle| kept_from != Some(middle.first));
+        cut.into_iter().chain(middle).chain(tail).collect()
     }
 
     fn install_index(&self, staged: &Staged, garbage: &mut Vec<Garbage>) -> Vec<IndexSegment> {
@@ -230,6 +245,7 @@ mod tests {
             first,
             last,
             index_after: index_after.map(<[u8]>::to_vec),
+            replaces_log: false,
         }
     }
 

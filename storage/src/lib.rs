@@ -29,6 +29,7 @@ mod engine;
 #[path = "sim/engine.rs"]
 mod engine;
 mod entry_cache;
+mod erasure;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -80,6 +81,7 @@ mod writer;
 pub use accord_runtime::EXIT_CODE_FATAL;
 pub use data_dir::{SetAsideOutcome, check_data_dir, set_aside};
 pub use due::{DUE_KEY, DueChange};
+pub use erasure::{Cutoff, Floor, QueuedReview};
 pub use error::{Error, OpenError};
 pub use group::{Group, KEY_BYTES_MAX, WriterWakeUp};
 pub use group_set::GroupSet;
@@ -88,10 +90,11 @@ pub use install::Install;
 pub use options::Options;
 pub use pool::{MemoryPool, MemoryReservation};
 pub use read::Row;
-pub use snapshot::{Chunks, Snapshot};
+pub use snapshot::{Chunks, Rewrite, Snapshot};
 pub use space::Space;
 pub use stats::{LATENCY_BUCKETS, LatencyHistogram, Stats, WriteProgress};
 pub use store::Store;
 pub use types::{
-    Done, Entry, GroupId, HeldData, LogId, LogState, Order, ReplicaPosition, Table, Vote, Write,
+    Done, Entry, GroupId, HeldData, LogId, LogSpan, LogState, Order, ReplicaPosition, Table, Vote,
+    Write,
 };

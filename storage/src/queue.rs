@@ -50,7 +50,7 @@ pub enum Completion {
     Appended,
     /// Entries were applied, and this state becomes visible to reads.
     Applied(VisibleState),
-    /// A snapshot was installed, and reads switch to this layout and state.
+    /// A snapshot was installed or data was deleted, and reads switch to this layout and state.
     Switched(Layout, VisibleState),
 }
 

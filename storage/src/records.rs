@@ -7,7 +7,8 @@ use bytes::Bytes;
 use crate::codec::{self, BorrowDecode, Encode};
 use crate::inline_rows::InlineRows;
 use crate::layout::{IndexSegment, Layout, Segment};
-use crate::types::{Entry, LogId, Vote};
+use crate::step::Family;
+use crate::types::{Entry, LogId, LogSpan, Vote};
 
 const ENTRY_VERSION: u8 = 1;
 const ENTRY_HEADER_BYTES: usize = 1 + 8;
@@ -16,6 +17,8 @@ const HARD_STATE_VERSION: u8 = 1;
 const HARD_STATE_BYTES: usize = 256;
 /// The version of a due row. It is also the entire value of a due index record, whose key holds the data.
 pub const DUE_VERSION: u8 = 1;
+const SPAN_VERSION: u8 = 1;
+const STALE_VERSION: u8 = 1;
 
 /// A group's metadata and inline rows. They are stored as one record, which is rewritten when any field
 /// changes.
@@ -35,6 +38,17 @@ pub struct Meta {
     pub purged: Option<LogId>,
     /// The generation of an unfinished snapshot install, which may have staged data.
     pub staged: Option<u32>,
+}
+
+/// The keys in `from..to`, whose old values may still be in the files.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StaleRange {
+    /// `Log` or `Rows`.
+    pub family: Family,
+    pub from: Vec<u8>,
+    pub to: Vec<u8>,
+    /// Whether the range holds no live data.
+    pub is_empty: bool,
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -156,6 +170,37 @@ pub fn encode_due(due_ms: u64) -> Vec<u8> {
 
 pub fn decode_due(bytes: &[u8]) -> Result<u64, String> {
     codec::decode_all(versioned(bytes, DUE_VERSION)?)
+}
+
+pub fn encode_span(span: &LogSpan) -> Vec<u8> {
+    encode(SPAN_VERSION, &(span.first, span.last, &span.index_after))
+}
+
+pub fn decode_span(bytes: &[u8]) -> Result<LogSpan, String> {
+    let (first, last, index_after) = codec::decode_all(versioned(bytes, SPAN_VERSION)?)?;
+    Ok(LogSpan {
+        first,
+        last,
+        index_after,
+    })
+}
+
+pub fn encode_stale(range: &StaleRange) -> Vec<u8> {
+    let is_log = range.family == Family::Log;
+    encode(
+        STALE_VERSION,
+        &(is_log, &range.from, &range.to, range.is_empty),
+    )
+}
+
+pub fn decode_stale(bytes: &[u8]) -> Result<StaleRange, String> {
+    let (is_log, from, to, is_empty) = codec::decode_all(versioned(bytes, STALE_VERSION)?)?;
+    Ok(StaleRange {
+        family: if is_log { Family::Log } else { Family::Rows },
+        from,
+        to,
+        is_empty,
+    })
 }
 
 fn encode<T: Encode>(version: u8, record: &T) -> Vec<u8> {

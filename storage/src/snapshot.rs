@@ -14,6 +14,7 @@ use crate::inline_rows::{self, InlineRows};
 use crate::keys;
 use crate::layout::Layout;
 use crate::records;
+use crate::store::Store;
 use crate::types::{GroupId, HeldData, LogId, Table};
 
 self_cell!(
@@ -44,9 +45,21 @@ impl Group {
     /// Takes a consistent snapshot of the group's written data. An appended entry becomes visible to
     /// snapshots shortly after its fsync, and no later than any apply that was queued after it.
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
-        let shared = self.shared();
-        shared.core.queue.check()?;
-        let held = OwnedView::new(shared.core.clone(), |core| core.engine.view());
+        Snapshot::take(&self.shared().core, self.id())
+    }
+}
+
+impl Store {
+    /// Like [`Group::snapshot`], but does not open the group.
+    pub fn snapshot(&self, id: GroupId) -> Result<Snapshot, Error> {
+        Snapshot::take(self.core(), id)
+    }
+}
+
+impl Snapshot {
+    fn take(core: &Arc<Core>, id: GroupId) -> Result<Snapshot, Error> {
+        core.queue.check()?;
+        let held = OwnedView::new(core.clone(), |core| core.engine.view());
         // Read the hard state through the view, so that it is consistent with the rows.
         let read = |key: &[u8]| {
             let core = held.borrow_owner();
@@ -55,21 +68,21 @@ impl Group {
         };
         let corrupt = |detail| {
             let error = Error::Corrupt {
-                group: shared.id,
+                group: id,
                 index: 0,
                 detail,
             };
-            shared.core.alarm.check(&error);
+            core.alarm.check(&error);
             error
         };
-        let state = read(&keys::hard_state(shared.id))?
+        let state = read(&keys::hard_state(id))?
             .map(|bytes| records::decode_hard_state(&bytes))
             .transpose()
             .map_err(corrupt)?
             .unwrap_or_default();
         Ok(Snapshot {
             inner: Arc::new(Inner {
-                id: shared.id,
+                id,
                 layout: state.meta.layout,
                 applied: state.applied,
                 inline_rows: state.inline_rows,
@@ -83,6 +96,11 @@ impl Snapshot {
     /// Returns the snapshot's applied position, or `None` if there is nothing to send.
     pub fn applied(&self) -> Option<LogId> {
         self.inner.applied
+    }
+
+    /// Returns the index of the oldest entry that the replica stores.
+    pub fn first_entry(&self) -> u64 {
+        self.inner.layout.first()
     }
 
     /// Calls `visit` for each row of [`Table::State`] in key order. The inner result is the first error that
@@ -123,20 +141,24 @@ impl Snapshot {
 
     /// Returns an iterator over chunks with the data that `have` does not cover. A chunk exceeds
     /// `chunk_bytes_max` only if it holds a single larger item. Each iteration reads from the disk, and the
-    /// iterator ends after an error.
+    /// iterator ends after an error. A receiver that lacks entries below the floor gets all data.
     pub fn chunks(&self, have: HeldData, chunk_bytes_max: usize) -> Chunks {
         let inner = self.inner.clone();
         let phase = match inner.applied {
             None => Phase::Finished,
             Some(_) => Phase::Begin,
         };
-        let first = have
+        let floor = inner.layout.first();
+        let next = have
             .applied_index
-            .map_or(inner.layout.first(), |index| index.saturating_add(1));
+            .map_or(0, |index| index.saturating_add(1));
+        let is_replacement = next < floor;
         Chunks {
             inner,
-            first,
-            index_after: have.index_after,
+            first: next.max(floor),
+            index_after: have.index_after.filter(|_| !is_replacement),
+            is_replacement,
+            rewrite: None,
             chunk_bytes_max,
             sequence: 0,
             phase,
@@ -150,11 +172,17 @@ pub struct Chunks {
     inner: Arc<Inner>,
     first: u64,
     index_after: Option<Vec<u8>>,
+    is_replacement: bool,
+    rewrite: Option<Rewrite>,
     chunk_bytes_max: usize,
     sequence: u32,
     phase: Phase,
     counts: Counts,
 }
+
+/// Maps an entry's index and payload to another payload, or to `None` to keep it. It sees the entries in
+/// order, and may see one twice.
+pub type Rewrite = Box<dyn FnMut(u64, &[u8]) -> Result<Option<Bytes>, Error> + Send>;
 
 /// The next part of the snapshot to send. Keys are full database keys, including the prefix.
 enum Phase {
@@ -202,6 +230,14 @@ impl Iterator for Chunks {
 }
 
 impl Chunks {
+    /// Passes all entries through `rewrite`.
+    pub fn rewriting(self, rewrite: Rewrite) -> Self {
+        Self {
+            rewrite: Some(rewrite),
+            ..self
+        }
+    }
+
     /// Adds items from the current phase to `chunk`. Returns false if the chunk is full or the snapshot is
     /// complete.
     fn advance(&mut self, applied: LogId, chunk: &mut Builder) -> Result<bool, Error> {
@@ -213,13 +249,19 @@ impl Chunks {
                     first: self.first.min(applied.index.saturating_add(1)),
                     index_after: self.index_after.as_deref(),
                 };
-                if !chunk.add(&Item::Begin(begin)) {
+                let begin = match self.is_replacement {
+                    true => Item::BeginReplacement(begin),
+                    false => Item::Begin(begin),
+                };
+                if !chunk.add(&begin) {
                     return Ok(false);
                 }
                 self.phase = Phase::Entries { next: self.first };
             }
             Phase::Entries { next } if *next <= applied.index => {
-                let (sent, full) = self.inner.entries(*next, applied.index, chunk)?;
+                let (sent, full) =
+                    self.inner
+                        .entries(*next, applied.index, &mut self.rewrite, chunk)?;
                 self.counts.entries += sent;
                 *next += sent;
                 return Ok(!full);
@@ -284,7 +326,13 @@ impl Chunks {
 impl Inner {
     /// Adds entries from `next` up to `last` or the end of the segment. Returns the number added and whether
     /// the chunk is full.
-    fn entries(&self, next: u64, last: u64, chunk: &mut Builder) -> Result<(u64, bool), Error> {
+    fn entries(
+        &self,
+        next: u64,
+        last: u64,
+        rewrite: &mut Option<Rewrite>,
+        chunk: &mut Builder,
+    ) -> Result<(u64, bool), Error> {
         let missing = |index| Error::Corrupt {
             group: self.id,
             index,
@@ -304,6 +352,11 @@ impl Inner {
                 Some((key, record)) if keys::entry_index(key) == Some(index) => record,
                 _ => return Err(missing(index)),
             };
+            let rewritten = match rewrite {
+                Some(rewrite) => rewrite_record(index, record, rewrite)?,
+                None => None,
+            };
+            let record = rewritten.as_deref().unwrap_or(record);
             if !chunk.add(&Item::Entry { index, record }) {
                 return Ok((index - next, true));
             }
@@ -355,4 +408,18 @@ impl Inner {
         };
         (begin, end)
     }
+}
+
+fn rewrite_record(
+    index: u64,
+    record: &[u8],
+    rewrite: &mut Rewrite,
+) -> Result<Option<Vec<u8>>, Error> {
+    let entry =
+        records::decode_entry(index, Bytes::copy_from_slice(record)).map_err(Error::Read)?;
+    Ok(rewrite(index, &entry.payload)?.map(|payload| {
+        let mut record = Vec::new();
+        records::encode_entry(entry.log_id.term, &payload, &mut record);
+        record
+    }))
 }

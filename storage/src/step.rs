@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// The column families.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     Facts,
     Log,

@@ -11,6 +11,7 @@ use crate::alarm::Alarm;
 use crate::core::Core;
 use crate::edge::{self, Threads};
 use crate::engine::{Engine, Family, Step};
+use crate::erasure::Tasks;
 use crate::error::{Error, OpenError};
 use crate::group::{self, Group};
 use crate::inline_rows;
@@ -24,7 +25,7 @@ use crate::records;
 use crate::registry::Registry;
 use crate::space::{ShutdownSignal, Space, SpaceLevel};
 use crate::stats::{Counters, Stats, WriteProgress};
-use crate::types::{GroupId, ReplicaPosition, Table};
+use crate::types::{Done, GroupId, ReplicaPosition, Table};
 use crate::watchdog::WriterActivity;
 
 /// The RocksDB subdirectory of the data directory.
@@ -91,6 +92,7 @@ impl Store {
             queue: Arc::new(Queue::new(options.queue_bytes_max)),
             counters: Counters::default(),
             groups: Registry::default(),
+            erasure: Tasks::new(before),
             space: SpaceLevel::default(),
             recent: MemoryPool::new(options.recent_bytes_max),
             stop: ShutdownSignal::default(),
@@ -146,11 +148,11 @@ impl Store {
             let detail = format!("the fact \"{name}\" is larger than {FACT_BYTES_MAX} bytes");
             return Err(Error::Misuse(detail));
         }
-        self.write_fact(Step::Put {
+        self.write_blocking(vec![Step::Put {
             family: Family::Facts,
             key: keys::fact(name),
             value: value.to_vec(),
-        })
+        }])
     }
 
     /// Deletes a fact, if it exists. Blocks until the deletion is fsynced, like [`set_fact`](Self::set_fact).
@@ -158,17 +160,18 @@ impl Store {
     /// # Errors
     /// Fails if the store is closed or has failed.
     pub fn delete_fact(&self, name: &str) -> Result<(), Error> {
-        self.write_fact(Step::Delete {
+        self.write_blocking(vec![Step::Delete {
             family: Family::Facts,
             key: keys::fact(name),
-        })
+        }])
     }
 
-    fn write_fact(&self, step: Step) -> Result<(), Error> {
+    /// Writes `steps` and blocks until they are fsynced.
+    pub(crate) fn write_blocking(&self, steps: Vec<Step>) -> Result<(), Error> {
         let (sender, receiver) = mpsc::sync_channel(1);
         let op = Op {
             group: None,
-            steps: vec![step],
+            steps,
             sync: true,
             then: Completion::Nothing,
             // Ignore a send error: it means that the caller has stopped waiting.
@@ -181,21 +184,27 @@ impl Store {
     /// process crash once the journal buffer is written out, within two seconds, and a power failure after
     /// the next fsync.
     pub fn set_fact_unsynced(&self, name: &str, value: Vec<u8>) {
+        let step = Step::Put {
+            family: Family::Facts,
+            key: keys::fact(name),
+            value,
+        };
+        // Ignore errors: callers that wait for their writes will see that the store is closed or has failed.
+        self.write(vec![step], false, Box::new(drop));
+    }
+
+    /// Queues a write that belongs to no open group.
+    pub(crate) fn write(&self, steps: Vec<Step>, sync: bool, done: Done) {
         let op = Op {
             group: None,
-            steps: vec![Step::Put {
-                family: Family::Facts,
-                key: keys::fact(name),
-                value,
-            }],
-            sync: false,
+            steps,
+            sync,
             then: Completion::Nothing,
-            // Ignore errors: callers that wait for their writes will see that the store is closed or has
-            // failed.
-            done: Box::new(drop),
+            done,
         };
-        if self.core().queue.push(op).is_ok() {
-            self.core().queue.wake_writer();
+        match self.core().queue.push(op) {
+            Ok(_) => self.core().queue.wake_writer(),
+            Err((error, done)) => done(Err(error)),
         }
     }
 
@@ -203,12 +212,17 @@ impl Store {
     /// group.
     ///
     /// # Errors
-    /// Returns [`Error::GroupOpen`] if the group already has a handle.
+    /// Returns [`Error::GroupOpen`] if the group already has a handle, or [`Error::Destroyed`].
     pub fn group(&self, id: GroupId) -> Result<Group, Error> {
         let core = self.core();
         core.queue.check()?;
         let opened = core.groups.open(core, id);
-        opened.inspect_err(|error| core.alarm.check(error))
+        let group = opened.inspect_err(|error| core.alarm.check(error))?;
+        let is_destroyed = group.shared().mem().is_destroyed;
+        match is_destroyed {
+            true => Err(Error::Destroyed(id)),
+            false => Ok(group),
+        }
     }
 
     /// Returns a group's last log id and applied position without opening the group. If the group is in
@@ -362,6 +376,7 @@ impl Handle {
         self.core.queue.close();
         self.core.stop.stop();
         self.threads.join();
+        self.core.engine.stop_background_work();
         self.core.queue.check()
     }
 }

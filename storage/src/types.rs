@@ -36,3 +36,12 @@ pub struct HeldData {
     /// The follower holds all rows of [`Table::Index`] up to this key.
     pub index_after: Option<Vec<u8>>,
 }
+
+/// Consecutive log entries, and the location of their index rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogSpan {
+    pub first: u64,
+    pub last: u64,
+    /// The rows of [`Table::Index`] for these entries are the first ones after this key.
+    pub index_after: Option<Vec<u8>>,
+}

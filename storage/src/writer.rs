@@ -142,6 +142,7 @@ fn publish(core: &Core, taken: &DequeuedBatch, batch: Batch) -> Result<(), Strin
 fn complete(core: &Core, taken: DequeuedBatch) {
     core.queue.written(&taken);
     for op in taken.ops {
+        core.erasure.observe(&op.steps);
         if let Some(group) = &op.group {
             match &op.then {
                 Completion::Nothing | Completion::Switched(..) => {}

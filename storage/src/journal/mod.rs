@@ -53,10 +53,13 @@ pub struct Journal {
     writer: Mutex<Writer>,
     /// Locked only briefly.
     pool: Mutex<SegmentPool>,
+    /// Locked while segments are out of the pool to be renamed or deleted.
+    recycling: Mutex<()>,
 }
 
 struct Writer {
-    /// `None` until the first append, so that a store that fails validation gets no new file.
+    /// `None` until the first append, so that a store that fails validation gets no new file. Also `None`
+    /// after [`Journal::retire_all`].
     current: Option<ActiveSegment>,
     last: u64,
     /// The sequence number of the last record written to the file.
@@ -91,6 +94,8 @@ struct SealedSegment {
     name: SegmentName,
     last: u64,
     bytes: u64,
+    /// Whether the segment must be deleted instead of reused, because it may hold erased data.
+    is_retired: bool,
 }
 
 /// The file name of a segment. A recycled segment gets a new name.
@@ -138,6 +143,7 @@ impl Journal {
                 name: *name,
                 last: *last,
                 bytes: file.metadata()?.len(),
+                is_retired: false,
             });
         }
         Ok(Self {
@@ -151,6 +157,7 @@ impl Journal {
                 seen: found.last,
             }),
             pool: Mutex::new(pool),
+            recycling: Mutex::default(),
         })
     }
 
@@ -209,28 +216,67 @@ impl Journal {
             length: file.metadata()?.len(),
             file,
         };
-        if let Some(current) = writer.current.replace(next) {
+        self.seal(writer);
+        writer.current = Some(next);
+        Ok(())
+    }
+
+    /// Seals the active segment, which must be fsynced.
+    fn seal(&self, writer: &mut Writer) {
+        if let Some(current) = writer.current.take() {
             self.pool().full.push(SealedSegment {
                 name: current.name,
                 last: writer.last,
                 bytes: current.end(),
+                is_retired: false,
             });
         }
+    }
+
+    /// Stops using all existing segments. [`recycle`](Self::recycle) deletes them once their records are
+    /// flushed, and the next record goes to a new file.
+    pub fn retire_all(&self) -> io::Result<()> {
+        let _recycling = self.recycling();
+        let mut writer = self.writer();
+        writer.sync()?;
+        self.seal(&mut writer);
+        let mut pool = self.pool();
+        let SegmentPool { full, spares, .. } = &mut *pool;
+        full.extend(spares.drain(..).map(|(name, _)| SealedSegment {
+            name,
+            last: 0,
+            bytes: 0,
+            is_retired: true,
+        }));
+        full.iter_mut().for_each(|full| full.is_retired = true);
         Ok(())
+    }
+
+    /// Returns whether any segment from before [`retire_all`](Self::retire_all) still exists.
+    pub fn has_retired_segments(&self) -> bool {
+        let _recycling = self.recycling();
+        self.pool().full.iter().any(|full| full.is_retired)
     }
 
     /// Recycles or deletes the sealed segments whose records are all flushed. `persisted` is the sequence
     /// number of the last flushed record.
     pub fn recycle(&self, persisted: u64) -> io::Result<()> {
+        let _recycling = self.recycling();
         let mut free = Vec::new();
         self.pool().full.retain(|full| {
             let is_needed = full.last > persisted;
             if !is_needed {
-                free.push(full.name.path(&self.dir));
+                free.push((full.name.path(&self.dir), full.is_retired));
             }
             is_needed
         });
-        for old in free {
+        for (old, is_retired) in free {
+            if is_retired {
+                fs::remove_file(old)?;
+                // A power failure must not bring the file back.
+                sync_dir(&self.dir)?;
+                continue;
+            }
             if self.pool().spares.len() >= SPARES_MAX {
                 fs::remove_file(old)?;
                 continue;
@@ -260,6 +306,12 @@ impl Journal {
     fn writer(&self) -> MutexGuard<'_, Writer> {
         // Poisoning is harmless: the store acknowledges nothing after a failed write.
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn recycling(&self) -> MutexGuard<'_, ()> {
+        self.recycling
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pool(&self) -> MutexGuard<'_, SegmentPool> {

@@ -2,6 +2,7 @@
 //!
 //! As in RocksDB, a batch becomes visible when its write completes. It becomes durable with the next fsync.
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -208,6 +209,35 @@ impl Engine {
     pub fn background_errors(&self) -> u64 {
         0
     }
+}
+
+/// A simulated disk keeps no old values, so erasure has nothing to wait for or to remove.
+impl Engine {
+    pub fn visible_writes(&self) -> u64 {
+        self.sequence()
+    }
+
+    pub fn has_view_before(&self, _: u64) -> bool {
+        false
+    }
+
+    pub fn clear_journal(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    pub fn file_bytes(&self, _: Family, _: &[u8], _: &[u8]) -> u64 {
+        0
+    }
+
+    pub fn compact(&self, _: Family, _: &[u8], _: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
+    pub fn obsolete_files(&self, _: Option<&BTreeSet<String>>) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
+    pub fn stop_background_work(&self) {}
 }
 
 /// An iterator over a key range. Seek before the first read.

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use accord_storage::{EXIT_CODE_FATAL, Error, Group, GroupId, Options, Store};
 
-use crate::support::{CLUSTER, NODE, drain, entry, open, options, wait};
+use crate::files::Files;
+use crate::support::{CLUSTER, NODE, block_on, drain, entry, fine, open, options, wait};
 
 const CHILD: &str = "ACCORD_STORAGE_TEST_CHILD";
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
@@ -141,6 +142,57 @@ fn note(line: &str, acknowledged: &mut [Option<u64>; 2]) -> bool {
 
 #[test]
 #[ignore = "started by the test below"]
+fn child_that_erases_until_it_is_killed() {
+    let Some(dir) = child_dir() else { return };
+    let store = open(&dir);
+    let kept = store.group(GROUPS[0]).unwrap();
+    let eraser = store.clone();
+    std::thread::spawn(move || {
+        while let Ok(cutoff) = block_on(eraser.erasure_cutoff()) {
+            eraser.erase(cutoff).unwrap();
+        }
+    });
+    for index in end(&kept)..u64::MAX {
+        let id = GroupId(100 + index);
+        if let Ok(doomed) = store.group(id) {
+            doomed.append(vec![entry(1, end(&doomed), b"doomed")], fine());
+        }
+        wait(|done| store.destroy(id, done)).unwrap();
+        wait(|done| kept.append(vec![entry(1, index, &payload(index))], done)).unwrap();
+        say(&format!("done 1 {index}"));
+    }
+}
+
+#[test]
+fn a_kill_during_erasure_loses_neither_entries_nor_erasure_work() {
+    let dir = tempfile::tempdir().unwrap();
+    for round in 0..3 {
+        let mut child = start_child("crash::child_that_erases_until_it_is_killed", dir.path());
+        let mut acknowledged = [None; 2];
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let notes = lines
+            .by_ref()
+            .filter(|line| note(line.as_ref().unwrap(), &mut acknowledged));
+        assert_eq!(notes.take(30 + round * 17).count(), 30 + round * 17);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        let store = open(dir.path());
+        let kept = store.group(GROUPS[0]).unwrap();
+        for index in 0..=acknowledged[0].unwrap() {
+            assert!(kept.history(index).unwrap().unwrap().payload == payload(index));
+            assert!(store.is_destroyed(GroupId(100 + index)).unwrap());
+        }
+        // The kill may have come between an append and the destruction of its group.
+        wait(|done| store.destroy(GroupId(100 + end(&kept)), done)).unwrap();
+        store
+            .erase(block_on(store.erasure_cutoff()).unwrap())
+            .unwrap();
+        assert_eq!(Files::read(dir.path()).with("doomed"), [] as [&Path; 0]);
+    }
+}
+
+#[test]
+#[ignore = "started by the test below"]
 fn child_whose_disk_takes_no_more() {
     let Some(dir) = child_dir() else { return };
     let mut options = Options::new(&dir, CLUSTER, NODE);
@@ -163,7 +215,7 @@ fn child_whose_disk_takes_no_more() {
     assert!(matches!(group.entries(0..1, 1), Err(Error::Failed(_))));
     assert!(matches!(store.set_fact("a", b""), Err(Error::Failed(_))));
     drain(&group);
-    let closed = crate::support::block_on(store.close());
+    let closed = block_on(store.close());
     assert!(matches!(closed, Err(Error::Failed(_))), "{closed:?}");
     say("refused");
 }

@@ -4,6 +4,8 @@
 mod copy;
 mod crash;
 mod due;
+mod erasure;
+mod files;
 mod groups;
 mod model;
 mod opening;

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use accord_storage::{Entry, Group, GroupId, LogId, Order, Store, Table, Vote, Write};
+use accord_storage::{Entry, Floor, Group, GroupId, LogId, Order, Store, Table, Vote, Write};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use crate::support::{drain, entry, fine, open};
+use crate::support::{block_on, drain, entry, fine, open};
 
 #[derive(Debug, Clone)]
 enum GroupAction {
@@ -38,6 +38,13 @@ enum GroupAction {
         abandon: bool,
         chunk_bytes: usize,
     },
+    /// Raises the floor, at most to the entry after the purge mark.
+    Floor {
+        ahead: u64,
+    },
+    /// Rewrites the last purged entry.
+    Rewrite,
+    Erase,
     Drain,
     ReopenGroup,
     ReopenStore,
@@ -54,6 +61,9 @@ fn steps() -> impl Strategy<Value = Vec<(usize, GroupAction)>> {
         4 => (0..20u64, prop::bool::weighted(0.3), 50..2_000usize).prop_map(
             |(ahead, abandon, chunk_bytes)| GroupAction::Install { ahead, abandon, chunk_bytes }
         ),
+        3 => prop_oneof![0..10u64, 0..2_000u64].prop_map(|ahead| GroupAction::Floor { ahead }),
+        2 => Just(GroupAction::Rewrite),
+        1 => Just(GroupAction::Erase),
         2 => Just(GroupAction::Drain),
         2 => Just(GroupAction::ReopenGroup),
         2 => Just(GroupAction::ReopenStore),
@@ -138,6 +148,10 @@ struct Model {
     purged: Option<LogId>,
     /// The number of applied entries.
     applied: u64,
+    /// The first stored entry.
+    floor: u64,
+    /// The index of the first entry whose index row is stored.
+    index_floor: u64,
 }
 
 impl Model {
@@ -148,11 +162,11 @@ impl Model {
     fn is_true(&self) -> bool {
         self.log
             .last()
-            .is_none_or(|last| *last == true_entry(last.log_id.index))
+            .is_none_or(|last| last.log_id == true_entry(last.log_id.index).log_id)
     }
 
     fn true_end(&self) -> u64 {
-        let agrees = |entry: &&Entry| **entry == true_entry(entry.log_id.index);
+        let agrees = |entry: &&Entry| entry.log_id == true_entry(entry.log_id.index).log_id;
         self.log.iter().take_while(agrees).count() as u64
     }
 }
@@ -268,6 +282,8 @@ impl World {
             } => {
                 // Applies may still be queued, in which case the replica reports less than the model has.
                 let have = group.have().unwrap();
+                let first = have.applied_index.map_or(0, |index| index + 1);
+                let is_full = have.index_after.is_none();
                 self.source.grow(model.applied + ahead);
                 let snapshot = self.source.group.snapshot().unwrap();
                 let Some(covered) = snapshot.applied() else {
@@ -299,9 +315,37 @@ impl World {
                 } else {
                     Vec::new()
                 };
-                model.log = (0..=covered.index).map(true_entry).chain(tail).collect();
+                model.log.truncate(first as usize);
+                let received = (first..=covered.index).map(true_entry);
+                model.log.extend(received.chain(tail));
+                model.floor = model.floor.min(first);
+                if is_full {
+                    model.index_floor = 0;
+                }
                 model.applied = covered.index + 1;
                 model.purged = Some(covered);
+            }
+            GroupAction::Floor { ahead } => {
+                // The floor applies to the rows that are visible.
+                drain(&group);
+                let end = model.purged.map_or(0, |purged| purged.index + 1);
+                let entry = (model.floor + ahead).min(end);
+                let index_key = entry.to_be_bytes().to_vec();
+                group.raise_floor(&Floor { entry, index_key }, fine());
+                drain(&group);
+                (model.floor, model.index_floor) = (entry, entry);
+            }
+            GroupAction::Rewrite => {
+                if let Some(purged) = model.purged {
+                    let blank = entry(purged.term, purged.index, b"blank");
+                    model.log[purged.index as usize] = blank.clone();
+                    group.rewrite(vec![blank], fine());
+                }
+            }
+            GroupAction::Erase => {
+                let store = self.store.as_ref().unwrap();
+                let cutoff = block_on(store.erasure_cutoff()).unwrap();
+                store.erase(cutoff).unwrap();
             }
             GroupAction::Drain => drain(&group),
             GroupAction::ReopenGroup => {
@@ -348,11 +392,15 @@ impl World {
                 group.applied().map_or(0, |applied| applied.index + 1),
                 model.applied
             );
-            let (state, index) = true_rows(model.applied);
+            let (state, mut index) = true_rows(model.applied);
+            let index = index.split_off(&model.index_floor.to_be_bytes()[..]);
             check_rows(group, Table::State, &state);
             check_rows(group, Table::Index, &index);
             for (position, entry) in (0u64..).zip(&model.log) {
-                assert_eq!(group.history(position).unwrap().as_ref(), Some(entry));
+                assert_eq!(
+                    group.history(position).unwrap().as_ref(),
+                    Some(entry).filter(|_| position >= model.floor)
+                );
             }
             assert_eq!(group.history(model.end()).unwrap(), None);
             let pristine = model.vote.is_none() && model.log.is_empty();

@@ -1,0 +1,80 @@
+//! The RocksDB operations that remove old values from the files.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
+
+use super::{Engine, Family, journal_error, persisted};
+
+const OLDEST_SNAPSHOT: &str = "rocksdb.oldest-snapshot-sequence";
+
+impl Engine {
+    /// Returns a number that identifies the writes that are visible now.
+    pub fn visible_writes(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
+    /// Returns whether any open view lacks some of the [`visible_writes`](Self::visible_writes).
+    pub fn has_view_before(&self, writes: u64) -> bool {
+        let oldest = self.db.property_int_value(OLDEST_SNAPSHOT);
+        // The property is 0 if no snapshot is open.
+        oldest.is_ok_and(|oldest| oldest.is_some_and(|oldest| (1..writes).contains(&oldest)))
+    }
+
+    /// Flushes the memtables, and deletes every journal segment that exists now.
+    pub fn clear_journal(&self) -> Result<(), String> {
+        self.journal.retire_all().map_err(journal_error)?;
+        // This repeats only if the last record was not in a memtable yet.
+        loop {
+            self.flush(true)?;
+            let persisted = persisted(&self.db)?;
+            self.journal.recycle(persisted).map_err(journal_error)?;
+            if !self.journal.has_retired_segments() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Estimates the space that the keys in `from..to` take in SST files, including their old values.
+    pub fn file_bytes(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {
+        let range = [Range::new(from, to)];
+        let sizes = self
+            .db
+            .get_approximate_sizes_cf(self.family(family), &range);
+        sizes.iter().sum()
+    }
+
+    /// Compacts the keys in `from..=to` into the last level.
+    pub fn compact(&self, family: Family, from: &[u8], to: &[u8]) -> Result<(), String> {
+        let mut options = CompactOptions::default();
+        // A file in the last level can hold old values too, if a snapshot was open when it was written.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        self.db
+            .compact_range_cf_opt(self.family(family), Some(from), Some(to), &options);
+        // RocksDB's C interface does not return the result.
+        match self.background_errors() {
+            0 => Ok(()),
+            _ => Err("a RocksDB compaction failed; see db/LOG for the cause".into()),
+        }
+    }
+
+    /// Returns the names of the SST files that exist but are not part of the database, optionally only
+    /// `among` an earlier result. They are about to be deleted, or are still being written.
+    pub fn obsolete_files(&self, among: Option<&BTreeSet<String>>) -> BTreeSet<String> {
+        let files = fs::read_dir(self.db.path()).into_iter().flatten().flatten();
+        let mut names: BTreeSet<String> = files
+            .filter_map(|file| file.file_name().into_string().ok())
+            .filter(|name| name.ends_with(".sst") && among.is_none_or(|it| it.contains(name)))
+            .collect();
+        for live in self.db.live_files().unwrap_or_default() {
+            names.remove(live.name.trim_start_matches('/'));
+        }
+        names
+    }
+
+    /// Interrupts all flushes and compactions for good, without waiting for them.
+    pub fn stop_background_work(&self) {
+        self.db.cancel_all_background_work(false);
+    }
+}

@@ -1,0 +1,220 @@
+//! The writes that remove a group's data: rewriting entries, raising the floor, and destroying the group.
+//!
+//! Invariant: only entries that are both purged and applied are rewritten or deleted. Raft never sends or
+//! applies those again.
+
+use std::ops::Bound;
+
+use crate::due::{DUE_KEY, DueChange};
+use crate::engine::{Family, Step};
+use crate::error::Error;
+use crate::group::{self, Change, Group, POINT_DELETES_MAX, QueuedState};
+use crate::inline_rows::InlineRows;
+use crate::keys;
+use crate::layout::Layout;
+use crate::queue::Completion;
+use crate::records::{self, HardState};
+use crate::store::Store;
+use crate::types::{Done, Entry, GroupId, Order, Table};
+
+/// The key of the inline row that marks a destroyed group. Callers must not use it for their own rows.
+pub const TOMBSTONE_KEY: &[u8] = b"\0destroyed";
+const TOMBSTONE_VERSION: u8 = 1;
+
+/// The oldest data that a replica must keep.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Floor {
+    /// The index of the first entry to keep.
+    pub entry: u64,
+    /// The key of the first row of [`Table::Index`] to keep.
+    pub index_key: Vec<u8>,
+}
+
+impl Group {
+    /// Replaces the payloads of `entries`, and queues the old payloads for erasure. Skips entries below the
+    /// floor. Calls `done` once the change is visible to reads. Does not fsync.
+    ///
+    /// # Errors
+    /// Passes [`Error::Misuse`] to `done` unless all the entries are purged and applied.
+    pub fn rewrite(&self, entries: Vec<Entry>, done: Done) {
+        let shared = self.shared();
+        let (id, tasks) = (shared.id, &shared.core.erasure);
+        shared.change(done, |mem| {
+            if let Some(last) = entries.iter().map(|entry| entry.log_id.index).max() {
+                mem.check_settled(id, last)?;
+            }
+            let mut steps = Vec::new();
+            for entry in entries {
+                let index = entry.log_id.index;
+                let Some(generation) = mem.hard.meta.layout.log_generation(index) else {
+                    continue;
+                };
+                let key = keys::entry(id, generation, index);
+                steps.push(tasks.stale(id, Family::Log, key.to_vec(), keys::after(&key)));
+                steps.push(Step::Entry {
+                    key,
+                    term: entry.log_id.term,
+                    payload: entry.payload.clone(),
+                });
+                mem.entry_cache.replace(entry);
+            }
+            Ok(Change::unsynced(steps))
+        });
+    }
+
+    /// Deletes the entries and index rows below `floor`, and queues them for erasure. A follower that needs
+    /// those entries gets a snapshot that replaces all its data. Blocks on disk I/O, and calls `done` once
+    /// the change is visible to reads. Does not fsync.
+    ///
+    /// # Errors
+    /// Passes [`Error::Misuse`] to `done` unless all entries below the floor are purged and applied.
+    pub fn raise_floor(&self, floor: &Floor, done: Done) {
+        let below = Bound::Excluded(&floor.index_key[..]);
+        let limit = POINT_DELETES_MAX as usize + 1;
+        let rows = self.scan(
+            Table::Index,
+            Bound::Unbounded,
+            below,
+            Order::Ascending,
+            limit,
+        );
+        let rows: Vec<Vec<u8>> = match rows {
+            Ok(rows) => rows.into_iter().map(|(key, _)| key).collect(),
+            Err(error) => return done(Err(error)),
+        };
+        let shared = self.shared();
+        shared.change(done, |mem| {
+            if let Some(last) = floor.entry.checked_sub(1) {
+                mem.check_settled(shared.id, last)?;
+            }
+            let layout = &mem.hard.meta.layout;
+            let mut steps = self.delete_entries(layout, floor.entry);
+            steps.extend(self.delete_index_rows(layout, &rows, &floor.index_key));
+            if steps.is_empty() {
+                return Ok(Change::unsynced(steps));
+            }
+            mem.hard.meta.layout.raise_first(floor.entry);
+            mem.entry_cache.remove_before(floor.entry);
+            steps.push(mem.put_hard_state(shared.id));
+            Ok(Change {
+                then: Completion::Switched(mem.hard.meta.layout.clone(), mem.next_visible()),
+                ..Change::unsynced(steps)
+            })
+        });
+    }
+
+    /// Returns the mutations that delete the entries before `floor`.
+    fn delete_entries(&self, layout: &Layout, floor: u64) -> Vec<Step> {
+        let (id, family, tasks) = (self.id(), Family::Log, &self.shared().core.erasure);
+        let mut steps = Vec::new();
+        let mut first = layout.first();
+        while first < floor
+            && let Some((generation, end)) = layout.log_run(first)
+        {
+            let end = end.min(floor);
+            let key = |index| keys::entry(id, generation, index).to_vec();
+            steps.extend(group::delete_entries(id, generation, first..end));
+            steps.push(tasks.emptied(id, family, key(0), key(end)));
+            first = end;
+        }
+        steps
+    }
+
+    /// Returns the mutations that delete the index rows before `floor`, given the keys of the first few.
+    fn delete_index_rows(&self, layout: &Layout, rows: &[Vec<u8>], floor: &[u8]) -> Vec<Step> {
+        let (id, family, tasks) = (self.id(), Family::Rows, &self.shared().core.erasure);
+        let Some(first) = rows.first() else {
+            return Vec::new();
+        };
+        let row = |generation, key| keys::row(id, Table::Index, generation, key);
+        let is_few = rows.len() as u64 <= POINT_DELETES_MAX;
+        let mut steps = Vec::new();
+        if is_few {
+            steps.extend(rows.iter().map(|key| Step::Delete {
+                family,
+                key: row(layout.index_generation(key), key),
+            }));
+        }
+        for (position, segment) in layout.index.iter().enumerate() {
+            let is_above = segment.after.as_deref().is_some_and(|after| after >= floor);
+            let is_deleted = layout
+                .index_end(position)
+                .is_some_and(|end| end < &first[..]);
+            if is_above || is_deleted {
+                continue;
+            }
+            let (start, to) = (row(segment.generation, &[]), row(segment.generation, floor));
+            steps.push(tasks.emptied(id, family, start, to.clone()));
+            if !is_few {
+                // Overlapping range tombstones are expensive, so this one starts where the last one ended.
+                let from = row(segment.generation, first);
+                steps.push(Step::DeleteRange { family, from, to });
+            }
+        }
+        steps
+    }
+}
+
+impl Store {
+    /// Atomically deletes all data of a group, queues it for erasure, and leaves a tombstone with the vote.
+    /// The group can never be opened again. Calls `done` once that is durable. The write is small, so it fits
+    /// on a nearly full disk. Destroying a group twice succeeds.
+    ///
+    /// # Errors
+    /// Passes [`Error::GroupOpen`] to `done` if the group has a handle.
+    pub fn destroy(&self, id: GroupId, done: Done) {
+        let group = match self.group(id) {
+            Ok(group) => group,
+            // The first call may not be durable yet.
+            Err(Error::Destroyed(_)) => return self.write(Vec::new(), true, done),
+            Err(error) => return done(Err(error)),
+        };
+        let tasks = &self.core().erasure;
+        group.shared().change(done, |mem| {
+            let due = mem.hard.inline_rows.get(DUE_KEY).map(records::decode_due);
+            let was = due.transpose().map_err(Error::Read)?;
+            let mut steps = DueChange { was, is: None }.steps(id);
+            if !mem.is_pristine() || mem.hard.meta.staged.is_some() {
+                for family in [Family::Log, Family::Rows] {
+                    let (from, to) = keys::group_range(id);
+                    steps.push(tasks.emptied(id, family, from.clone(), to.clone()));
+                    steps.push(Step::DeleteRange { family, from, to });
+                }
+            }
+            let tombstone = (TOMBSTONE_KEY.to_vec(), Some(vec![TOMBSTONE_VERSION]));
+            mem.hard = HardState {
+                vote: mem.hard.vote,
+                inline_rows: InlineRows::default().with([tombstone]),
+                ..HardState::default()
+            };
+            mem.last = None;
+            mem.is_destroyed = true;
+            mem.entry_cache.clear();
+            steps.push(mem.put_hard_state(id));
+            Ok(Change {
+                then: Completion::Switched(Layout::default(), mem.next_visible()),
+                ..Change::synced(steps)
+            })
+        });
+    }
+
+    /// Returns whether a group was destroyed. Queued writes are not visible.
+    ///
+    /// # Errors
+    /// Fails if the hard state cannot be read.
+    pub fn is_destroyed(&self, id: GroupId) -> Result<bool, Error> {
+        Ok(self.state_row(id, TOMBSTONE_KEY)?.is_some())
+    }
+}
+
+impl QueuedState {
+    /// Checks that the entries up to `last` are purged and applied.
+    fn check_settled(&self, id: GroupId, last: u64) -> Result<(), Error> {
+        let marks = [self.hard.meta.purged, self.hard.applied];
+        if marks.iter().all(|it| it.is_some_and(|it| it.index >= last)) {
+            return Ok(());
+        }
+        let detail = format!("entry {last} of group {id} is not both purged and applied");
+        Err(Error::Misuse(detail))
+    }
+}
