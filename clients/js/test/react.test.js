@@ -3,20 +3,24 @@ import { describe, it } from "node:test";
 import { build } from "esbuild";
 import { createElement } from "react";
 import { renderToString } from "react-dom/server";
-import { useChannel, useConnection } from "../react.js";
+import { useChannel, useConnection, useThread } from "../react.js";
 import { until } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
-/** The README's component, once for each channel that `show` is given. */
+/** The README's components, once for each channel or thread that `show` is given. */
 async function application(urls) {
-  const contents = `${read("README.md").match(/```jsx\n(.*?)```/s)[1]}
+  const examples = [...read("README.md").matchAll(/```jsx\n(.*?)```/gs)].map(([, code]) => code);
+  const contents = `${examples.join("")}
     import { Accord } from "accord-client";
     import { StrictMode } from "react";
     import { createRoot } from "react-dom/client";
     const accord = new Accord(${JSON.stringify(urls)}, { username: "sample-a" });
     const root = createRoot(document.querySelector("main"));
     window.show = (channels) => root.render(
-      <StrictMode>{channels.map((ids, key) => <Chat key={key} accord={accord} {...ids} />)}</StrictMode>);`;
+      <StrictMode>{channels.map((ids, key) => {
+        const View = ids.seq ? Replies : Chat;
+        return <View key={key} accord={accord} {...ids} />;
+      })}</StrictMode>);`;
   const stdin = { contents, loader: "jsx", resolveDir: import.meta.dirname };
   return (await build({ stdin, jsx: "automatic", bundle: true, write: false })).outputFiles[0].text;
 }
@@ -57,10 +61,22 @@ describe("the hooks", () => {
       [first, second].every(({ id }) => lastFrames[id] === "leave"),
     );
   });
+
+  it("show a thread and its changes beside the channel", async () => {
+    const { cluster, channel } = world;
+    await cluster.post(channel, "root");
+    const page = await world.tab();
+    await page.addScriptTag({ content: await application(cluster.urls) });
+    await page.evaluate((channel) => show([{ ...channel, seq: 1 }, channel]), channel);
+    await cluster.request(`${channel.path}/messages`, { username: "sample-b", message: "reply", thread: 1 });
+    await page.getByRole("button", { name: "👍 0" }).click();
+    await page.getByRole("button", { name: "👍 1" }).waitFor();
+    assert.deepEqual(await page.locator("li").allTextContents(), ["reply 👍 1", "root", "reply"]);
+  });
 });
 
-const Status = () => `${useConnection().status} ${useChannel().status}`;
+const Status = () => `${useConnection().status} ${useChannel().status} ${useThread().status}`;
 
 it("the hooks render on a server, without a client", () => {
-  assert.equal(renderToString(createElement(Status)), "connecting joining");
+  assert.equal(renderToString(createElement(Status)), "connecting joining loading");
 });

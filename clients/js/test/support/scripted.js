@@ -37,17 +37,26 @@ export async function scripted(t, options) {
     answers,
     fetches: () => fetch.mock.calls.map((call) => call.arguments[0]),
     sent: (type) => sockets.at(-1).sent.filter((frame) => frame.type === type),
+    deliver: (type, fields) =>
+      sockets.at(-1).onmessage({ data: JSON.stringify({ type, channel: ID, ...fields }) }),
     async receive(type, fields) {
-      sockets.at(-1).onmessage({ data: JSON.stringify({ type, channel: ID, ...fields }) });
+      script.deliver(type, fields);
       await settle();
     },
     hello: () => script.receive("hello", { node: 1, username: "sample-a" }),
-    joined: (seq = 0) => script.receive("joined", { seq, count: 0, users: [] }),
-    async join(channelOptions) {
+    joined: (seq = 0, pos = undefined) => script.receive("joined", { seq, pos, count: 0, users: [] }),
+    /** Without `pos`, the node is of a version that has no positions. */
+    async join(channelOptions, pos) {
       const channel = script.accord.channel(ID, ID, channelOptions);
       await script.hello();
-      await script.joined();
+      await script.joined(Number.parseInt(pos ?? "0", 10), pos);
       return channel;
+    },
+    async reconnect(pos) {
+      script.close(1006);
+      await script.tick(1000);
+      await script.hello();
+      await script.joined(Number.parseInt(pos, 10), pos);
     },
     close: (code) => sockets.at(-1).onclose({ code, reason: "scripted" }),
     async tick(ms) {
@@ -58,6 +67,12 @@ export async function scripted(t, options) {
   };
   await settle();
   return script;
+}
+
+/** A response for `answers`. */
+export function page(body, pos, next) {
+  const headers = { ...(pos && { "Accord-Pos": pos }), ...(next && { Link: `<${next}>; rel="next"` }) };
+  return Response.json(body, { headers });
 }
 
 export function memoryStorage() {
