@@ -26,8 +26,10 @@ export async function request(settings, path, options) {
  * @param {Query} query Undefined values are left out.
  */
 export function withQuery(path, query) {
-  const pairs = Object.entries(query).filter(([, value]) => value !== undefined);
-  return `${path}?${pairs.map(([name, value = ""]) => `${name}=${encodeURIComponent(value)}`).join("&")}`;
+  const pairs = Object.entries(query).flatMap(([name, value]) =>
+    value === undefined ? [] : `${name}=${encodeURIComponent(value)}`,
+  );
+  return pairs.length > 0 ? `${path}?${pairs.join("&")}` : path;
 }
 
 /**
