@@ -38,7 +38,21 @@ pub fn socket_frame(bytes: &[u8]) {
         let answer: serde_json::Value = serde_json::from_slice(&answer).expect("an answer is JSON");
         assert_eq!(answer["nonce"], *nonce.as_str());
     }
-    let Ok(Request::Send { message, reply_to }) = &parsed.request else {
+    if let Ok(Request::Send {
+        extras: Some(extras),
+        ..
+    }) = &parsed.request
+        && let Some(data) = &extras.data
+    {
+        let stored: serde_json::Value = serde_json::from_str(data).expect("data is JSON");
+        assert!(stored.is_object() && !data.contains(['\r', '\n']));
+    }
+    let Ok(Request::Send {
+        message,
+        reply_to,
+        extras: None,
+    }) = &parsed.request
+    else {
         return;
     };
     assert!(

@@ -12,6 +12,7 @@ use accord::hot_path::Wire;
 use accord_raft::Budget;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
 use accord_raft::machine::Text;
 use bytes::Bytes;
 use criterion::Criterion;
@@ -36,12 +37,9 @@ fn committed() -> Committed {
         body: text("x".repeat(BODY_BYTES)),
         reply_to: None,
         agent: None,
+        details: None,
     };
-    Committed {
-        first_seq: 1,
-        timestamp_ms: 1_700_000_000_000,
-        messages: (1..=MESSAGES).map(message).collect(),
-    }
+    Committed::of_messages(Pos::of(0), (1..=MESSAGES).map(message).collect())
 }
 
 fn encoding(criterion: &mut Criterion) {

@@ -262,7 +262,6 @@ impl Caller {
     }
 
     /// Whether the caller has `manage` in `scope`, or is anonymous and `anonymous_manage` applies to it.
-    #[allow(dead_code, reason = "used by the message routes")]
     pub fn manages(&self, access: &Access, scope: Scope) -> bool {
         self.is_anonymous_manager(access) || self.check(access, Right::Manage, scope).is_ok()
     }

@@ -59,6 +59,15 @@ pub fn is_cached(headers: &HeaderMap, head: u64) -> bool {
     tags.is_some_and(|tags| tags.iter().any(|tag| tag.head == head))
 }
 
+/// Whether `If-None-Match` lists `tag`, or its weak form.
+pub fn lists_tag(headers: &HeaderMap, tag: &HeaderValue) -> bool {
+    let values = headers.get_all(header::IF_NONE_MATCH).iter();
+    let mut listed = values
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    listed.any(|text| text.trim().trim_start_matches("W/") == tag)
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Tag {
     head: u64,

@@ -2,7 +2,8 @@
 //! without WebSockets.
 //!
 //! The data of each event is a frame of a rich socket. A message's event id is its seq, and the id of `hello`
-//! is the starting cursor. Other events have no id. A browser therefore resumes correctly with
+//! is the starting cursor. With changes, these ids and those of changes are `ERA:POS`. Other events have no
+//! id. A browser therefore resumes correctly with
 //! `Last-Event-ID`, even if it has not received a message yet.
 //!
 //! A browser reconnects automatically, but stops permanently after any status other than 200 (HTML standard,
@@ -19,8 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_raft::Channel;
-use accord_raft::ReadError;
-use accord_raft::machine::Message;
+use accord_raft::ChannelEra;
+use accord_raft::machine::Committed;
+use accord_raft::machine::Pos;
 use accord_raft::pause;
 use axum::Extension;
 use axum::body::Body;
@@ -39,11 +41,13 @@ use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 use super::extract;
+use super::reads;
 use crate::access::Caller;
 use crate::access::Permit;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::CatchUp;
+use crate::delivery::Page;
 use crate::delivery::ReadResult;
 use crate::delivery::Subscription;
 use crate::delivery::consume_page;
@@ -60,6 +64,7 @@ use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
+use crate::protocol::resume::Resume;
 
 /// The maximum number of event streams on this node: half of the limit on HTTP connections.
 pub const EVENT_STREAMS_MAX: usize = 2_048;
@@ -82,8 +87,9 @@ pub async fn stream(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
-    let asked = query.seq("after")?;
-    let after = extract::last_event_id(&headers)?.or(asked);
+    let mut resume = Resume::of_query(&query)?;
+    extract::apply_last_event_id(&headers, &mut resume)?;
+    let reader = reads::reader(&query, Some(&caller));
     if app.phase() != Phase::Running {
         return Err(Problem::stopping());
     }
@@ -99,10 +105,13 @@ pub async fn stream(
         mut subscription,
         head,
         era,
-    } = subscribe(&app, &channel, after, query.text("era")?).await?;
-    let mut out = EventQueue::default();
+    } = subscribe(&app, &channel, &resume, reader.as_deref()).await?;
+    let mut out = EventQueue {
+        era: resume.has_changes.then_some(era),
+        ..EventQueue::default()
+    };
     let hello = frames::hello(head, era, app.node.id(), Uuid::now_v7());
-    out.begin(&hello, subscription.cursor());
+    out.begin(&hello, subscription.cursor().pos);
     for said in app.hub.with_events(&mut subscription) {
         out.event(&said, None);
     }
@@ -179,8 +188,8 @@ impl Events {
         }
         let of_read = |error| Problem::of_read(error, Subject::Channel);
         self.start_page_read();
-        let messages = self.catch_up.page().await.map_err(of_read)?;
-        self.apply_page(&messages)
+        let page = self.catch_up.page().await.map_err(of_read)?;
+        self.apply_page(&page)
     }
 
     /// Waits for events and returns the next chunk, or `None` when the stream has ended.
@@ -245,22 +254,19 @@ impl Events {
 
     /// Queues the messages that are available in the tail.
     fn read(&mut self) -> ReadResult {
-        let mut frames = Vec::new();
-        let before = self.subscription.cursor();
-        let reading = self.subscription.read(CHUNK_BYTES_MAX, &mut frames);
-        self.out.messages(before, frames);
-        reading
+        self.subscription.read_with(CHUNK_BYTES_MAX, |pos, frame| {
+            self.out.event(&frame, Some(pos))
+        })
     }
 
     fn start_page_read(&mut self) {
-        let cursor = self.subscription.cursor();
         self.catch_up
-            .request_page(&self.app.history, &self.channel, cursor);
+            .request_page(&self.app.history, &self.subscription);
     }
 
-    fn handle_page_result(&mut self, page: Result<Vec<Message>, ReadError>) {
+    fn handle_page_result(&mut self, page: Page) {
         let problem = match page {
-            Ok(messages) => match self.apply_page(&messages) {
+            Ok(page) => match self.apply_page(&page) {
                 Ok(()) => return,
                 Err(problem) => problem,
             },
@@ -271,64 +277,64 @@ impl Events {
         self.has_ended = true;
     }
 
-    fn apply_page(&mut self, messages: &[Message]) -> Result<(), Problem> {
-        let cursor = self.subscription.cursor();
-        let frames = consume_page(&mut self.subscription, messages)?;
-        self.out.messages(cursor, frames);
+    fn apply_page(&mut self, page: &Committed) -> Result<(), Problem> {
+        consume_page(&mut self.subscription, page, |pos, frame| {
+            self.out.event(&frame, Some(pos))
+        })?;
         Ok(())
     }
 }
 
 /// A queue of encoded server-sent events.
 #[derive(Debug, Default)]
-struct EventQueue(VecDeque<Bytes>);
+struct EventQueue {
+    events: VecDeque<Bytes>,
+    /// The prefix of event ids, on a stream with changes.
+    era: Option<ChannelEra>,
+}
 
 impl EventQueue {
-    fn begin(&mut self, hello: &Bytes, after: u64) {
+    fn begin(&mut self, hello: &Bytes, after: Pos) {
         self.retry();
         self.event(hello, Some(after));
     }
 
     fn retry(&mut self) {
-        self.0.push_back(format!("retry: {RETRY_MS}\n\n").into());
+        self.events
+            .push_back(format!("retry: {RETRY_MS}\n\n").into());
     }
 
     /// Queues a frame as an event. Frames are single-line JSON, so one `data` field is enough.
-    fn event(&mut self, frame: &Bytes, seq: Option<u64>) {
+    fn event(&mut self, frame: &Bytes, pos: Option<Pos>) {
         let mut event = Vec::with_capacity(frame.len() + 32);
-        if let Some(seq) = seq {
-            event.extend_from_slice(format!("id: {seq}\n").as_bytes());
+        if let Some(pos) = pos {
+            let era = self.era.map(|era| format!("{era}:")).unwrap_or_default();
+            event.extend_from_slice(format!("id: {era}{pos}\n").as_bytes());
         }
         event.extend_from_slice(b"data: ");
         event.extend_from_slice(frame);
         event.extend_from_slice(b"\n\n");
-        self.0.push_back(event.into());
-    }
-
-    fn messages(&mut self, before: u64, frames: Vec<Bytes>) {
-        for (seq, frame) in (before + 1..).zip(frames) {
-            self.event(&frame, Some(seq));
-        }
+        self.events.push_back(event.into());
     }
 
     fn comment(&mut self) {
-        self.0.push_back(Bytes::from_static(b":\n\n"));
+        self.events.push_back(Bytes::from_static(b":\n\n"));
     }
 
     fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.events.is_empty()
     }
 
     /// Removes the next chunk: at least one event, and otherwise at most `CHUNK_BYTES_MAX` bytes. Returns
     /// `None` if the queue is empty.
     fn take(&mut self) -> Option<Bytes> {
         let mut chunk = Vec::new();
-        while let Some(event) = self.0.front() {
+        while let Some(event) = self.events.front() {
             if !chunk.is_empty() && chunk.len() + event.len() > CHUNK_BYTES_MAX {
                 break;
             }
             chunk.extend_from_slice(event);
-            self.0.pop_front();
+            self.events.pop_front();
         }
         (!chunk.is_empty()).then(|| chunk.into())
     }
@@ -341,9 +347,10 @@ mod tests {
     #[test]
     fn golden() {
         let mut out = EventQueue::default();
-        out.begin(&Bytes::from("{\"type\":\"hello\"}"), 6);
+        out.begin(&Bytes::from("{\"type\":\"hello\"}"), Pos::of(6));
         out.event(&Bytes::from("{\"type\":\"typing\"}"), None);
-        out.messages(6, vec![Bytes::from("{\"a\":1}"), Bytes::from("{\"b\":2}")]);
+        out.event(&Bytes::from("{\"a\":1}"), Some(Pos::of(7)));
+        out.event(&Bytes::from("{\"b\":2}"), Some(Pos::of(8)));
         out.comment();
         let text = out.take().unwrap();
         assert_eq!(
@@ -358,7 +365,8 @@ mod tests {
     fn pieces_are_bounded_but_never_empty() {
         let mut out = EventQueue::default();
         let large = Bytes::from(vec![b'x'; CHUNK_BYTES_MAX]);
-        out.messages(0, vec![large.clone(), large]);
+        out.event(&large, Some(Pos::of(1)));
+        out.event(&large, Some(Pos::of(2)));
         assert!(out.take().unwrap().starts_with(b"id: 1\n"));
         assert!(out.take().unwrap().starts_with(b"id: 2\n"));
         assert!(out.take().is_none());

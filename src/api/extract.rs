@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_raft::machine::Pos;
 use axum::body::Body;
 use axum::extract::FromRequest;
 use axum::extract::Request;
@@ -17,6 +18,7 @@ use crate::ops::app::App;
 use crate::parse::object;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
+use crate::protocol::resume::Resume;
 
 /// The timeout for receiving a complete request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,19 +45,28 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, HeaderError>
     single(headers, "Idempotency-Key")
 }
 
-/// Parses `Last-Event-ID`, the seq of the last message that the client received.
-pub fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, HeaderError> {
+/// Applies `Last-Event-ID`: the seq of the last message that the client received, or with changes `ERA:POS`.
+pub fn apply_last_event_id(headers: &HeaderMap, resume: &mut Resume) -> Result<(), HeaderError> {
     const NAME: &str = "Last-Event-ID";
     // A browser that has received no event omits the header or sends it empty.
-    let Some(text) = single(headers, NAME)?.filter(|text| !text.is_empty()) else {
-        return Ok(None);
+    let Some(mut text) = single(headers, NAME)?.filter(|text| !text.is_empty()) else {
+        return Ok(());
     };
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    let seq = digits.then(|| text.parse().ok()).flatten();
-    seq.map(Some).ok_or(HeaderError::Malformed {
+    if let Some((era, pos)) = text.rsplit_once(':').filter(|_| resume.has_changes) {
+        (resume.era, text) = (Some(era.to_owned()), pos);
+    }
+    let after = text
+        .parse::<Pos>()
+        .ok()
+        .filter(|_| resume.has_changes || !text.contains('.'));
+    resume.after = Some(after.ok_or(HeaderError::Malformed {
         name: NAME,
-        expected: "the seq of a message",
-    })
+        expected: match resume.has_changes {
+            true => "the id of an event, or a position",
+            false => "the seq of a message",
+        },
+    })?);
+    Ok(())
 }
 
 fn single<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a str>, HeaderError> {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use accord_raft::Consistency;
 use accord_raft::Messages;
 use accord_raft::Range;
+use accord_raft::machine::Pos;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -16,14 +16,17 @@ use axum::http::header;
 use axum::response::IntoResponse as _;
 use axum::response::Response;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use super::add_position;
 use super::conditions;
 use super::conditions::Heads;
 use super::extract;
 use super::extract::Json;
 use super::json;
-use super::link_next;
+use super::reads;
+use super::reads::Reading;
 use super::scheduled;
 use crate::access::Caller;
 use crate::access::rights::Scope;
@@ -31,19 +34,17 @@ use crate::delivery::encode;
 use crate::ops;
 use crate::ops::app::App;
 use crate::ops::post::NewMessage;
+use crate::ops::post::Sent;
 use crate::ops::schedule::Schedule;
 use crate::parse::parse_id;
 use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 use crate::protocol::era;
+use crate::protocol::fields::PostExtras;
+use crate::protocol::fields::optional_data;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::Subject;
 
-/// The default page size.
-const LIMIT_DEFAULT: usize = 50;
-/// The maximum page size.
-const LIMIT_MAX: usize = 1_000;
 /// The header that reports the channel's head as applied on the responding node.
 const ACCORD_SEQ: HeaderName = HeaderName::from_static("accord-seq");
 
@@ -52,44 +53,53 @@ const ACCORD_SEQ: HeaderName = HeaderName::from_static("accord-seq");
 pub struct Post {
     /// The author. Optional if the caller's credential has a name.
     username: Option<String>,
-    message: String,
+    /// Optional if the message has data or is streamed.
+    message: Option<String>,
     reply_to: Option<String>,
     /// Schedules the message for this time, in Unix milliseconds.
     deliver_at: Option<u64>,
+    data: Option<Box<RawValue>>,
+    thread: Option<u64>,
+    streaming: Option<bool>,
+    timestamp: Option<u64>,
+    follows: Option<String>,
 }
 
 pub async fn list(
     State(app): State<Arc<App>>,
-    ids: ChannelIds,
     headers: HeaderMap,
-    RawQuery(query): RawQuery,
+    reading: Reading,
 ) -> Result<Response, Problem> {
-    let query = MessagesQuery::parse(query.as_deref())?;
-    let of_read = |error| Problem::of_read(error, Subject::Channel);
-    let channel = ops::channel(&app, ids.server, ids.channel).await?;
-    let era = era::check(&app.node, &channel, query.era.as_deref())?;
-    let page = app
-        .node
-        .messages(&channel, query.range, query.consistency)
-        .await
-        .map_err(of_read)?;
-    // Check again, because a repair may have started during the read. The response reports the earlier era,
-    // which is the safe choice.
-    let era_now = era::check(&app.node, &channel, query.era.as_deref())?;
-    // The tag contains only the head, so after a recovery it may refer to different messages.
-    let mut response = match era::is_first(era_now) && conditions::is_cached(&headers, page.head) {
+    let range = range(&reading.query)?;
+    let has_changes = reading.query.flag("changes", false)?;
+    let page = reading.run(&app, accord_raft::Query::Range(range)).await?;
+    let (era, era_now, pos) = (reading.era, reading.era_now(&app)?, page.extent.pos);
+    let (tag, is_cached) = match has_changes {
+        true => {
+            let tag =
+                HeaderValue::try_from(format!("\"{era}:{pos}\"")).expect("an era is visible ASCII");
+            let is_cached = era == era_now && conditions::lists_tag(&headers, &tag);
+            (tag, is_cached)
+        }
+        // This tag contains only the head, so after a change or a recovery it may stand for other content.
+        false => {
+            let is_exact = era::is_first(era_now) && page.extent.changed_at == Pos::default();
+            (
+                conditions::etag(page.head),
+                is_exact && conditions::is_cached(&headers, page.head),
+            )
+        }
+    };
+    let mut response = match is_cached {
         true => StatusCode::NOT_MODIFIED.into_response(),
         false => json(encode::array(&page.messages)),
     };
-    era::add_header(&mut response, era);
+    reading.add_headers(&mut response, pos);
     let headers = response.headers_mut();
     headers.insert(ACCORD_SEQ, HeaderValue::from(page.head));
-    headers.insert(header::ETAG, conditions::etag(page.head));
-    // Clients may cache the page but must revalidate it each time.
-    let no_cache = HeaderValue::from_static("no-cache");
-    headers.insert(header::CACHE_CONTROL, no_cache);
-    if let Some(next) = query.next(&page) {
-        link_next(&mut response, &messages_path(ids), &next);
+    headers.insert(header::ETAG, tag);
+    if let Some(next) = next_page(range, &page) {
+        reading.link(&mut response, "messages", next);
     }
     Ok(response)
 }
@@ -108,19 +118,36 @@ pub async fn post(
     ops::post::charge(&app, &caller)?;
     let mut expected = Heads::parse(&headers)?;
     let is_weak = expected.as_ref().is_some_and(Heads::is_none);
+    let extras = PostExtras {
+        data: optional_data(post.data.as_deref())?,
+        thread: post.thread,
+        is_streaming: post.streaming.unwrap_or(false),
+        timestamp_ms: post.timestamp,
+        follows: post.follows,
+    };
+    let text = post
+        .message
+        .or_else(|| extras.allows_no_text().then(String::new));
+    let text = text.ok_or_else(|| {
+        Problem::bad_request("The JSON object is invalid: missing field `message`.")
+    })?;
     let message = NewMessage {
         username: &username,
-        text: &post.message,
+        text: &text,
+        extras: extras.boxed(),
         key: extract::idempotency_key(&headers)?,
         reply_to: post.reply_to.as_deref().map(reply_to).transpose()?,
     };
-    let mut draft = ops::post::draft(&app, message)?;
+    let mut draft = ops::post::draft(&app, &caller, scope, message)?;
     // Keep only one copy of the text while the post waits.
-    let (body, reply_to) = (draft.body.clone(), draft.reply_to);
-    drop(post.message);
+    let sent = Sent::of(&draft);
+    drop((text, post.data));
     draft.expected_head = expected.as_mut().map(Heads::first);
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let era = era::check(&app.node, &channel, query.text("era")?)?;
+    if draft.extras.is_some() {
+        ops::change::require_level(&app).await?;
+    }
     app.counters.messages_in.one();
 
     if let Some(deliver_at) = post.deliver_at {
@@ -135,8 +162,8 @@ pub async fn post(
             ids,
             scheduled,
             &username,
-            body.as_str(),
-            reply_to,
+            sent.message.as_str(),
+            sent.reply_to,
         ));
     }
     let accepts_head = |head| expected.as_mut().is_some_and(|others| others.take(head));
@@ -148,12 +175,11 @@ pub async fn post(
         false => problem,
     })?;
 
-    let view = ops::post::acknowledged(position, &username, body.as_str(), reply_to);
     let mut out = Vec::new();
-    view.write_object(&mut out);
+    sent.acknowledge(position, &username, |view| view.write_object(&mut out));
     let mut response = json(out);
     *response.status_mut() = StatusCode::CREATED;
-    era::add_header(&mut response, era);
+    add_position(&mut response, era, Pos::of(position.seq));
     let headers = response.headers_mut();
     headers.insert(header::LOCATION, location(ids, position.seq));
     headers.insert(header::ETAG, conditions::etag(position.seq));
@@ -170,62 +196,36 @@ fn messages_path(ids: ChannelIds) -> String {
     format!("/api/servers/{server}/channels/{channel}/messages")
 }
 
-/// Returns the `Location` of a message. A message has no route of its own, so this is a page with only that
-/// message.
+/// Returns the `Location` of a message. Released clients expect a page with only that message.
 fn location(ids: ChannelIds, seq: u64) -> HeaderValue {
     let before = seq.saturating_sub(1);
     let text = format!("{}?after={before}&limit=1", messages_path(ids));
     HeaderValue::try_from(text).expect("ids and numbers are visible ASCII")
 }
 
-/// The query parameters of a history read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct MessagesQuery {
-    range: Range,
-    era: Option<String>,
-    consistency: Consistency,
+fn range(query: &Query) -> Result<Range, QueryError> {
+    let limit = reads::limit(query)?;
+    match (query.seq("before")?, query.seq("after")?) {
+        (None, None) => Ok(Range::Latest { limit }),
+        (Some(seq), None) => Ok(Range::Before { seq, limit }),
+        (None, Some(seq)) => Ok(Range::After { seq, limit }),
+        (Some(_), Some(_)) => Err(QueryError::Exclusive {
+            one: "before",
+            other: "after",
+        }),
+    }
 }
 
-impl MessagesQuery {
-    fn parse(raw: Option<&str>) -> Result<MessagesQuery, QueryError> {
-        let query = Query::parse(raw)?;
-        let limit = query
-            .number("limit", 1..=LIMIT_MAX)?
-            .unwrap_or(LIMIT_DEFAULT);
-        let range = match (query.seq("before")?, query.seq("after")?) {
-            (None, None) => Range::Latest { limit },
-            (Some(seq), None) => Range::Before { seq, limit },
-            (None, Some(seq)) => Range::After { seq, limit },
-            (Some(_), Some(_)) => {
-                return Err(QueryError::Exclusive {
-                    one: "before",
-                    other: "after",
-                });
-            }
-        };
-        Ok(MessagesQuery {
-            range,
-            era: query.text("era")?.map(str::to_owned),
-            consistency: query.consistency()?,
-        })
-    }
-
-    /// Returns the query string for the next page in the same direction.
-    fn next(&self, page: &Messages) -> Option<String> {
-        let last = page.messages.last()?.seq;
-        let (more, limit, name) = match self.range {
-            Range::Latest { limit } | Range::Before { limit, .. } => (last > 1, limit, "before"),
-            Range::After { limit, .. } => (last < page.head, limit, "after"),
-        };
-        let consistency = match self.consistency {
-            Consistency::Linearizable => "",
-            Consistency::Stale => "&consistency=stale",
-        };
-        // The era was checked to equal the channel's, so it needs no percent-encoding.
-        let era = self.era.as_ref().map(|era| format!("&era={era}"));
-        let era = era.unwrap_or_default();
-        more.then(|| format!("{name}={last}&limit={limit}{consistency}{era}"))
-    }
+/// Returns the parameters that select the next page in the same direction, if there is one.
+fn next_page(range: Range, page: &Messages) -> Option<String> {
+    let last = page.messages.last()?.seq;
+    let (more, limit, name) = match range {
+        Range::Latest { limit } | Range::Before { limit, .. } => {
+            (last > page.extent.oldest, limit, "before")
+        }
+        Range::After { limit, .. } => (last < page.head, limit, "after"),
+    };
+    more.then(|| format!("{name}={last}&limit={limit}"))
 }
 
 #[cfg(test)]
@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn ranges() {
-        let range = |raw| MessagesQuery::parse(raw).unwrap().range;
+        let parse = |raw| range(&Query::parse(raw)?);
+        let range = |raw| parse(raw).unwrap();
         assert_eq!(range(None), Range::Latest { limit: 50 });
         assert_eq!(range(Some("limit=1000")), Range::Latest { limit: 1_000 });
         assert_eq!(range(Some("before=7")), Range::Before { seq: 7, limit: 50 });
@@ -249,7 +250,7 @@ mod tests {
             "after=-1",
             "before=",
         ] {
-            assert!(MessagesQuery::parse(Some(bad)).is_err(), "{bad}");
+            assert!(parse(Some(bad)).is_err(), "{bad}");
         }
     }
 

@@ -4,6 +4,7 @@
 //! [`Problem`](crate::protocol::problem::Problem).
 
 pub mod agents;
+pub mod changes;
 pub mod channels;
 pub mod cluster;
 mod conditions;
@@ -16,12 +17,16 @@ pub mod metrics;
 pub mod paging;
 pub mod presence;
 mod process_metrics;
+pub mod reads;
 pub mod rules;
 pub mod scheduled;
 pub mod servers;
 pub mod web;
 
+use accord_raft::ChannelEra;
+use accord_raft::machine::Pos;
 use axum::body::Body;
+use axum::http::HeaderName;
 use axum::http::HeaderValue;
 use axum::http::header;
 use axum::response::Response;
@@ -50,6 +55,15 @@ fn json_of<T: serde::Serialize>(value: &T) -> Response {
     let mut out = Vec::with_capacity(256);
     crate::delivery::encode::write_json(&mut out, value);
     json(out)
+}
+
+/// Adds `Accord-Era` and `Accord-Pos`.
+fn add_position(response: &mut Response, era: ChannelEra, pos: Pos) {
+    crate::protocol::era::add_header(response, era);
+    let value = HeaderValue::try_from(pos.to_string()).expect("a position is visible ASCII");
+    response
+        .headers_mut()
+        .insert(HeaderName::from_static("accord-pos"), value);
 }
 
 /// Adds `Link: <path?…>; rel="next"`.

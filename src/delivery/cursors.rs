@@ -1,18 +1,48 @@
-//! The cursors that a socket session lends to the fan-out tasks, one per channel. No I/O.
+//! A subscriber's cursor, and the cursors that a socket session lends to the fan-out tasks. No I/O.
 //!
 //! Cursors are keyed by channel id rather than by slot. A fan-out task may still hold a socket that has left
 //! its channel, and must not use the cursor of another channel.
 
+use accord_raft::machine::Pos;
 use uuid::Uuid;
+
+/// The last position that a connection has sent or skipped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cursor {
+    /// Always the position of a message if the connection gets no changes.
+    pub pos: Pos,
+    pub has_changes: bool,
+}
+
+impl Cursor {
+    pub fn new(pos: Pos, has_changes: bool) -> Cursor {
+        let pos = if has_changes { pos } else { Pos::of(pos.seq) };
+        Cursor { pos, has_changes }
+    }
+
+    /// Returns the cursor of a connection without changes that has sent the message `seq`.
+    pub fn at(seq: u64) -> Cursor {
+        Cursor::new(Pos::of(seq), false)
+    }
+
+    pub fn moved_to(self, pos: Pos) -> Cursor {
+        Cursor::new(pos, self.has_changes)
+    }
+
+    /// Whether the connection has something to send up to `pos`.
+    pub fn precedes(self, pos: Pos) -> bool {
+        self.pos < self.moved_to(pos).pos
+    }
+}
 
 /// The cursors of one socket, sorted by channel id.
 #[derive(Debug, Default)]
-pub struct Cursors(Vec<Cursor>);
+pub struct Cursors(Vec<Slot>);
 
 #[derive(Debug)]
-struct Cursor {
+struct Slot {
     channel: Uuid,
-    seq: u64,
+    cursor: Cursor,
     is_lent: bool,
     /// Whether the session needs to poll the channel.
     is_due: bool,
@@ -24,13 +54,13 @@ impl Cursors {
         if let Err(index) = self.index(channel) {
             // Most sockets subscribe to a single channel.
             self.0.reserve_exact(1);
-            let cursor = Cursor {
+            let slot = Slot {
                 channel,
-                seq: 0,
+                cursor: Cursor::default(),
                 is_lent: false,
                 is_due: true,
             };
-            self.0.insert(index, cursor);
+            self.0.insert(index, slot);
         }
     }
 
@@ -40,51 +70,47 @@ impl Cursors {
         }
     }
 
-    /// Lends the cursor at `seq`, or advances it if it is already lent.
-    pub fn lend(&mut self, channel: Uuid, seq: u64) {
-        if let Some(cursor) = self.get_mut(channel) {
-            (cursor.seq, cursor.is_lent) = (seq, true);
+    /// Lends the cursor, or advances it if it is already lent.
+    pub fn lend(&mut self, channel: Uuid, cursor: Cursor) {
+        if let Some(slot) = self.get_mut(channel) {
+            (slot.cursor, slot.is_lent) = (cursor, true);
         }
     }
 
-    pub fn lent(&self, channel: Uuid) -> Option<u64> {
-        let cursor = &self.0[self.index(channel).ok()?];
-        cursor.is_lent.then_some(cursor.seq)
+    pub fn lent(&self, channel: Uuid) -> Option<Cursor> {
+        let slot = &self.0[self.index(channel).ok()?];
+        slot.is_lent.then_some(slot.cursor)
     }
 
     /// Returns the cursor to the session, or `None` if it was not lent.
-    pub fn reclaim(&mut self, channel: Uuid) -> Option<u64> {
-        let cursor = self.get_mut(channel)?;
-        std::mem::take(&mut cursor.is_lent).then_some(cursor.seq)
+    pub fn reclaim(&mut self, channel: Uuid) -> Option<Cursor> {
+        let slot = self.get_mut(channel)?;
+        std::mem::take(&mut slot.is_lent).then_some(slot.cursor)
     }
 
     pub fn set_due(&mut self, channel: Uuid) {
-        if let Some(cursor) = self.get_mut(channel) {
-            cursor.is_due = true;
+        if let Some(slot) = self.get_mut(channel) {
+            slot.is_due = true;
         }
     }
 
     /// Takes the next due channel after `last`. The order is round-robin, so a busy channel cannot starve the
     /// others.
     pub fn next_due(&mut self, last: Uuid) -> Option<Uuid> {
-        let start = self.0.partition_point(|cursor| cursor.channel <= last);
+        let start = self.0.partition_point(|slot| slot.channel <= last);
         let (before, behind) = self.0.split_at_mut(start);
-        let next = behind
-            .iter_mut()
-            .chain(before)
-            .find(|cursor| cursor.is_due)?;
+        let next = behind.iter_mut().chain(before).find(|slot| slot.is_due)?;
         next.is_due = false;
         Some(next.channel)
     }
 
-    fn get_mut(&mut self, channel: Uuid) -> Option<&mut Cursor> {
+    fn get_mut(&mut self, channel: Uuid) -> Option<&mut Slot> {
         let index = self.index(channel).ok()?;
         Some(&mut self.0[index])
     }
 
     fn index(&self, channel: Uuid) -> Result<usize, usize> {
-        self.0
-            .binary_search_by_key(&channel, |cursor| cursor.channel)
+        self.0.binary_search_by_key(&channel, |slot| slot.channel)
     }
 }
 
@@ -110,14 +136,14 @@ mod tests {
         let [a, b] = [1, 2].map(Uuid::from_u128);
         let mut cursors = Cursors::default();
         cursors.insert(a);
-        cursors.lend(a, 7);
+        cursors.lend(a, Cursor::at(7));
         cursors.remove(a);
         cursors.insert(b);
-        cursors.lend(b, 3);
-        cursors.lend(a, 8);
+        cursors.lend(b, Cursor::at(3));
+        cursors.lend(a, Cursor::at(8));
         assert_eq!(
             (cursors.lent(a), cursors.reclaim(b), cursors.lent(b)),
-            (None, Some(3), None)
+            (None, Some(Cursor::at(3)), None)
         );
     }
 }

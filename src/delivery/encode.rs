@@ -1,12 +1,18 @@
-//! The JSON encoding of messages. Each node encodes a message once for all its subscribers.
+//! The JSON encoding of messages and changes. Each node encodes them once for all its subscribers.
 //!
 //! Only this module defines the names and order of a message's fields. REST arrays, subscriber frames and
 //! acknowledgements each write their own prefix and then call [`MessageView::write_fields`].
 
+use std::io::Write as _;
 use std::ops::Range;
 
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
+use accord_raft::machine::channel::Change;
+use accord_raft::machine::channel::ChangeKind;
+use accord_raft::machine::channel::Details;
+use accord_raft::machine::channel::Event;
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -33,6 +39,7 @@ pub struct MessageView<'a> {
     pub reply_to: Option<Uuid>,
     /// The agent that wrote the message, if any.
     pub agent: Option<&'a str>,
+    pub details: Option<&'a Details>,
 }
 
 impl<'a> MessageView<'a> {
@@ -45,6 +52,7 @@ impl<'a> MessageView<'a> {
             seq: message.seq,
             reply_to: message.reply_to.map(Uuid::from_bytes),
             agent: message.agent.as_deref(),
+            details: message.details.as_deref(),
         }
     }
 
@@ -68,6 +76,9 @@ impl<'a> MessageView<'a> {
             out.extend_from_slice(b",\"agent\":");
             write_json(out, agent);
         }
+        if let Some(details) = self.details {
+            write_details(out, details);
+        }
     }
 
     /// Writes the message as a JSON object.
@@ -89,6 +100,122 @@ impl<'a> MessageView<'a> {
     }
 }
 
+fn write_details(out: &mut Vec<u8>, details: &Details) {
+    write_data(out, details.data.as_deref());
+    if let Some(thread) = details.thread {
+        write_field(out, "thread", &thread);
+    }
+    if let Some(replies) = details.replies {
+        let (count, last_seq) = (replies.count, replies.last_seq);
+        write_text(
+            out,
+            format_args!(r#","replies":{{"count":{count},"last_seq":{last_seq}}}"#),
+        );
+    }
+    for (index, reaction) in details.reactions.iter().enumerate() {
+        out.extend_from_slice(if index == 0 {
+            br#","reactions":[{"key":"#
+        } else {
+            br#",{"key":"#
+        });
+        write_json(out, &reaction.key);
+        write_field(out, "count", &reaction.count);
+        write_field(out, "me", &reaction.is_own);
+        out.extend_from_slice(if index + 1 == details.reactions.len() {
+            b"}]"
+        } else {
+            b"}"
+        });
+    }
+    if let Some(edited_ms) = details.edited_ms {
+        write_field(out, "edited_at", &edited_ms);
+    }
+    write_flag(out, "deleted", details.is_deleted);
+    write_flag(out, "streaming", details.is_streaming);
+    write_flag(out, "interrupted", details.is_interrupted);
+    if let Some(updated) = details.updated {
+        write_text(out, format_args!(r#","updated":"{updated}""#));
+    }
+}
+
+/// Writes the frame of a change.
+fn write_change(out: &mut Vec<u8>, change: &Change) {
+    let (name, subject) = match change.kind {
+        ChangeKind::Edited { .. } => ("edited", "seq"),
+        ChangeKind::Deleted => ("deleted", "seq"),
+        ChangeKind::Reaction { .. } => ("reaction", "seq"),
+        ChangeKind::Appended { .. } | ChangeKind::Interrupted { .. } => ("appended", "seq"),
+        ChangeKind::Trimmed => ("trimmed", "oldest"),
+    };
+    let Change { pos, seq, kind } = change;
+    write_text(
+        out,
+        format_args!(r#"{{"type":"{name}","pos":"{pos}","{subject}":{seq}"#),
+    );
+    match kind {
+        ChangeKind::Edited {
+            text,
+            data,
+            edited_ms,
+        } => {
+            write_field(out, "message", text.as_str());
+            write_data(out, data.as_deref());
+            write_field(out, "edited_at", edited_ms);
+        }
+        ChangeKind::Reaction {
+            key,
+            username,
+            is_on,
+            count,
+        } => {
+            write_field(out, "key", key.as_str());
+            write_field(out, "username", username.as_str());
+            write_field(out, "on", is_on);
+            write_field(out, "count", count);
+        }
+        ChangeKind::Appended {
+            index,
+            text,
+            is_end,
+        } => {
+            write_field(out, "index", index);
+            write_field(out, "text", text.as_str());
+            write_flag(out, "end", *is_end);
+        }
+        ChangeKind::Interrupted { index } => {
+            write_field(out, "index", index);
+            out.extend_from_slice(br#","text":"","end":true,"interrupted":true"#);
+        }
+        ChangeKind::Deleted | ChangeKind::Trimmed => {}
+    }
+    out.push(b'}');
+}
+
+/// Writes `data` unchanged. It was validated when it was posted.
+fn write_data(out: &mut Vec<u8>, data: Option<&str>) {
+    if let Some(data) = data {
+        out.extend_from_slice(b",\"data\":");
+        out.extend_from_slice(data.as_bytes());
+    }
+}
+
+fn write_flag(out: &mut Vec<u8>, name: &str, is_set: bool) {
+    if is_set {
+        write_field(out, name, &true);
+    }
+}
+
+fn write_field<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, name: &str, value: &T) {
+    for part in [",\"", name, "\":"] {
+        out.extend_from_slice(part.as_bytes());
+    }
+    write_json(out, value);
+}
+
+fn write_text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
+    out.write_fmt(text).expect("writing to a Vec cannot fail");
+}
+
 /// Encodes messages as a JSON array, in the given order.
 pub fn array(messages: &[Message]) -> Vec<u8> {
     let views = || messages.iter().map(MessageView::of);
@@ -104,23 +231,34 @@ pub fn array(messages: &[Message]) -> Vec<u8> {
     out
 }
 
-/// Encodes a committed batch as message frames that share one buffer.
+/// Encodes one frame for each event of a batch. The frames share one buffer.
 pub fn frames(batch: &Committed) -> Vec<Bytes> {
-    frames_of(&batch.messages)
-}
-
-/// Encodes messages as frames that share one buffer.
-pub fn frames_of(messages: &[Message]) -> Vec<Bytes> {
-    let views = || messages.iter().map(MessageView::of);
-    let mut out = Vec::with_capacity(views().map(|view| view.estimated_size()).sum());
-    let mut ranges: Vec<Range<usize>> = Vec::with_capacity(messages.len());
-    for view in views() {
+    let mut out = Vec::with_capacity(
+        batch
+            .events()
+            .map(|event| FIELDS_BYTES + event.text_bytes())
+            .sum(),
+    );
+    let mut ranges: Vec<Range<usize>> = Vec::with_capacity(batch.event_count());
+    for event in batch.events() {
         let start = out.len();
-        view.write_frame(&mut out);
+        match event {
+            Event::Message(message) => MessageView::of(message).write_frame(&mut out),
+            Event::Change(change) => write_change(&mut out, change),
+        }
         ranges.push(start..out.len());
     }
     let out = Bytes::from(out);
     ranges.into_iter().map(|range| out.slice(range)).collect()
+}
+
+/// Returns a copy of a message's frame with its `pos`, for a subscriber that gets changes.
+pub fn positioned(frame: &[u8], pos: Pos) -> Bytes {
+    let fields = frame.strip_suffix(b"}").unwrap_or(frame);
+    let mut out = Vec::with_capacity(fields.len() + 32);
+    out.extend_from_slice(fields);
+    write_text(&mut out, format_args!(r#","pos":"{pos}"}}"#));
+    out.into()
 }
 
 /// Returns a copy of `frame` with a `channel` field appended, without re-encoding the message.
@@ -152,6 +290,7 @@ mod tests {
             seq: 7,
             reply_to,
             agent: None,
+            details: None,
         }
     }
 

@@ -231,6 +231,7 @@ mod tests {
     use super::super::outlet::tests::pair;
     use super::super::tests::hub;
     use super::*;
+    use crate::delivery::tests::push;
     use accord_raft::Delivery as _;
     use accord_raft::GroupId;
     use bytes::Bytes;
@@ -255,14 +256,14 @@ mod tests {
         assert_eq!(lock(&tail.fanout().state).shards.len(), 2);
         let frames = vec![Bytes::from(vec![b'x'; 1_000]); 100];
         let expected = crate::delivery::websocket::encode_frames(&frames);
-        tail.push(1, frames);
+        push(&tail, frames);
         hub.announce(CHANNEL);
         for (subscription, client) in &mut sockets {
             let mut bytes = vec![0; expected.len()];
             client.read_exact(&mut bytes).await.unwrap();
             assert!(bytes == expected);
             subscription.undelegate();
-            assert_eq!(subscription.cursor(), 100);
+            assert_eq!(subscription.cursor().pos.seq, 100);
         }
         drop(sockets);
         assert!(lock(&tail.fanout().state).shards.is_empty());
@@ -294,12 +295,12 @@ mod tests {
         subscription.delegate();
         let tail = subscription.tail();
         // More than one write takes.
-        tail.push(1, vec![Bytes::from(vec![b'x'; 1_000]); 100]);
+        push(tail, vec![Bytes::from(vec![b'x'; 1_000]); 100]);
         let shard = Arc::clone(&lock(&tail.fanout().state).shards[0]);
         assert!(!shard.serve(tail).await.has_more);
         // It is up to the session now.
         subscription.changed(&mut Vec::new()).await;
         subscription.undelegate();
-        assert_eq!(subscription.cursor(), 0);
+        assert_eq!(subscription.cursor().pos.seq, 0);
     }
 }

@@ -19,6 +19,8 @@ mod cursors;
 pub mod encode;
 mod fanout;
 mod outlet;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 mod ring;
 mod streams;
 mod subscription;
@@ -39,6 +41,7 @@ use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::ReadError;
 use accord_raft::machine::Committed;
+use accord_raft::machine::Pos;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -47,7 +50,9 @@ use uuid::Uuid;
 pub use catch_up::CatchUp;
 pub use catch_up::Gap;
 pub use catch_up::History;
+pub use catch_up::Page;
 pub use catch_up::consume_page;
+pub use cursors::Cursor;
 pub use outlet::Connection;
 pub use outlet::Outlet;
 pub use ring::ReadResult;
@@ -248,7 +253,7 @@ impl Delivery for Hub {
             lock(&self.streams).end(Uuid::from_bytes(answered));
         }
         if let Some(tail) = self.tail(channel) {
-            tail.push(batch.first_seq, encode::frames(batch));
+            tail.push(batch);
         }
     }
 
@@ -268,7 +273,7 @@ impl Delivery for Hub {
         }
     }
 
-    fn skipped(&self, channel: GroupId, head: u64) {
+    fn skipped(&self, channel: GroupId, head: Pos) {
         if let Some(tail) = self.tail(channel) {
             tail.advance_head(head);
         }
@@ -342,6 +347,13 @@ mod tests {
         )
     }
 
+    /// Pushes the frames of a channel's first messages.
+    pub fn push(tail: &Tail, frames: Vec<Bytes>) {
+        let through = Pos::of(frames.len() as u64);
+        tail.ring()
+            .push(Pos::default(), through, (1..).map(Pos::of).zip(frames));
+    }
+
     fn texts(out: &[Bytes]) -> Vec<&str> {
         out.iter()
             .map(|frame| std::str::from_utf8(frame).unwrap())
@@ -354,12 +366,15 @@ mod tests {
         let mut one = hub.join(CHANNEL, Uuid::nil());
         let mut two = hub.join(CHANNEL, Uuid::nil());
         let tail = hub.tail(CHANNEL).unwrap();
-        tail.push(1, vec![Bytes::from("a"), Bytes::from("b")]);
+        push(&tail, vec![Bytes::from("a"), Bytes::from("b")]);
         hub.announce(CHANNEL);
         for subscription in [&mut one, &mut two] {
             let mut out = Vec::new();
             subscription.changed(&mut out).await;
-            assert_eq!(subscription.read(100, &mut out), ReadResult::Advanced(2));
+            assert_eq!(
+                subscription.read(100, &mut out),
+                ReadResult::Advanced(Cursor::at(2))
+            );
             assert_eq!(texts(&out), ["a", "b"]);
         }
         assert_eq!(hub.size(), (1, 2));
@@ -377,12 +392,15 @@ mod tests {
             let order = Arc::clone(&order);
             async move { lock(&order).push("the rest") }
         });
-        tail.push(1, vec![Bytes::from("a")]);
+        push(&tail, vec![Bytes::from("a")]);
         hub.announce(CHANNEL);
         for subscription in &mut subscriptions {
             let mut out = Vec::new();
             subscription.changed(&mut out).await;
-            assert_eq!(subscription.read(100, &mut out), ReadResult::Advanced(1));
+            assert_eq!(
+                subscription.read(100, &mut out),
+                ReadResult::Advanced(Cursor::at(1))
+            );
         }
         lock(&order).push("subscribers");
         rest.await.unwrap();
@@ -393,27 +411,30 @@ mod tests {
     async fn what_was_skipped_is_left_to_storage() {
         let hub = hub();
         let mut subscription = hub.join(CHANNEL, Uuid::nil());
-        hub.skipped(CHANNEL, 5);
+        hub.skipped(CHANNEL, Pos::of(5));
         let mut out = Vec::new();
         subscription.changed(&mut out).await;
         assert_eq!(subscription.read(100, &mut out), ReadResult::Behind);
-        assert_eq!(subscription.head(), 5);
+        assert_eq!(subscription.head(), Pos::of(5));
     }
 
     #[tokio::test]
     async fn a_new_era_ends_subscriptions_and_forgets_the_head() {
         let hub = hub();
         let mut old = hub.join(CHANNEL, Uuid::nil());
-        hub.tail(CHANNEL).unwrap().push(1, vec![Bytes::from("a")]);
-        old.set_cursor(1);
+        push(&hub.tail(CHANNEL).unwrap(), vec![Bytes::from("a")]);
+        old.start(Cursor::at(1), Pos::default(), None);
         hub.era_changed(CHANNEL);
         let mut out = Vec::new();
         old.changed(&mut out).await;
         assert_eq!(old.read(100, &mut out), ReadResult::Behind);
-        assert_eq!(consume_page(&mut old, &[]), Err(Gap::EraChanged));
+        assert_eq!(
+            consume_page(&mut old, &Committed::default(), |_, _| ()),
+            Err(Gap::EraChanged)
+        );
         let mut new = hub.join(CHANNEL, Uuid::nil());
         assert_eq!(new.read(100, &mut out), ReadResult::CaughtUp);
-        assert_eq!(new.head(), 0);
+        assert_eq!(new.head(), Pos::of(0));
     }
 
     #[tokio::test]

@@ -25,6 +25,7 @@ use std::task::ready;
 use accord_os::transfers;
 use accord_os::transfers::Transfer;
 use accord_os::transfers::transfer_all;
+use accord_raft::machine::Pos;
 use bytes::Buf as _;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
@@ -34,6 +35,7 @@ use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
+use super::cursors::Cursor;
 use super::cursors::Cursors;
 use super::encode::Framing;
 use super::lock;
@@ -70,8 +72,8 @@ struct PendingWrite<'a> {
     channel: Uuid,
     bytes: Bytes,
     /// The cursor before the write; `upto` is the cursor after it.
-    cursor: u64,
-    upto: u64,
+    cursor: Cursor,
+    upto: Cursor,
 }
 
 /// Statistics of one call to [`deliver`].
@@ -85,7 +87,7 @@ pub struct DeliveryStats {
     /// The largest number of messages written to a single socket.
     pub messages_max: u64,
     /// The lowest new position among the cursors that advanced.
-    pub reached: Option<u64>,
+    pub reached: Option<Pos>,
 }
 
 /// A source of one channel's messages in wire format.
@@ -94,7 +96,7 @@ pub trait MessageSource {
 
     /// Returns the bytes that follow `cursor` and the new cursor, or `None` if the session must read those
     /// messages from storage.
-    fn after(&mut self, cursor: u64, framing: Framing) -> Option<(Bytes, u64)>;
+    fn after(&mut self, cursor: Cursor, framing: Framing) -> Option<(Bytes, Cursor)>;
 }
 
 impl Outlet {
@@ -242,7 +244,7 @@ impl DeliveryStats {
         let sent = transfer_all(sends);
         // Unlock in reverse order, so that a thread blocked on the first outlet finds the others unlocked.
         for (write, sent) in pending.drain(..).zip(sent).rev() {
-            let (messages, upto) = (write.upto - write.cursor, write.upto);
+            let (messages, upto) = (write.upto.pos.seq - write.cursor.pos.seq, write.upto.pos);
             // Count an error as zero bytes sent. The session determines whether the socket is full or
             // closed.
             if write.complete(sent.unwrap_or(0)) {
@@ -394,13 +396,15 @@ pub(super) mod tests {
     }
 
     fn lend(outlet: &Outlet, seq: u64) {
-        outlet.cursors(|cursors| cursors.lend(ID, seq));
+        outlet.cursors(|cursors| cursors.lend(ID, Cursor::at(seq)));
         outlet.delegate();
     }
 
     fn reclaim(outlet: &Outlet) -> Option<u64> {
         outlet.undelegate();
-        outlet.cursors(|cursors| cursors.reclaim(ID))
+        outlet
+            .cursors(|cursors| cursors.reclaim(ID))
+            .map(|cursor| cursor.pos.seq)
     }
 
     fn frame(seq: u64) -> Vec<u8> {
@@ -415,9 +419,13 @@ pub(super) mod tests {
             ID
         }
 
-        fn after(&mut self, cursor: u64, _: Framing) -> Option<(Bytes, u64)> {
+        fn after(&mut self, cursor: Cursor, _: Framing) -> Option<(Bytes, Cursor)> {
+            let cursor = cursor.pos.seq;
             let head = self.0.load(Ordering::SeqCst).max(cursor);
-            Some(((cursor + 1..=head).flat_map(frame).collect(), head))
+            Some((
+                (cursor + 1..=head).flat_map(frame).collect(),
+                Cursor::at(head),
+            ))
         }
     }
 
@@ -533,12 +541,15 @@ pub(super) mod tests {
                 let words = frame(WORD).repeat(100);
                 let (mut cursor, mut delivered) = (0, 0);
                 while cursor < MESSAGES {
-                    let (bytes, upto) = Numbers(&head).after(cursor, Framing::Bare).unwrap();
+                    let (bytes, upto) = Numbers(&head)
+                        .after(Cursor::at(cursor), Framing::Bare)
+                        .unwrap();
+                    let upto = upto.pos.seq;
                     connection.write_all(&bytes).await.unwrap();
                     connection.flush().await.unwrap();
                     lend(&outlet, upto);
                     while upto < MESSAGES
-                        && outlet.cursors(|cursors| cursors.lent(ID)) == Some(upto)
+                        && outlet.cursors(|cursors| cursors.lent(ID)) == Some(Cursor::at(upto))
                     {
                         tokio::task::yield_now().await;
                     }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use accord_raft::Channel;
+use accord_raft::machine::Committed;
+use accord_raft::machine::Pos;
 use accord_raft::names::Username;
 use bytes::Bytes;
 use tokio::sync::broadcast;
@@ -10,6 +12,8 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::Hub;
+use super::cursors::Cursor;
+use super::encode;
 use super::encode::Framing;
 use super::fanout::ShardSlot;
 use super::outlet::Outlet;
@@ -24,9 +28,14 @@ use crate::presence::Occupancy;
 pub struct Subscription {
     hub: Arc<Hub>,
     tail: Arc<Tail>,
-    woken: watch::Receiver<u64>,
+    woken: watch::Receiver<Pos>,
     events: Option<broadcast::Receiver<Bytes>>,
-    cursor: u64,
+    cursor: Cursor,
+    /// The position of the channel's last change when the subscription started. The events up to it are read from
+    /// storage, because the tail may hold text that has been deleted since.
+    changed_at: Pos,
+    /// The user whose reactions are marked in replayed messages.
+    reader: Option<Box<str>>,
     /// The fan-out registration for direct writes. Only WebSockets have one.
     seat: Option<ShardSlot>,
     /// The user that this subscription marks as present.
@@ -42,7 +51,9 @@ impl Subscription {
             tail,
             woken,
             events: None,
-            cursor: 0,
+            cursor: Cursor::default(),
+            changed_at: Pos::default(),
+            reader: None,
             seat: None,
             user: None,
         }
@@ -73,19 +84,38 @@ impl Subscription {
         self.hub.presence.occupancy(self.tail.group)
     }
 
-    /// Returns the newest seq known to this node.
-    pub fn head(&self) -> u64 {
+    /// Returns the newest position known to this node.
+    pub fn head(&self) -> Pos {
         self.tail.head()
     }
 
-    /// Returns the seq of the last message sent.
-    pub fn cursor(&self) -> u64 {
+    pub fn cursor(&self) -> Cursor {
         self.cursor
     }
 
-    /// Marks all messages up to `seq` as sent or skipped.
-    pub fn set_cursor(&mut self, seq: u64) {
-        self.cursor = seq;
+    /// Sets the first cursor. `changed_at` is the position of the channel's last change.
+    pub fn start(&mut self, cursor: Cursor, changed_at: Pos, reader: Option<&str>) {
+        (self.cursor, self.changed_at, self.reader) = (cursor, changed_at, reader.map(Box::from));
+    }
+
+    pub(super) fn changed_at(&self) -> Pos {
+        self.changed_at
+    }
+
+    pub(super) fn reader(&self) -> Option<&str> {
+        self.reader.as_deref()
+    }
+
+    /// Passes the frames of a page that follows the cursor to `out`, and advances the cursor.
+    pub(super) fn consume(&mut self, page: &Committed, mut out: impl FnMut(Pos, Bytes)) {
+        for (event, frame) in page.events().zip(encode::frames(page)) {
+            out(
+                event.pos(),
+                self.tail
+                    .convert(self.cursor, self.framing(), event.pos(), frame),
+            );
+        }
+        self.cursor = self.cursor.moved_to(page.through);
     }
 
     /// Registers the socket's outlet with the channel's fan-out.
@@ -106,11 +136,11 @@ impl Subscription {
     /// Takes the cursor back from the fan-out tasks, advanced past the messages that they wrote.
     pub fn reclaim(&mut self) {
         if let Some(seat) = &self.seat
-            && let Some(seq) = seat
+            && let Some(cursor) = seat
                 .outlet()
                 .cursors(|cursors| cursors.reclaim(self.tail.id))
         {
-            self.cursor = seq;
+            self.cursor = cursor;
         }
     }
 
@@ -130,7 +160,8 @@ impl Subscription {
 
     /// Returns true if the messages after the cursor must be read from storage.
     pub fn is_behind(&self) -> bool {
-        self.tail.ring().read(self.cursor, 0, &mut Vec::new()) == ReadResult::Behind
+        self.cursor.precedes(self.changed_at)
+            || self.tail.ring().read(self.cursor, 0, |_, _| ()) == ReadResult::Behind
     }
 
     /// Converts bare frames to this connection's framing.
@@ -152,6 +183,14 @@ impl Subscription {
 
     /// Appends the frames after the cursor to `out` and advances the cursor.
     pub fn read(&mut self, bytes_max: usize, out: &mut Vec<Bytes>) -> ReadResult {
+        self.read_with(bytes_max, |_, frame| out.push(frame))
+    }
+
+    /// Like [`Subscription::read`], but passes each frame and its position to `out`.
+    pub fn read_with(&mut self, bytes_max: usize, out: impl FnMut(Pos, Bytes)) -> ReadResult {
+        if self.cursor.precedes(self.changed_at) {
+            return ReadResult::Behind;
+        }
         let reading = self.tail.read(self.cursor, self.framing(), bytes_max, out);
         if let ReadResult::Advanced(to) = reading {
             self.cursor = to;

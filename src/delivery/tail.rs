@@ -15,6 +15,8 @@ use accord_raft::GroupId;
 use accord_raft::MemoryPool;
 use accord_raft::Node;
 use accord_raft::ReadError;
+use accord_raft::machine::Committed;
+use accord_raft::machine::Pos;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -22,8 +24,11 @@ use tokio::sync::broadcast;
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use super::cursors::Cursor;
+use super::encode;
 use super::encode::Framing;
 use super::encode::named;
+use super::encode::positioned;
 use super::fanout::Fanout;
 use super::lock;
 use super::outlet::MessageSource;
@@ -43,7 +48,7 @@ pub struct Tail {
     pub id: Uuid,
     ring: Mutex<Ring>,
     /// The ring's head when subscribers were last woken.
-    head: watch::Sender<u64>,
+    head: watch::Sender<Pos>,
     /// The event channels, indexed by [`Framing`]. Each takes 5 KiB, so it is allocated on first use: on a
     /// node with many plain sockets, most channels never need one.
     events: [OnceLock<broadcast::Sender<Bytes>>; 2],
@@ -65,7 +70,7 @@ impl Tail {
             group,
             id,
             ring: Mutex::new(Ring::of(recent)),
-            head: watch::Sender::new(0),
+            head: watch::Sender::default(),
             events: Default::default(),
             attachment: OnceCell::new(),
             fanout: Fanout::new(writers),
@@ -73,9 +78,13 @@ impl Tail {
         }
     }
 
-    /// Appends the frames of a committed batch.
-    pub fn push(&self, first_seq: u64, frames: Vec<Bytes>) {
-        self.ring().push(first_seq, frames);
+    /// Encodes a committed batch and appends its frames.
+    pub fn push(&self, batch: &Committed) {
+        let frames = batch
+            .events()
+            .map(|event| event.pos())
+            .zip(encode::frames(batch));
+        self.ring().push(batch.after, batch.through, frames);
     }
 
     /// Evicts all frames if none were pushed since the last call.
@@ -117,7 +126,7 @@ impl Tail {
             .subscribe()
     }
 
-    pub(super) fn heads(&self) -> watch::Receiver<u64> {
+    pub(super) fn heads(&self) -> watch::Receiver<Pos> {
         self.head.subscribe()
     }
 
@@ -125,18 +134,43 @@ impl Tail {
         self.attachment.get().map(|(_, channel)| channel)
     }
 
-    /// Reads like [`Ring::read`] and converts the frames to `framing`.
+    /// Reads like [`Ring::read`], and converts the frames for the connection.
     pub(super) fn read(
         &self,
-        cursor: u64,
+        cursor: Cursor,
         framing: Framing,
         bytes_max: usize,
-        out: &mut Vec<Bytes>,
+        mut out: impl FnMut(Pos, Bytes),
     ) -> ReadResult {
-        let before = out.len();
-        let reading = self.ring().read(cursor, bytes_max, out);
-        self.frame(framing, &mut out[before..]);
+        if framing == Framing::Bare && !cursor.has_changes {
+            return self
+                .ring()
+                .read(cursor, bytes_max, |pos, frame| out(pos, frame.clone()));
+        }
+        // Converting copies each frame, so do it outside the lock.
+        let mut frames = Vec::new();
+        let reading = self.ring().read(cursor, bytes_max, |pos, frame| {
+            frames.push((pos, frame.clone()))
+        });
+        for (pos, frame) in frames {
+            out(pos, self.convert(cursor, framing, pos, frame));
+        }
         reading
+    }
+
+    /// Adds the fields to the frame at `pos` that only some connections get.
+    pub(super) fn convert(
+        &self,
+        cursor: Cursor,
+        framing: Framing,
+        pos: Pos,
+        mut frame: Bytes,
+    ) -> Bytes {
+        if cursor.has_changes && pos.change == 0 {
+            frame = positioned(&frame, pos);
+        }
+        self.frame(framing, std::slice::from_mut(&mut frame));
+        frame
     }
 
     /// Converts bare frames to `framing` in place.
@@ -166,7 +200,7 @@ impl Tail {
     }
 
     /// Advances the head, even if this node did not receive the messages, and notifies subscribers.
-    pub fn advance_head(self: &Arc<Self>, head: u64) {
+    pub fn advance_head(self: &Arc<Self>, head: Pos) {
         let head = {
             let mut ring = self.ring();
             ring.advance_head(head);
@@ -183,7 +217,7 @@ impl Tail {
         self.fanout.announce(self);
     }
 
-    pub fn head(&self) -> u64 {
+    pub fn head(&self) -> Pos {
         self.ring().head()
     }
 
@@ -204,7 +238,7 @@ impl Tail {
         self.counters.messages_out.add(messages);
     }
 
-    fn publish(self: &Arc<Self>, head: u64) {
+    fn publish(self: &Arc<Self>, head: Pos) {
         let needs_wakeup = self.head.send_if_modified(|published| {
             let newer = head > *published;
             if newer {
@@ -226,14 +260,14 @@ impl Tail {
 #[derive(Debug)]
 pub(super) struct CachingReader<'a> {
     tail: &'a Tail,
-    /// The cached results, indexed by [`Framing`].
-    last: [CachedRead; 2],
+    /// The cached results, indexed by [`Framing`] and by whether they include changes.
+    last: [[CachedRead; 2]; 2],
 }
 
 #[derive(Debug, Default)]
 struct CachedRead {
-    after: Option<u64>,
-    bytes: Option<(Bytes, u64)>,
+    after: Option<Cursor>,
+    bytes: Option<(Bytes, Cursor)>,
 }
 
 impl MessageSource for CachingReader<'_> {
@@ -241,14 +275,15 @@ impl MessageSource for CachingReader<'_> {
         self.tail.id
     }
 
-    fn after(&mut self, cursor: u64, framing: Framing) -> Option<(Bytes, u64)> {
-        let last = &mut self.last[framing as usize];
+    fn after(&mut self, cursor: Cursor, framing: Framing) -> Option<(Bytes, Cursor)> {
+        let last = &mut self.last[framing as usize][usize::from(cursor.has_changes)];
         if last.after.replace(cursor) != Some(cursor) {
             let mut frames = Vec::new();
             last.bytes = match self
                 .tail
-                .read(cursor, framing, FLUSH_BYTES_MAX, &mut frames)
-            {
+                .read(cursor, framing, FLUSH_BYTES_MAX, |_, frame| {
+                    frames.push(frame)
+                }) {
                 ReadResult::CaughtUp => Some((Bytes::new(), cursor)),
                 ReadResult::Advanced(upto) => Some((websocket::encode_frames(&frames), upto)),
                 ReadResult::Behind => None,

@@ -5,9 +5,11 @@
 //! [`Problem`]. The route's guard or the socket's permit has already checked the basic right.
 
 pub mod app;
+pub mod change;
 pub mod create;
 pub mod jobs;
 pub mod post;
+pub mod read;
 pub mod rules;
 pub mod schedule;
 pub mod subscribe;

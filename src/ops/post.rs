@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use accord_raft::Channel;
 use accord_raft::Draft;
+use accord_raft::DraftExtras;
 use accord_raft::ExecuteError;
 use accord_raft::Position;
+use accord_raft::machine::channel::Details;
+use accord_raft::machine::channel::ExtrasRejection;
 use accord_raft::machine::channel::PostRejection;
+use accord_raft::machine::channel::STREAMS_MAX;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::MessageBody;
 use accord_raft::names::Username;
@@ -18,8 +22,11 @@ use crate::access::Caller;
 use crate::access::Refusal;
 use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
+use crate::config::rights::Right;
 use crate::delivery::encode::MessageView;
+use crate::protocol::fields::PostExtras;
 use crate::protocol::problem::Kind;
+use crate::protocol::problem::Number;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 
@@ -39,14 +46,75 @@ const TOO_MANY_JOBS: Kind = Kind::new(
     "Too many jobs",
 );
 
+const NOT_STORED: Kind = Kind::new(
+    "not-stored",
+    StatusCode::CONFLICT,
+    "The preceding message is not stored",
+);
+const TOO_MANY_STREAMS: Kind = Kind::new(
+    "too-many-streams",
+    StatusCode::TOO_MANY_REQUESTS,
+    "Too many open streams",
+);
+
 /// A message as a client sent it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct NewMessage<'a> {
     pub username: &'a Username,
     pub text: &'a str,
     /// The `Idempotency-Key` header, or a frame's `nonce`.
     pub key: Option<&'a str>,
     pub reply_to: Option<Uuid>,
+    pub extras: Option<Box<PostExtras>>,
+}
+
+/// The fields of a draft that its acknowledgement repeats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sent {
+    pub message: MessageBody,
+    pub reply_to: Option<Uuid>,
+    pub extras: Option<Arc<DraftExtras>>,
+}
+
+impl Sent {
+    pub fn of(draft: &Draft) -> Sent {
+        Sent {
+            message: draft.body.clone(),
+            reply_to: draft.reply_to,
+            extras: draft.extras.clone(),
+        }
+    }
+
+    pub fn text_bytes(&self) -> usize {
+        let data = self.extras.as_ref().and_then(|extras| extras.data.as_ref());
+        self.message.as_str().len() + data.map_or(0, String::len)
+    }
+
+    /// Calls `write` with the committed message. A retry gets the same bytes as the first post.
+    pub fn acknowledge<T>(
+        &self,
+        position: Position,
+        username: &Username,
+        write: impl FnOnce(&MessageView<'_>) -> T,
+    ) -> T {
+        let details = self.extras.as_ref().map(|extras| Details {
+            data: extras.data.as_deref().map(Into::into),
+            thread: extras.thread,
+            is_streaming: extras.is_streaming,
+            ..Details::default()
+        });
+        let imported_ms = self.extras.as_ref().and_then(|extras| extras.timestamp_ms);
+        write(&MessageView {
+            id: position.id,
+            timestamp_ms: imported_ms.unwrap_or(position.timestamp_ms),
+            username: username.as_str(),
+            message: self.message.as_str(),
+            seq: position.seq,
+            reply_to: self.reply_to,
+            agent: None,
+            details: details.as_ref(),
+        })
+    }
 }
 
 /// Returns the name under which the caller posts: `named` if the caller may use it, or else its own.
@@ -71,16 +139,74 @@ pub fn charge(app: &App, caller: &Caller) -> Result<(), Refusal> {
 }
 
 /// Validates a message and detects an agent command.
-pub fn draft(app: &App, message: NewMessage<'_>) -> Result<Draft, Problem> {
+pub fn draft(
+    app: &App,
+    caller: &Caller,
+    scope: Scope,
+    message: NewMessage<'_>,
+) -> Result<Draft, Problem> {
+    let (text, extras) = (message.text, message.extras);
+    let body = match extras
+        .as_ref()
+        .is_some_and(|extras| extras.allows_no_text())
+    {
+        true => MessageBody::parse_optional(text, app.limits.message_bytes_max)?,
+        false => MessageBody::parse(text, app.limits.message_bytes_max)?,
+    };
+    // The text of a stream is incomplete, and an imported command was answered long ago.
+    let is_command = extras
+        .as_ref()
+        .is_none_or(|it| !it.is_streaming && it.timestamp_ms.is_none());
     Ok(Draft {
         id: Uuid::now_v7(),
         username: message.username.clone(),
-        body: MessageBody::parse(message.text, app.limits.message_bytes_max)?,
+        body,
         key: message.key.map(IdempotencyKey::parse).transpose()?,
         expected_head: None,
         reply_to: message.reply_to,
-        call: app.agents.call(message.text),
+        call: is_command.then(|| app.agents.call(text)).flatten(),
+        extras: extras
+            .map(|extras| validate_extras(app, caller, scope, text, *extras))
+            .transpose()?,
     })
+}
+
+fn validate_extras(
+    app: &App,
+    caller: &Caller,
+    scope: Scope,
+    text: &str,
+    extras: PostExtras,
+) -> Result<Arc<DraftExtras>, Problem> {
+    check_size(
+        app,
+        text.len() + extras.data.as_ref().map_or(0, String::len),
+    )?;
+    if extras.timestamp_ms.is_some() {
+        caller.require_identified(&app.access)?;
+        if caller.name().is_some() {
+            caller.check(&app.access, Right::Manage, scope)?;
+            caller.check(&app.access, Right::Impersonate, scope)?;
+        }
+    }
+    Ok(Arc::new(DraftExtras {
+        data: extras.data,
+        thread: extras.thread,
+        is_streaming: extras.is_streaming,
+        timestamp_ms: extras.timestamp_ms,
+        follows: extras.follows.map(IdempotencyKey::parse).transpose()?,
+    }))
+}
+
+/// Checks the combined size of a message's text and data.
+pub(super) fn check_size(app: &App, bytes: usize) -> Result<(), Problem> {
+    let bytes_max = app.limits.message_bytes_max;
+    match bytes <= bytes_max {
+        true => Ok(()),
+        false => Err(Problem::bad_request(format!(
+            "A message's text and data must have at most {bytes_max} bytes together, but these have {bytes}."
+        ))),
+    }
 }
 
 /// Commits a draft. If the head is not the expected one, retries with each head that `accepts_head` accepts.
@@ -107,24 +233,6 @@ pub async fn commit(
     }
 }
 
-/// Returns the committed message for its acknowledgement. A retry gets the same bytes as the first post.
-pub fn acknowledged<'a>(
-    position: Position,
-    username: &'a Username,
-    text: &'a str,
-    reply_to: Option<Uuid>,
-) -> MessageView<'a> {
-    MessageView {
-        id: position.id,
-        timestamp_ms: position.timestamp_ms,
-        username: username.as_str(),
-        message: text,
-        seq: position.seq,
-        reply_to,
-        agent: None,
-    }
-}
-
 pub(super) fn key_reused() -> Problem {
     Problem::new(
         KEY_REUSED,
@@ -137,7 +245,7 @@ impl From<PostRejection> for Problem {
         match rejection {
             PostRejection::HeadMismatch { head } => {
                 let detail = format!("The channel's head is {head}; nothing was written.");
-                Problem::new(HEAD_MISMATCH, detail).with_head(head)
+                Problem::new(HEAD_MISMATCH, detail).with_number(Number::Head(head))
             }
             PostRejection::KeyReused => key_reused(),
             PostRejection::TooManyJobs => Problem::new(
@@ -146,6 +254,34 @@ impl From<PostRejection> for Problem {
                  been answered, or cancel one.",
             ),
             PostRejection::Banned => Refusal::Banned.into(),
+            PostRejection::Extras(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<ExtrasRejection> for Problem {
+    fn from(rejection: ExtrasRejection) -> Problem {
+        match rejection {
+            ExtrasRejection::Root(rejection) => {
+                Problem::from(rejection).and("This concerns the message in the field \"thread\".")
+            }
+            ExtrasRejection::RootIsReply => Problem::bad_request(
+                "The field \"thread\" names a reply. Threads do not nest: name the root of that reply's thread.",
+            ),
+            ExtrasRejection::NotStored => Problem::new(
+                NOT_STORED,
+                "The message in the field \"follows\" is not stored; nothing was written.",
+            ),
+            ExtrasRejection::TooManyStreams => Problem::new(
+                TOO_MANY_STREAMS,
+                format!("A channel can have {STREAMS_MAX} open streams; nothing was written."),
+            ),
+            ExtrasRejection::Timestamp {
+                earliest_ms,
+                latest_ms,
+            } => Problem::bad_request(format!(
+                "The field \"timestamp\" must be between the channel's last timestamp, {earliest_ms}, and the current time, {latest_ms}."
+            )),
         }
     }
 }

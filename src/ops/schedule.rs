@@ -66,6 +66,15 @@ impl Schedule<'_> {
     pub async fn add(&self, draft: Draft, deliver_at: u64) -> Result<ScheduledReceipt, Problem> {
         self.check_quota().await?;
         validate(&draft, deliver_at, now_ms())?;
+        if draft
+            .extras
+            .as_ref()
+            .is_some_and(|it| it.is_streaming || it.timestamp_ms.is_some())
+        {
+            return Err(Problem::bad_request(
+                "A message with \"deliver_at\" cannot have \"streaming\" or \"timestamp\".",
+            ));
+        }
         let repeat = RetryAdvice::of_key(draft.key.as_ref());
         let scheduled = self
             .app
@@ -233,6 +242,7 @@ impl From<ScheduleRejection> for Problem {
                 "This channel has too many scheduled messages; nothing was written. Try again when one has \
                  been delivered, or cancel one.",
             ),
+            ScheduleRejection::Extras(rejection) => rejection.into(),
             ScheduleRejection::Banned => Refusal::Banned.into(),
         }
     }

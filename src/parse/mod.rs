@@ -1,5 +1,6 @@
 //! Parses the ids and JSON objects in requests, frames and tokens.
 
+pub mod data;
 pub mod query;
 
 use serde::de::DeserializeOwned;

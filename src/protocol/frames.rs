@@ -2,6 +2,7 @@
 //! once for all sockets.
 
 use accord_raft::ChannelEra;
+use accord_raft::machine::channel::Changed;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -9,12 +10,13 @@ use uuid::Uuid;
 
 use super::problem::FrameFields;
 use super::problem::Problem;
+use crate::delivery::Cursor;
 use crate::delivery::encode::MessageView;
 use crate::delivery::encode::write_json;
 use crate::presence::Occupancy;
 
 /// Encodes the first frame of a rich socket: the channel's head and era, the node's id, and a session id.
-pub fn hello(seq: u64, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
+pub fn hello(head: Cursor, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
     #[derive(Serialize)]
     struct Hello {
         r#type: &'static str,
@@ -22,13 +24,16 @@ pub fn hello(seq: u64, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
         node: u64,
         session: Uuid,
         era: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pos: Option<String>,
     }
     encode(&Hello {
         r#type: "hello",
-        seq,
+        seq: head.pos.seq,
         node,
         session,
         era: era.to_string(),
+        pos: head.has_changes.then(|| head.pos.to_string()),
     })
 }
 
@@ -39,8 +44,8 @@ pub fn multiplex_hello(node: u64, session: Uuid, username: &str) -> Bytes {
         .into()
 }
 
-/// Encodes the confirmation of a join. `seq` is the channel's head.
-pub fn joined(seq: u64, era: ChannelEra, occupancy: Occupancy) -> Bytes {
+/// Encodes the confirmation of a join.
+pub fn joined(head: Cursor, era: ChannelEra, occupancy: Occupancy) -> Bytes {
     #[derive(Serialize)]
     struct Joined {
         r#type: &'static str,
@@ -48,12 +53,15 @@ pub fn joined(seq: u64, era: ChannelEra, occupancy: Occupancy) -> Bytes {
         #[serde(flatten)]
         occupancy: Occupancy,
         era: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pos: Option<String>,
     }
     encode(&Joined {
         r#type: "joined",
-        seq,
+        seq: head.pos.seq,
         occupancy,
         era: era.to_string(),
+        pos: head.has_changes.then(|| head.pos.to_string()),
     })
 }
 
@@ -87,6 +95,39 @@ pub fn ack(nonce: Option<&str>, view: &MessageView<'_>, hint: Option<&str>) -> B
     }
     out.push(b'}');
     out.into()
+}
+
+/// The fields of a change that its acknowledgement repeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SentChange {
+    pub seq: u64,
+    /// The index of an append.
+    pub index: Option<u64>,
+    pub is_edit: bool,
+}
+
+/// Encodes the acknowledgement that a change is durable on a majority.
+pub fn change_ack(nonce: Option<&str>, sent: SentChange, changed: Changed) -> Bytes {
+    #[derive(Serialize)]
+    struct Ack<'a> {
+        r#type: &'static str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        nonce: Option<&'a str>,
+        seq: u64,
+        pos: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        index: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        edited_at: Option<u64>,
+    }
+    encode(&Ack {
+        r#type: "ack",
+        nonce,
+        seq: sent.seq,
+        pos: changed.pos.to_string(),
+        index: sent.index,
+        edited_at: sent.is_edit.then_some(changed.timestamp_ms),
+    })
 }
 
 /// Encodes a problem as an error frame.
@@ -156,7 +197,7 @@ mod tests {
     #[test]
     fn server_frames() {
         golden(
-            &hello(7, ChannelEra::default(), 2, ID),
+            &hello(Cursor::at(7), ChannelEra::default(), 2, ID),
             "{\"type\":\"hello\",\"seq\":7,\"node\":2,\
              \"session\":\"00000000-0000-0000-0000-000000000007\",\"era\":\"0-0\"}",
         );
@@ -168,6 +209,7 @@ mod tests {
             seq: 8,
             reply_to: None,
             agent: None,
+            details: None,
         };
         golden(
             &ack(Some("n\"1"), &view, None),

@@ -4,7 +4,9 @@
 
 pub mod close;
 pub mod era;
+pub mod fields;
 pub mod frames;
 pub mod path;
 pub mod problem;
 pub mod request;
+pub mod resume;

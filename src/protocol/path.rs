@@ -111,12 +111,52 @@ impl<S: Send + Sync> FromRequestParts<S> for User {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        let params = RawPathParams::from_request_parts(parts, state)
-            .await
-            .map_err(|_| IdError::NotUtf8)?;
-        let user = params.iter().find(|(name, _)| *name == "user");
-        Ok(User(Username::parse(user.map_or("", |(_, user)| user))?))
+        Ok(User(Username::parse(
+            path_text(parts, state, "user").await?,
+        )?))
     }
+}
+
+/// The `seq` of the message in the path.
+#[derive(Clone, Copy, Debug)]
+pub struct Seq(pub u64);
+
+impl<S: Send + Sync> FromRequestParts<S> for Seq {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let text = path_text(parts, state, "seq").await?;
+        let seq = text.parse().ok().filter(|_| !text.starts_with('+'));
+        seq.map(Seq).ok_or_else(|| {
+            Problem::bad_request(
+                "The message in the path must be given by its seq, a whole number.",
+            )
+        })
+    }
+}
+
+/// The reaction key in the path. The operation validates it.
+#[derive(Debug)]
+pub struct Reaction(pub String);
+
+impl<S: Send + Sync> FromRequestParts<S> for Reaction {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        Ok(Reaction(path_text(parts, state, "key").await?))
+    }
+}
+
+async fn path_text<S: Send + Sync>(
+    parts: &mut Parts,
+    state: &S,
+    what: &str,
+) -> Result<String, IdError> {
+    let params = RawPathParams::from_request_parts(parts, state)
+        .await
+        .map_err(|_| IdError::NotUtf8)?;
+    let found = params.iter().find(|(name, _)| *name == what);
+    Ok(found.map_or("", |(_, text)| text).to_owned())
 }
 
 /// Returns the narrowest scope that the path names. A path with a channel but no server has cluster scope.

@@ -34,6 +34,7 @@ use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::access::token::TokenError;
 use crate::delivery::Gap;
+use crate::parse::data::DataError;
 use crate::parse::query::QueryError;
 
 /// The `Retry-After` delay: about the duration of an election.
@@ -45,12 +46,23 @@ pub struct Problem {
     kind: Kind,
     /// A human-readable explanation of this occurrence.
     detail: Cow<'static, str>,
-    /// The channel's head, if a condition on it failed.
-    head: Option<u64>,
+    number: Option<Number>,
     /// Whether an unresponsive peer may be the cause. If so, [`Problem::with_diagnosis`] adds a diagnosis.
     needs_diagnosis: bool,
     /// The reason why a token was rejected. Only the audit log shows it.
     token_error: Option<TokenError>,
+}
+
+/// A number that lets a client recover from a problem. The variant's name is that of the JSON field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Number {
+    /// The channel's head, after a condition on it has failed.
+    Head(u64),
+    /// The oldest message that retention has kept.
+    Oldest(u64),
+    /// The index of the next append.
+    Expected(u64),
 }
 
 /// A type of problem. Its name is part of the API. The types here are general; an operation declares the types
@@ -89,6 +101,7 @@ impl Kind {
     pub const UNSUPPORTED_ENCODING: Kind = Kind::new("unsupported-encoding", StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported content encoding");
     pub const UPGRADE_REQUIRED: Kind = Kind::new("upgrade-required", StatusCode::UPGRADE_REQUIRED, "WebSocket upgrade required");
     pub const STORAGE_FAILED: Kind = Kind::new("storage-failed", StatusCode::INTERNAL_SERVER_ERROR, "Stored data could not be read");
+    pub const NOT_FINALIZED: Kind = Kind::new("not-finalized", StatusCode::NOT_IMPLEMENTED, "The upgrade is not finalized");
     pub const UNAVAILABLE: Kind = Kind::new("unavailable", StatusCode::SERVICE_UNAVAILABLE, "Temporarily unavailable");
     pub const OUTCOME_UNKNOWN: Kind = Kind::new("outcome-unknown", StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known");
     pub const OVERLOADED: Kind = Kind::new("overloaded", StatusCode::SERVICE_UNAVAILABLE, "Overloaded");
@@ -141,7 +154,7 @@ impl Problem {
         Problem {
             kind,
             detail: detail.into(),
-            head: None,
+            number: None,
             needs_diagnosis: false,
             token_error: None,
         }
@@ -176,10 +189,15 @@ impl Problem {
         Problem::new(Kind::BAD_REQUEST, detail)
     }
 
-    /// Adds the channel's head after a condition on it has failed.
-    pub fn with_head(mut self, head: u64) -> Problem {
-        self.head = Some(head);
+    pub fn with_number(mut self, number: Number) -> Problem {
+        self.number = Some(number);
         self
+    }
+
+    /// Reports that retention has removed a message or a cursor. The detail fits in a close frame.
+    pub fn trimmed(oldest: u64) -> Problem {
+        Problem::new(Kind::GONE, format!("The oldest message kept is {oldest}."))
+            .with_number(Number::Oldest(oldest))
     }
 
     pub fn unknown_server() -> Problem {
@@ -219,6 +237,7 @@ impl Problem {
                 "Too many reads are waiting. Try again a little later.",
             ),
             ReadError::Stopping => Problem::stopping(),
+            ReadError::Trimmed { oldest } => Problem::trimmed(oldest),
             ReadError::Recovering => Problem::new(
                 Kind::UNAVAILABLE,
                 "This node is recovering after the loss of its disk. Try again, preferably on another node.",
@@ -243,9 +262,10 @@ impl Problem {
     pub fn of_write(error: WriteError, repeat: RetryAdvice) -> Problem {
         match error {
             WriteError::LevelTooLow { needed } => Problem::new(
-                Kind::UPGRADE_UNDER_WAY,
+                Kind::NOT_FINALIZED,
                 format!(
-                    "This needs feature level {needed}; nothing was written. Finalize the cluster's upgrade first."
+                    "This needs feature level {needed}; nothing was written. The cluster finalizes its upgrade ten \
+                     minutes after all nodes run this version, or at once with POST /api/cluster/upgrade."
                 ),
             ),
             WriteError::NoLeader => Problem::of_cluster(
@@ -349,7 +369,7 @@ impl Problem {
             detail: &self.detail,
             message: &self.detail,
             outcome: (self.kind == Kind::OUTCOME_UNKNOWN).then_some("unknown"),
-            head: self.head,
+            number: self.number,
         }
     }
 
@@ -373,8 +393,8 @@ struct ProblemFields<'a> {
     message: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    head: Option<u64>,
+    #[serde(flatten)]
+    number: Option<Number>,
 }
 
 /// A problem inside an error frame.
@@ -532,6 +552,12 @@ impl From<NameError> for Problem {
     }
 }
 
+impl From<DataError> for Problem {
+    fn from(error: DataError) -> Problem {
+        Problem::bad_request(error.to_string())
+    }
+}
+
 impl From<QueryError> for Problem {
     fn from(error: QueryError) -> Problem {
         match error {
@@ -548,9 +574,6 @@ impl From<Gap> for Problem {
     /// Reports that a client cannot resume from its cursor. Each detail must fit in a close frame.
     fn from(gap: Gap) -> Problem {
         match gap {
-            Gap::Removed { oldest } => {
-                Problem::new(Kind::GONE, format!("The oldest message kept is {oldest}."))
-            }
             Gap::EraChanged => Problem::new(
                 Kind::ERA_CHANGED,
                 "The channel was recovered: messages may be lost and their numbers reused. Load it again.",
@@ -579,6 +602,7 @@ impl From<ReadError> for Close {
             ReadError::NotFound => Close::NO_SUCH_CHANNEL,
             ReadError::NoLeader | ReadError::Busy => Close::TRY_AGAIN,
             ReadError::Recovering => Close::RECOVERING,
+            ReadError::Trimmed { oldest } => Problem::trimmed(oldest).close(),
             ReadError::Stopping => Close::GOING_AWAY,
             ReadError::Storage(reason) => {
                 tracing::error!(%reason, "stored data could not be read");

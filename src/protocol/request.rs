@@ -1,9 +1,21 @@
 //! Parses the frames that clients send in the `accord.v1` subprotocol.
 
+use accord_raft::machine::Pos;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde::de::IgnoredAny;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use super::fields::Action;
+use super::fields::AppendFields;
+use super::fields::ChangeRequest;
+use super::fields::EditFields;
+use super::fields::PostExtras;
+use super::fields::optional_data;
+use super::resume::Resume;
+use crate::parse::data::DataError;
 use crate::parse::object;
 use crate::parse::parse_id;
 
@@ -16,7 +28,9 @@ pub enum Request {
     Send {
         message: String,
         reply_to: Option<Uuid>,
+        extras: Option<Box<PostExtras>>,
     },
+    Change(Box<ChangeRequest>),
     Typing,
     Ping,
     Auth {
@@ -25,10 +39,35 @@ pub enum Request {
     /// `Join` and `Leave` are valid only on a multiplexed socket.
     Join {
         server: Uuid,
-        after: Option<u64>,
-        era: Option<String>,
+        resume: Box<Resume>,
     },
     Leave,
+}
+
+impl Request {
+    /// Whether this is an append. Appends have their own rate limit, and never count as idle frames.
+    pub fn is_append(&self) -> bool {
+        matches!(self, Request::Change(change) if matches!(change.action, Action::Append { .. }))
+    }
+
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Request::Send {
+                message, extras, ..
+            } => {
+                let texts = extras
+                    .iter()
+                    .flat_map(|extras| extras.data.iter().chain(&extras.follows));
+                message.len() + texts.map(String::len).sum::<usize>()
+            }
+            Request::Change(change) => change.action.text_bytes(),
+            Request::Typing
+            | Request::Ping
+            | Request::Auth { .. }
+            | Request::Join { .. }
+            | Request::Leave => 0,
+        }
+    }
 }
 
 /// An invalid frame. The client sees the error message.
@@ -38,16 +77,24 @@ pub enum FrameError {
     Malformed(String),
     #[error("The field \"reply_to\" must be the id of a message.")]
     BadReplyTo,
-    #[error("The field \"type\" must be \"send\", \"typing\", \"ping\" or \"auth\".")]
+    #[error(
+        "The field \"type\" must be \"send\", \"edit\", \"delete\", \"react\", \"append\", \"typing\", \"ping\" or \"auth\"."
+    )]
     UnknownType,
     #[error(
-        "The field \"type\" must be \"join\", \"leave\", \"send\", \"typing\", \"ping\" or \"auth\"."
+        "The field \"type\" must be \"join\", \"leave\", \"send\", \"edit\", \"delete\", \"react\", \"append\", \"typing\", \"ping\" or \"auth\"."
     )]
     UnknownMultiplexType,
     #[error("The field \"{0}\" must be the id of a {0}.")]
     BadId(&'static str),
     #[error("Binary frames are not supported; send text.")]
     Binary,
+}
+
+impl From<DataError> for FrameError {
+    fn from(error: DataError) -> FrameError {
+        FrameError::Malformed(error.to_string())
+    }
 }
 
 /// A parsed frame, and the nonce to echo in its response.
@@ -67,6 +114,32 @@ struct ClientFrame {
     reply_to: Option<String>,
     /// Accepts any JSON type, because frames other than `auth` must ignore this field.
     token: Option<Value>,
+    /// These show only whether a `send` needs a second pass for its [`ExtrasFields`].
+    data: Option<IgnoredAny>,
+    thread: Option<IgnoredAny>,
+    streaming: Option<IgnoredAny>,
+    timestamp: Option<IgnoredAny>,
+    follows: Option<IgnoredAny>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ExtrasFields {
+    data: Option<Box<RawValue>>,
+    thread: Option<u64>,
+    streaming: Option<bool>,
+    timestamp: Option<u64>,
+    follows: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SeqField {
+    seq: u64,
+}
+
+#[derive(Debug, Deserialize)]
+struct ReactFields {
+    key: String,
+    on: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -77,10 +150,10 @@ struct OnlyNonce {
 /// Parses a frame of the `accord.v1` subprotocol. Unknown fields are ignored.
 pub fn parse(text: &str) -> Parsed {
     match object::<ClientFrame>(text.as_bytes()) {
-        Ok(frame) => Parsed {
-            request: request(frame.r#type, frame.message, frame.reply_to, frame.token),
-            nonce: frame.nonce,
+        Ok(mut frame) => Parsed {
+            nonce: frame.nonce.take(),
             channel: None,
+            request: request(frame, text),
         },
         Err(reason) => Parsed {
             // Recover the nonce if possible, so that the client can match the error to its frame.
@@ -103,6 +176,7 @@ struct MultiplexFields {
     channel: Value,
     after: Value,
     era: Value,
+    changes: Value,
 }
 
 /// Parses a frame on a multiplexed socket.
@@ -125,13 +199,26 @@ pub fn parse_multiplexed(text: &str) -> Parsed {
 }
 
 fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
-    let (server, after) = (
-        address.server.as_str().and_then(parse_id),
-        address.after.as_u64(),
-    );
+    let malformed = |reason: &str| FrameError::Malformed(reason.to_owned());
+    let server = address.server.as_str().and_then(parse_id);
+    let has_changes = match address.changes {
+        Value::Null => false,
+        Value::Bool(has_changes) => has_changes,
+        _ => return Err(malformed("The field \"changes\" must be true or false.")),
+    };
+    let position = address
+        .after
+        .as_str()
+        .filter(|_| has_changes)
+        .and_then(|text| text.parse().ok());
+    let after = position.or(address.after.as_u64().map(Pos::of));
     if after.is_none() && !address.after.is_null() {
-        let reason = "The field \"after\" must be a number: the seq of a message, or 0.";
-        return Err(FrameError::Malformed(reason.to_owned()));
+        return Err(malformed(match has_changes {
+            true => {
+                "The field \"after\" must be a position in a string, such as \"7.3\", or the seq of a message."
+            }
+            false => "The field \"after\" must be a number: the seq of a message, or 0.",
+        }));
     }
     let era = address.era.as_str();
     if era.map_or(!address.era.is_null(), |era| era.len() > ERA_BYTES_MAX) {
@@ -140,31 +227,38 @@ fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
     }
     Ok(Request::Join {
         server: server.ok_or(FrameError::BadId("server"))?,
-        after,
-        era: era.map(str::to_owned),
+        resume: Box::new(Resume {
+            after,
+            era: era.map(str::to_owned),
+            has_changes,
+        }),
     })
 }
 
-fn request(
-    kind: String,
-    message: Option<String>,
-    reply_to: Option<String>,
-    token: Option<Value>,
-) -> Result<Request, FrameError> {
-    match kind.as_str() {
-        "send" => {
-            let missing = || FrameError::Malformed("The field \"message\" is missing.".to_owned());
-            let reply_to = reply_to
-                .map(|text| parse_id(&text).ok_or(FrameError::BadReplyTo))
-                .transpose()?;
-            Ok(Request::Send {
-                message: message.ok_or_else(missing)?,
-                reply_to,
+fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
+    let change = |action| {
+        let SeqField { seq } = fields(text)?;
+        Ok(Request::Change(Box::new(ChangeRequest { seq, action })))
+    };
+    match frame.r#type.as_str() {
+        "send" => send(frame, text),
+        "edit" => change(fields::<EditFields>(text)?.into_action()?),
+        "delete" => change(Action::Delete),
+        "react" => {
+            let ReactFields { key, on } = fields(text)?;
+            change(Action::React {
+                key,
+                is_on: on.unwrap_or(true),
             })
         }
+        "append" => change(
+            fields::<AppendFields>(text)?
+                .into_action()
+                .ok_or_else(|| missing("text"))?,
+        ),
         "typing" => Ok(Request::Typing),
         "ping" => Ok(Request::Ping),
-        "auth" => match token {
+        "auth" => match frame.token {
             Some(Value::String(token)) => Ok(Request::Auth { token }),
             _ => Err(FrameError::Malformed(
                 "The field \"token\" must be a string.".to_owned(),
@@ -172,6 +266,48 @@ fn request(
         },
         _ => Err(FrameError::UnknownType),
     }
+}
+
+fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
+    let reply_to = frame
+        .reply_to
+        .map(|text| parse_id(&text).ok_or(FrameError::BadReplyTo))
+        .transpose()?;
+    let present = [
+        frame.data,
+        frame.thread,
+        frame.streaming,
+        frame.timestamp,
+        frame.follows,
+    ];
+    let mut extras = PostExtras::default();
+    if present.iter().any(Option::is_some) {
+        let found: ExtrasFields = fields(text)?;
+        extras = PostExtras {
+            data: optional_data(found.data.as_deref())?,
+            thread: found.thread,
+            is_streaming: found.streaming.unwrap_or(false),
+            timestamp_ms: found.timestamp,
+            follows: found.follows,
+        };
+    }
+    let message = frame
+        .message
+        .or_else(|| extras.allows_no_text().then(String::new));
+    Ok(Request::Send {
+        message: message.ok_or_else(|| missing("message"))?,
+        reply_to,
+        extras: extras.boxed(),
+    })
+}
+
+/// Parses the fields of one type of frame. Frames of other types ignore them.
+fn fields<T: DeserializeOwned>(text: &str) -> Result<T, FrameError> {
+    object(text.as_bytes()).map_err(FrameError::Malformed)
+}
+
+fn missing(field: &str) -> FrameError {
+    FrameError::Malformed(format!("The field \"{field}\" is missing."))
 }
 
 #[cfg(test)]
@@ -188,6 +324,7 @@ mod tests {
         let hi = |reply_to| Request::Send {
             message: "hi".to_owned(),
             reply_to,
+            extras: None,
         };
         assert_eq!(send.request, Ok(hi(None)));
         let reply = format!(r#"{{"type":"send","message":"hi","reply_to":"{ID}"}}"#);

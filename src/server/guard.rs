@@ -52,7 +52,6 @@ pub enum Need {
     Write,
     /// Requires `write`. The guard charges the append limit instead of the request limit, so the handler
     /// charges nothing.
-    #[allow(dead_code, reason = "used by the message routes")]
     Append,
     /// Requires `read`, and accepts the token in the query string.
     Stream,

@@ -201,7 +201,6 @@ pub async fn serve(
             node: node.clone(),
             memory: Arc::clone(&responses),
             counters: Arc::clone(&counters),
-            message_bytes_max: config.limits.message_bytes_max,
         },
         agents,
         executor,

@@ -13,6 +13,7 @@ use super::guard;
 use super::guard::Need;
 use super::memory;
 use crate::api::agents;
+use crate::api::changes;
 use crate::api::channels;
 use crate::api::cluster;
 use crate::api::events;
@@ -21,6 +22,7 @@ use crate::api::jobs;
 use crate::api::messages;
 use crate::api::metrics;
 use crate::api::presence;
+use crate::api::reads;
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::servers;
@@ -57,6 +59,15 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::POST, "/api/servers/{server}/channels", Need::Operate, channels::create)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages", Need::Read, messages::list)
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Read, reads::message)
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::edit)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::delete)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/replies", Need::Read, reads::replies)
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::react)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::unreact)
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append)
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/stop", Need::Write, changes::stop)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/search", Need::Read, reads::search)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show)

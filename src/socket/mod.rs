@@ -37,6 +37,7 @@ use crate::access::Permit;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::Connection;
+use crate::delivery::Cursor;
 use crate::delivery::Outlet;
 use crate::net::Accepted;
 use crate::net::tls::Stream;
@@ -53,6 +54,7 @@ use crate::protocol::frames;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
+use crate::protocol::resume::Resume;
 use channels::Channels;
 use multiplex::Multiplex;
 use sender::Sender;
@@ -69,7 +71,7 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Further rejections use HTTP.
 static CLOSING_REJECTED: Semaphore = Semaphore::const_new(512);
 
-/// Handles `GET …/connect?username=&after=&era=&receive=`.
+/// Handles `GET …/connect?username=&after=&era=&changes=&receive=`.
 pub async fn connect(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -77,13 +79,15 @@ pub async fn connect(
     ids: ChannelIds,
     request: Request,
 ) -> Result<Response, Problem> {
-    let asked = ConnectQuery::parse(request.uri().query(), caller.name())?;
+    let mut asked = ConnectQuery::parse(request.uri().query(), caller.name())?;
     if app.phase() != Phase::Running {
         return Err(Problem::stopping());
     }
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let upgrade = Upgrade::of(&request)?;
+    // A plain socket has only the frames of the core protocol.
+    asked.resume.has_changes &= upgrade.rich;
     let permit = Permit::new(
         &app.access,
         caller,
@@ -94,21 +98,27 @@ pub async fn connect(
     .await?;
     let slot = slot(&app)?;
     let (mut subscription, head, era) = match (asked.receive, upgrade.rich) {
-        (true, _) => match subscribe(&app, &channel, asked.after, asked.era.as_deref()).await {
-            Ok(it) => (Some(it.subscription), it.head, it.era),
-            // Use a close code, because a browser cannot read the HTTP status.
-            Err(problem) if problem.status() == StatusCode::GONE => {
-                return refuse(&app, upgrade, problem.close()).ok_or(problem);
+        (true, _) => {
+            match subscribe(&app, &channel, &asked.resume, Some(asked.username.as_str())).await {
+                Ok(it) => (Some(it.subscription), it.head, it.era),
+                // Use a close code, because a browser cannot read the HTTP status.
+                Err(problem) if problem.status() == StatusCode::GONE => {
+                    return refuse(&app, upgrade, problem.close()).ok_or(problem);
+                }
+                Err(problem) => return Err(problem),
             }
-            Err(problem) => return Err(problem),
-        },
+        }
         // This socket receives no messages. It needs the head only for its `hello` frame.
         (false, true) => {
             let era = app.node.era(&channel);
-            let head = app.node.head(&channel, Consistency::Stale).await;
-            (None, head.map_err(of_read)?, era)
+            let extent = app.node.extent(&channel, Consistency::Stale).await;
+            (
+                None,
+                Cursor::new(extent.map_err(of_read)?.pos, asked.resume.has_changes),
+                era,
+            )
         }
-        (false, false) => (None, 0, app.node.era(&channel)),
+        (false, false) => (None, Cursor::at(0), app.node.era(&channel)),
     };
     let (sender, mut out) = (Sender::new(app, asked.username, permit), Vec::new());
     if upgrade.rich {
@@ -220,8 +230,7 @@ pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
 #[derive(Debug)]
 struct ConnectQuery {
     username: Username,
-    after: Option<u64>,
-    era: Option<String>,
+    resume: Resume,
     receive: bool,
 }
 
@@ -230,8 +239,7 @@ impl ConnectQuery {
         let query = Query::parse(raw)?;
         Ok(ConnectQuery {
             username: username(&query, own)?,
-            after: query.seq("after")?,
-            era: query.text("era")?.map(str::to_owned),
+            resume: Resume::of_query(&query)?,
             receive: query.flag("receive", true)?,
         })
     }
@@ -269,7 +277,10 @@ mod tests {
         let asked =
             ConnectQuery::parse(Some("username=100%%20me&after=7&receive=false"), None).unwrap();
         assert_eq!(asked.username.as_str(), "100% me");
-        assert_eq!((asked.after, asked.receive), (Some(7), false));
+        assert_eq!(
+            (asked.resume.after.map(|after| after.seq), asked.receive),
+            (Some(7), false)
+        );
         let long = format!("username={}", "x".repeat(65));
         for bad in [
             "",

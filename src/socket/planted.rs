@@ -1,16 +1,14 @@
 //! Deliberate bugs, which show that the fault tests can fail. They are compiled only with the `planted-bugs`
 //! feature. Production builds lack that feature and ignore `ACCORD_PLANTED`.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use crate::delivery::planted;
 
 /// The environment variable that names the bug. An empty value plants none.
 const VARIABLE: &str = "ACCORD_PLANTED";
 const STREAM_OFF_BY_ONE: &str = "stream_off_by_one";
-
-static STREAMS_OFF_BY_ONE: AtomicBool = AtomicBool::new(false);
+const CHANGE_SKIPPED_ON_RESUME: &str = "change_skipped_on_resume";
 
 /// The error for an unknown bug name.
 #[derive(Debug, thiserror::Error)]
@@ -28,10 +26,11 @@ pub fn plant() -> Result<(), UnknownBug> {
     let name = std::env::var(VARIABLE).unwrap_or_default();
     match name.as_str() {
         "" => return Ok(()),
-        STREAM_OFF_BY_ONE => STREAMS_OFF_BY_ONE.store(true, Ordering::SeqCst),
+        STREAM_OFF_BY_ONE => planted::SKIPS_MESSAGE.store(true, Ordering::SeqCst),
+        CHANGE_SKIPPED_ON_RESUME => planted::SKIPS_CHANGE.store(true, Ordering::SeqCst),
         other if accord_raft::planted::plant(other) => {}
         _ => {
-            let known = [STREAM_OFF_BY_ONE].into_iter();
+            let known = [STREAM_OFF_BY_ONE, CHANGE_SKIPPED_ON_RESUME].into_iter();
             let known: Vec<_> = known.chain(accord_raft::planted::names()).collect();
             return Err(UnknownBug {
                 name,
@@ -44,12 +43,4 @@ pub fn plant() -> Result<(), UnknownBug> {
         "A BUG IS PLANTED: this node violates its guarantees on purpose"
     );
     Ok(())
-}
-
-/// Drops the first message of a history page if `stream_off_by_one` is planted.
-pub fn without_first(mut frames: Vec<Bytes>) -> Vec<Bytes> {
-    if STREAMS_OFF_BY_ONE.load(Ordering::Relaxed) {
-        frames.remove(0);
-    }
-    frames
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use accord_raft::Channel;
-use accord_raft::Draft;
 use accord_raft::Pending;
 use accord_raft::names::Username;
 use bytes::Bytes;
@@ -11,7 +10,8 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::unacked::Receipt;
-use super::unacked::Sent;
+use super::unacked::Unacked;
+use super::unacked::Written;
 use crate::access::Permit;
 use crate::access::Refusal;
 use crate::access::rates::Bucket;
@@ -20,9 +20,16 @@ use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::Subscription;
 use crate::ops::app::App;
+use crate::ops::change;
+use crate::ops::change::Actor;
 use crate::ops::post;
 use crate::ops::post::NewMessage;
+use crate::ops::post::Sent;
+use crate::protocol::fields::Action;
+use crate::protocol::fields::ChangeRequest;
+use crate::protocol::fields::PostExtras;
 use crate::protocol::frames;
+use crate::protocol::frames::SentChange;
 use crate::protocol::problem::Problem;
 
 /// The maximum number of typing events per second that one socket can broadcast.
@@ -69,55 +76,91 @@ impl Sender {
         }
     }
 
-    /// Checks the write right and the rate limit, and validates the message.
-    pub fn draft(
+    /// Checks, validates and submits a message, and moves its nonce to `unacked`.
+    pub fn send(
         &self,
         target: Target<'_>,
-        nonce: Option<&str>,
-        message: &str,
-        reply_to: Option<Uuid>,
-    ) -> Result<Draft, Problem> {
+        nonce: &mut Option<String>,
+        (text, reply_to, extras): (&str, Option<Uuid>, Option<Box<PostExtras>>),
+        unacked: &mut Unacked<Pending>,
+    ) -> Result<(), Problem> {
         self.app.counters.messages_in.one();
-        let scope = scope_of(target.channel);
-        let allowed = self
-            .check_write_access(target)
-            .and_then(|()| post::charge(&self.app, self.permit.caller()));
-        allowed.map_err(|refusal| self.refuse("send", scope, refusal))?;
+        self.admit(target, "send", LimitedAction::Message)?;
         let message = NewMessage {
             username: &self.username,
-            text: message,
-            key: nonce,
+            text,
+            key: nonce.as_deref(),
             reply_to,
+            extras,
         };
-        post::draft(&self.app, message)
+        let scope = scope_of(target.channel);
+        let draft = post::draft(&self.app, self.permit.caller(), scope, message)
+            .map_err(|problem| problem.audited(&self.app.access, &self.permit, "send", scope))?;
+        let sent = Sent::of(&draft);
+        unacked.waiting(
+            nonce.take(),
+            sent,
+            self.app.node.submit(target.channel, draft),
+        );
+        Ok(())
     }
 
-    pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> (Sent, Pending) {
-        let sent = Sent {
-            message: draft.body.clone(),
-            reply_to: draft.reply_to,
+    /// Like [`Sender::send`], for a change.
+    pub fn change(
+        &self,
+        target: Target<'_>,
+        nonce: &mut Option<String>,
+        request: &ChangeRequest,
+        unacked: &mut Unacked<Pending>,
+    ) -> Result<(), Problem> {
+        let (what, act, index) = match request.action {
+            Action::Edit { .. } => ("edit", LimitedAction::Message, None),
+            Action::Delete => ("delete", LimitedAction::Message, None),
+            Action::React { .. } => ("react", LimitedAction::Message, None),
+            Action::Append { index, .. } => ("append", LimitedAction::Append, Some(index)),
         };
-        (sent, self.app.node.submit(channel, draft))
+        self.admit(target, what, act)?;
+        let actor = Actor {
+            caller: self.permit.caller(),
+            scope: scope_of(target.channel),
+            username: Some(&self.username),
+        };
+        let pending = change::submit(&self.app, target.channel, actor, nonce.as_deref(), request)
+            .map_err(|problem| {
+            problem.audited(&self.app.access, &self.permit, what, actor.scope)
+        })?;
+        let sent = SentChange {
+            seq: request.seq,
+            index,
+            is_edit: matches!(request.action, Action::Edit { .. }),
+        };
+        unacked.changing(nonce.take(), request.action.text_bytes(), sent, pending);
+        Ok(())
+    }
+
+    /// Checks the write right, and charges the rate limit.
+    fn admit(&self, target: Target<'_>, what: &str, act: LimitedAction) -> Result<(), Problem> {
+        let allowed = self
+            .check_write_access(target)
+            .and_then(|()| self.count(act));
+        allowed.map_err(|refusal| self.refuse(what, scope_of(target.channel), refusal))
     }
 
     /// Encodes the `ack` or `error` frame for a send. `accepts_hints` is true only for rich sockets.
     pub fn respond(&self, channel: Uuid, receipt: Receipt, accepts_hints: bool) -> Bytes {
         let nonce = receipt.nonce.as_deref();
         let (position, sent) = match receipt.outcome {
-            Ok(committed) => committed,
+            Ok(Written::Post(position, sent)) => (position, sent),
+            Ok(Written::Change(changed, sent)) => return frames::change_ack(nonce, sent, changed),
             Err(problem) => return self.error(Some(channel), nonce, problem),
         };
         self.app.counters.acks.one();
-        let view = post::acknowledged(
-            position,
-            &self.username,
-            sent.message.as_str(),
-            sent.reply_to,
-        );
         let hint = accepts_hints
-            .then(|| self.app.agents.hint(view.message))
+            .then(|| self.app.agents.hint(sent.message.as_str()))
             .flatten();
-        frames::ack(nonce, &view, hint.as_deref())
+        sent.acknowledge(position, &self.username, |view| {
+            frames::ack(nonce, view, hint.as_deref())
+        })
     }
 
     pub fn error(&self, channel: Option<Uuid>, nonce: Option<&str>, problem: Problem) -> Bytes {

@@ -11,8 +11,6 @@ use std::sync::Arc;
 
 use accord_raft::Channel;
 use accord_raft::Pending;
-use accord_raft::ReadError;
-use accord_raft::machine::Message;
 use uuid::Uuid;
 
 use super::channels::Channels;
@@ -23,6 +21,7 @@ use super::unacked::Receipt;
 use super::unacked::Unacked;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
+use crate::delivery::Page;
 use crate::delivery::ReadResult;
 use crate::delivery::Subscription;
 use crate::delivery::consume_page;
@@ -49,7 +48,7 @@ pub struct Single {
 
 pub enum Change {
     SendResult(Receipt),
-    Page(Result<Vec<Message>, ReadError>),
+    Page(Page),
     Wakeup,
 }
 
@@ -93,11 +92,9 @@ impl Channels for Single {
         app.counters.messages_out.add(frames as u64);
         match reading {
             ReadResult::CaughtUp => false,
-            ReadResult::Advanced(to) => to < subscription.head(),
+            ReadResult::Advanced(to) => to.precedes(subscription.head()),
             ReadResult::Behind => {
-                let cursor = subscription.cursor();
-                self.catch_up
-                    .request_page(&app.history, &self.channel, cursor);
+                self.catch_up.request_page(&app.history, subscription);
                 false
             }
         }
@@ -156,12 +153,14 @@ impl Channels for Single {
         match (change, &mut self.subscription) {
             (Change::SendResult(receipt), _) => self.respond(sender, receipt, out),
             (Change::Page(page), Some(subscription)) => {
-                let frames =
-                    consume_page(subscription, &page?).map_err(|gap| Problem::from(gap).close())?;
-                sender.app.counters.messages_out.add(frames.len() as u64);
-                #[cfg(feature = "planted-bugs")]
-                let frames = crate::socket::planted::without_first(frames);
-                out.extend(frames);
+                let before = out.len();
+                consume_page(subscription, &*page?, |_, frame| out.push(frame))
+                    .map_err(|gap| Problem::from(gap).close())?;
+                sender
+                    .app
+                    .counters
+                    .messages_out
+                    .add((out.len() - before) as u64);
             }
             (Change::Page(_), None) | (Change::Wakeup, _) => {}
         }
@@ -189,6 +188,7 @@ impl Channels for Single {
                 request: Ok(Request::Send {
                     message: text.to_owned(),
                     reply_to: None,
+                    extras: None,
                 }),
             },
         }
@@ -202,20 +202,29 @@ impl Channels for Single {
             channel: &self.channel,
             may_write: sender.permit.may_write(),
         };
+        let is_append = request.as_ref().is_ok_and(Request::is_append);
         let taken = match request {
-            Ok(Request::Send { message, reply_to }) => {
-                let draft = sender.draft(target, nonce.as_deref(), &message, reply_to);
-                draft.map(|draft| {
-                    let (sent, pending) = sender.submit(target.channel, draft);
-                    self.unacked.waiting(nonce.take(), sent, pending);
-                })
+            Ok(Request::Send {
+                message,
+                reply_to,
+                extras,
+            }) => sender.send(
+                target,
+                &mut nonce,
+                (&message, reply_to, extras),
+                &mut self.unacked,
+            ),
+            Ok(Request::Change(change)) => {
+                sender.change(target, &mut nonce, &change, &mut self.unacked)
             }
             Ok(Request::Typing) => sender.typing(target),
             Ok(_) => Err(FrameError::UnknownType.into()),
             Err(error) => Err(error.into()),
         };
-        if let Err(problem) = taken {
-            self.refuse(sender, nonce, problem, out);
+        match taken {
+            Ok(()) => {}
+            Err(problem) if is_append => self.unacked.refused(nonce, problem),
+            Err(problem) => self.refuse(sender, nonce, problem, out),
         }
     }
 

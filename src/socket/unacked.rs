@@ -1,4 +1,4 @@
-//! Tracks the unacknowledged sends of one socket.
+//! Tracks the unacknowledged sends and changes of one socket.
 //!
 //! Invariant: responses, including rejections, are returned in the order of the sends. A plain socket has no
 //! nonces, so its client relies on that order to match responses to sends.
@@ -9,48 +9,56 @@ use std::pin::Pin;
 use std::task::Context;
 use std::task::Poll;
 use std::task::Waker;
+use std::task::ready;
 
+use accord_raft::PendingChange;
 use accord_raft::Position;
 use accord_raft::PostResult;
-use accord_raft::WriteError;
-use accord_raft::names::MessageBody;
-use uuid::Uuid;
+use accord_raft::machine::channel::Changed;
 
+use crate::ops::change;
+use crate::ops::post::Sent;
+use crate::protocol::frames::SentChange;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 
 /// A queue of unacknowledged sends. `P` is the future for a post's result.
-#[derive(Debug)]
 pub struct Unacked<P> {
     sends: VecDeque<PendingSend<P>>,
     /// The total size of the pending message bodies.
     bytes: usize,
 }
 
-#[derive(Debug)]
 struct PendingSend<P> {
     nonce: Option<String>,
+    bytes: usize,
     state: Progress<P>,
 }
 
-#[derive(Debug)]
 enum Progress<P> {
     Refused(Problem),
-    Waiting { sent: Sent, pending: P },
+    Waiting {
+        sent: Sent,
+        pending: P,
+    },
+    Changing {
+        sent: SentChange,
+        pending: PendingChange,
+    },
 }
 
-/// The fields of a pending message that its acknowledgement echoes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sent {
-    pub message: MessageBody,
-    pub reply_to: Option<Uuid>,
+/// A write that is durable on a majority.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Written {
+    Post(Position, Sent),
+    Change(Changed, SentChange),
 }
 
 /// The result of one send.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Receipt {
     pub nonce: Option<String>,
-    pub outcome: Result<(Position, Sent), Problem>,
+    pub outcome: Result<Written, Problem>,
 }
 
 impl<P> Unacked<P>
@@ -77,17 +85,34 @@ where
     }
 
     pub fn waiting(&mut self, nonce: Option<String>, sent: Sent, pending: P) {
-        self.bytes += sent.message.as_str().len();
-        self.sends.push_back(PendingSend {
+        self.push(
             nonce,
-            state: Progress::Waiting { sent, pending },
-        });
+            sent.text_bytes(),
+            Progress::Waiting { sent, pending },
+        );
+    }
+
+    /// Adds a change whose texts have `bytes` bytes.
+    pub fn changing(
+        &mut self,
+        nonce: Option<String>,
+        bytes: usize,
+        sent: SentChange,
+        pending: PendingChange,
+    ) {
+        self.push(nonce, bytes, Progress::Changing { sent, pending });
     }
 
     pub fn refused(&mut self, nonce: Option<String>, problem: Problem) {
+        self.push(nonce, 0, Progress::Refused(problem));
+    }
+
+    fn push(&mut self, nonce: Option<String>, bytes: usize, state: Progress<P>) {
+        self.bytes += bytes;
         self.sends.push_back(PendingSend {
             nonce,
-            state: Progress::Refused(problem),
+            bytes,
+            state,
         });
     }
 
@@ -109,31 +134,22 @@ where
         let Some(first) = self.sends.front_mut() else {
             return Poll::Pending;
         };
-        let result = match &mut first.state {
-            Progress::Refused(_) => None,
-            Progress::Waiting { pending, .. } => match Pin::new(pending).poll(context) {
-                Poll::Ready(result) => Some(result),
-                Poll::Pending => return Poll::Pending,
-            },
-        };
-        let Some(PendingSend { nonce, state }) = self.sends.pop_front() else {
-            return Poll::Pending;
-        };
-        if let Progress::Waiting { sent, .. } = &state {
-            self.bytes -= sent.message.as_str().len();
-        }
-        let outcome = match (state, result) {
-            (Progress::Refused(problem), _) => Err(problem),
-            (Progress::Waiting { sent, .. }, Some(Ok(position))) => Ok((position, sent)),
-            (Progress::Waiting { .. }, failed) => {
-                let error = failed.and_then(Result::err);
-                let error = error.unwrap_or(WriteError::OutcomeUnknown.into());
-                Err(Problem::of_execute(
+        let outcome = match &mut first.state {
+            Progress::Refused(problem) => Err(problem.clone()),
+            Progress::Waiting { sent, pending } => match ready!(Pin::new(pending).poll(context)) {
+                Ok(position) => Ok(Written::Post(position, sent.clone())),
+                Err(error) => Err(Problem::of_execute(
                     error,
-                    RetryAdvice::of_nonce(nonce.as_deref()),
-                ))
-            }
+                    RetryAdvice::of_nonce(first.nonce.as_deref()),
+                )),
+            },
+            Progress::Changing { sent, pending } => ready!(pending.as_mut().poll(context))
+                .map(|changed| Written::Change(changed, *sent))
+                .map_err(change::problem_of),
         };
+        let nonce = first.nonce.take();
+        self.bytes -= first.bytes;
+        self.sends.pop_front();
         Poll::Ready(Receipt { nonce, outcome })
     }
 }
@@ -141,9 +157,12 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use accord_raft::WriteError;
+    use accord_raft::names::MessageBody;
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
     use tokio::sync::oneshot;
+    use uuid::Uuid;
 
     type Pending = BoxFuture<'static, PostResult>;
 
@@ -156,6 +175,7 @@ mod tests {
         Sent {
             message: MessageBody::parse(message, usize::MAX).unwrap(),
             reply_to: None,
+            extras: None,
         }
     }
 
@@ -178,7 +198,7 @@ mod tests {
         assert_eq!(unacked.try_next(), None);
         one.send(Ok(POSITION)).unwrap();
         let answer = unacked.next().await;
-        assert_eq!(answer.outcome, Ok((POSITION, sent("a"))));
+        assert_eq!(answer.outcome, Ok(Written::Post(POSITION, sent("a"))));
         let answer = unacked.try_next().unwrap();
         assert_eq!(answer.nonce.as_deref(), Some("n"));
         assert_eq!(answer.outcome, Err(Problem::bad_request("No.")));

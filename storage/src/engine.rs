@@ -285,9 +285,31 @@ impl Engine {
         upper: Vec<u8>,
     ) -> Rows<'a> {
         let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        self.iterate_with(view, family, lower, upper, options)
+    }
+
+    /// Like [`iterate_at`](Self::iterate_at), for a short read whose blocks are worth caching.
+    pub fn scan_at<'a>(
+        &self,
+        view: &'a View<'_>,
+        family: Family,
+        lower: Vec<u8>,
+        upper: Vec<u8>,
+    ) -> Rows<'a> {
+        self.iterate_with(view, family, lower, upper, ReadOptions::default())
+    }
+
+    fn iterate_with<'a>(
+        &self,
+        view: &'a View<'_>,
+        family: Family,
+        lower: Vec<u8>,
+        upper: Vec<u8>,
+        mut options: ReadOptions,
+    ) -> Rows<'a> {
         let is_empty = lower >= upper;
         options.set_iterate_range(lower..upper);
-        options.fill_cache(false);
         Rows {
             inner: view.raw_iterator_cf_opt(self.family(family), options),
             is_empty,

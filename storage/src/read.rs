@@ -13,7 +13,7 @@ use crate::inline_rows;
 use crate::keys;
 use crate::layout::{self, Layout};
 use crate::records;
-use crate::types::{Entry, HeldData, Order, Table};
+use crate::types::{Entry, GroupId, HeldData, Order, Table};
 
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -93,49 +93,20 @@ impl Group {
     ) -> Result<Vec<Row>, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
-        let (first, mut parts) = {
+        let (inline, parts) = {
             // Each iterator reads from an implicit snapshot, so the layout lock is needed only while
             // creating them.
             let layout = shared.layout.read().unwrap_or_else(PoisonError::into_inner);
-            let first = match table {
+            let inline = match table {
                 Table::State => shared.inline_rows_in(from, to),
                 Table::Index => Vec::new(),
             };
-            (first, shared.parts(&layout, table, from, to))
+            let parts = key_ranges(shared.id, &layout, table, from, to)
+                .into_iter()
+                .map(|(lower, upper)| shared.core.engine.iterate(Family::Rows, lower, upper));
+            (inline, parts.collect())
         };
-        let forward = match order {
-            Order::Ascending => true,
-            Order::Descending => {
-                parts.reverse();
-                false
-            }
-        };
-        let mut found = Vec::new();
-        if forward {
-            found.extend(first.iter().take(limit).cloned());
-        }
-        for mut rows in parts {
-            if found.len() >= limit {
-                break;
-            }
-            if forward {
-                rows.seek_to_first();
-            } else {
-                rows.seek_to_last();
-            }
-            while found.len() < limit
-                && let Some((key, value)) = rows.item()?
-            {
-                let key = keys::row_key(key).unwrap_or_default();
-                found.push((key.to_vec(), value.to_vec()));
-                rows.step(forward);
-            }
-        }
-        if !forward {
-            let missing = limit - found.len();
-            found.extend(first.into_iter().rev().take(missing));
-        }
-        Ok(found)
+        collect_rows(inline, parts, order, limit)
     }
 
     /// Describes the data that this replica already has, which a snapshot sender can omit. If the layout is
@@ -232,64 +203,106 @@ impl Shared {
         self.core.alarm.check(&error);
         error
     }
+}
 
-    /// Returns the iterators that together cover a key range of `table`, in key order.
-    fn parts(
-        &self,
-        layout: &Layout,
-        table: Table,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> Vec<Rows<'_>> {
-        let part = |generation, from, to| {
-            let (lower, upper) = self.bounds(table, generation, from, to);
-            (lower < upper).then(|| self.core.engine.iterate(Family::Rows, lower, upper))
-        };
-        if table == Table::State {
-            // Skip the inline rows, which are stored in the hard state.
-            let from = max_lower_bound(from, Bound::Included(inline_rows::END));
-            return part(layout.state_generation, from, to)
-                .into_iter()
-                .collect();
+/// Returns up to `limit` rows from the inline rows and the iterators, which are all in ascending key order.
+pub(crate) fn collect_rows(
+    inline: Vec<Row>,
+    mut parts: Vec<Rows<'_>>,
+    order: Order,
+    limit: usize,
+) -> Result<Vec<Row>, Error> {
+    let forward = match order {
+        Order::Ascending => true,
+        Order::Descending => {
+            parts.reverse();
+            false
         }
-        let segments = layout.index.iter().enumerate();
-        segments
-            .filter_map(|(position, segment)| {
-                let after = segment.after.as_deref();
-                let begin = after.map_or(Bound::Unbounded, Bound::Excluded);
-                let end = layout
-                    .index_end(position)
-                    .map_or(Bound::Unbounded, Bound::Included);
-                part(
-                    segment.generation,
-                    max_lower_bound(from, begin),
-                    min_upper_bound(to, end),
-                )
-            })
-            .collect()
+    };
+    let mut found = Vec::new();
+    if forward {
+        found.extend(inline.iter().take(limit).cloned());
     }
+    for mut rows in parts {
+        if found.len() >= limit {
+            break;
+        }
+        if forward {
+            rows.seek_to_first();
+        } else {
+            rows.seek_to_last();
+        }
+        while found.len() < limit
+            && let Some((key, value)) = rows.item()?
+        {
+            let key = keys::row_key(key).unwrap_or_default();
+            found.push((key.to_vec(), value.to_vec()));
+            rows.step(forward);
+        }
+    }
+    if !forward {
+        let missing = limit - found.len();
+        found.extend(inline.into_iter().rev().take(missing));
+    }
+    Ok(found)
+}
 
-    /// Converts row key bounds to a half-open range of database keys.
-    fn bounds(
-        &self,
-        table: Table,
-        generation: u32,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-    ) -> (Vec<u8>, Vec<u8>) {
-        let row = |key| keys::row(self.id, table, generation, key);
-        let lower = match from {
-            Bound::Included(key) => row(key),
-            Bound::Excluded(key) => keys::after(&row(key)),
-            Bound::Unbounded => row(&[]),
-        };
-        let upper = match to {
-            Bound::Included(key) => keys::after(&row(key)),
-            Bound::Excluded(key) => row(key),
-            Bound::Unbounded => keys::rows_end(self.id, table, generation),
-        };
-        (lower, upper)
+/// Returns the ranges of database keys that together cover a key range of `table`, in key order.
+pub(crate) fn key_ranges(
+    id: GroupId,
+    layout: &Layout,
+    table: Table,
+    from: Bound<&[u8]>,
+    to: Bound<&[u8]>,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let part = |generation, from, to| {
+        let (lower, upper) = bounds(id, table, generation, from, to);
+        (lower < upper).then_some((lower, upper))
+    };
+    if table == Table::State {
+        // Skip the inline rows, which are stored in the hard state.
+        let from = max_lower_bound(from, Bound::Included(inline_rows::END));
+        return part(layout.state_generation, from, to)
+            .into_iter()
+            .collect();
     }
+    let segments = layout.index.iter().enumerate();
+    segments
+        .filter_map(|(position, segment)| {
+            let after = segment.after.as_deref();
+            let begin = after.map_or(Bound::Unbounded, Bound::Excluded);
+            let end = layout
+                .index_end(position)
+                .map_or(Bound::Unbounded, Bound::Included);
+            part(
+                segment.generation,
+                max_lower_bound(from, begin),
+                min_upper_bound(to, end),
+            )
+        })
+        .collect()
+}
+
+/// Converts row key bounds to a half-open range of database keys.
+fn bounds(
+    id: GroupId,
+    table: Table,
+    generation: u32,
+    from: Bound<&[u8]>,
+    to: Bound<&[u8]>,
+) -> (Vec<u8>, Vec<u8>) {
+    let row = |key| keys::row(id, table, generation, key);
+    let lower = match from {
+        Bound::Included(key) => row(key),
+        Bound::Excluded(key) => keys::after(&row(key)),
+        Bound::Unbounded => row(&[]),
+    };
+    let upper = match to {
+        Bound::Included(key) => keys::after(&row(key)),
+        Bound::Excluded(key) => row(key),
+        Bound::Unbounded => keys::rows_end(id, table, generation),
+    };
+    (lower, upper)
 }
 
 /// Returns the tighter of two lower bounds.

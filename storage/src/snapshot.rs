@@ -1,5 +1,7 @@
 //! Builds an outgoing snapshot: a point-in-time view of a group, split into chunks for one receiver.
 
+mod read;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

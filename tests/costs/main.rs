@@ -9,6 +9,7 @@
 use accord::hot_path;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
 use accord_raft::machine::Text;
 use allocation_counter::measure;
 use bytes::Bytes;
@@ -30,12 +31,12 @@ fn committed(first_seq: u64) -> Committed {
         body: text("x".repeat(BODY_BYTES)),
         reply_to: None,
         agent: None,
+        details: None,
     };
-    Committed {
-        first_seq,
-        timestamp_ms: 1_700_000_000_000,
-        messages: (first_seq..first_seq + MESSAGES).map(message).collect(),
-    }
+    Committed::of_messages(
+        Pos::of(first_seq - 1),
+        (first_seq..first_seq + MESSAGES).map(message).collect(),
+    )
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Every write error states whether the write certainly did not happen or may have happened.
 
 mod agenda;
+mod history;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::Committed;
-use accord_machine::Message;
 use accord_machine::NoRejection;
 use accord_machine::Operation;
+use accord_machine::Pos;
+use accord_machine::channel::Extras;
 use accord_machine::channel::Posted;
 use accord_machine::directory::RuleRejection;
 use accord_machine::names::IdempotencyKey;
@@ -28,6 +30,7 @@ use uuid::Uuid;
 use crate::memory::Memory;
 
 pub use agenda::*;
+pub use history::*;
 
 pub use accord_machine::directory::Channel;
 pub use accord_machine::directory::Server;
@@ -150,6 +153,30 @@ pub struct Draft {
     pub reply_to: Option<Uuid>,
     /// The job to create, if the message is an agent command.
     pub call: Option<AgentCall>,
+    /// `None` for a message with only text, which every feature level supports.
+    pub extras: Option<Arc<DraftExtras>>,
+}
+
+/// The owned form of [`Extras`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DraftExtras {
+    pub data: Option<String>,
+    pub thread: Option<u64>,
+    pub is_streaming: bool,
+    pub timestamp_ms: Option<u64>,
+    pub follows: Option<IdempotencyKey>,
+}
+
+impl DraftExtras {
+    pub(crate) fn borrowed(&self) -> Extras<'_> {
+        Extras {
+            data: self.data.as_deref(),
+            thread: self.thread,
+            is_streaming: self.is_streaming,
+            timestamp_ms: self.timestamp_ms,
+            follows: self.follows.as_ref().map(IdempotencyKey::as_str),
+        }
+    }
 }
 
 /// The final position of a message in its channel.
@@ -173,25 +200,6 @@ impl From<Posted> for Position {
             repeated: posted.repeated,
         }
     }
-}
-
-/// A range of messages to read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Range {
-    /// The newest messages, newest first.
-    Latest { limit: usize },
-    /// The messages below `seq`, newest first.
-    Before { seq: u64, limit: usize },
-    /// The messages above `seq`, oldest first.
-    After { seq: u64, limit: usize },
-}
-
-#[derive(Clone, Debug)]
-pub struct Messages {
-    /// The messages, in the order that the range specifies.
-    pub messages: Vec<Message>,
-    /// The channel's head on the replica that served the read.
-    pub head: u64,
 }
 
 /// One page of a list in order of creation.
@@ -327,9 +335,12 @@ pub enum ReadError {
     Recovering,
     #[error("the stored data could not be read: {0}")]
     Storage(String),
+    /// Retention has removed messages that follow the cursor.
+    #[error("the oldest retained message is {oldest}")]
+    Trimmed { oldest: u64 },
 }
 
-/// Receives committed messages on this node. The group's apply task calls it in commit order, so it must be
+/// Receives committed messages and changes on this node. The group's apply task calls it in commit order, so it must be
 /// fast and must not block. Channels are identified by group id, which a replica knows without a directory
 /// lookup.
 pub trait Delivery: Send + Sync + 'static {
@@ -343,9 +354,9 @@ pub trait Delivery: Send + Sync + 'static {
     /// would otherwise wait behind the fan-out in a large channel.
     fn announce(&self, channel: GroupId);
 
-    /// Reports that this node installed a snapshot and the channel's head is now `head`. The skipped messages
-    /// must be read from history.
-    fn skipped(&self, channel: GroupId, head: u64);
+    /// Reports that the channel's head is now `head`, for example after a snapshot. The skipped events must be
+    /// read from history.
+    fn skipped(&self, channel: GroupId, head: Pos);
 
     /// Reports that the channel's era has changed. Delivered messages may be lost and their sequence numbers
     /// reused, so every subscription to the channel must end.
@@ -376,7 +387,7 @@ impl Delivery for NoClients {
 
     fn announce(&self, _: GroupId) {}
 
-    fn skipped(&self, _: GroupId, _: u64) {}
+    fn skipped(&self, _: GroupId, _: Pos) {}
 
     fn ephemeral(&self, _: GroupId, _: &Bytes) {}
 
@@ -392,8 +403,8 @@ impl Delivery for NoClients {
 /// This node's subscription to a channel's messages. Dropping it unsubscribes.
 #[derive(Debug)]
 pub struct Attachment {
-    /// Messages above this `seq` are delivered. Earlier ones must be read from history.
-    pub head: u64,
+    /// Events after this position are delivered. Earlier ones must be read from history.
+    pub head: Pos,
     /// Stops the feed when dropped.
     pub(crate) _hold: Option<tokio::sync::oneshot::Sender<()>>,
 }

@@ -21,11 +21,15 @@ use accord_transport::fuzzing::assert_round_trip;
 use crate::agenda;
 use crate::api::*;
 use crate::feed::wire::FeedRequest;
+use crate::feed::wire::FollowRequest;
+use crate::feed::wire::Update;
 use crate::group::submit::Submitted;
 use crate::hibernation;
 use crate::messages::ReadRequest;
 use crate::messages::decode_response;
 use crate::messages::encode_response;
+use crate::query;
+use crate::query::QueryRequest;
 use crate::status::StatusResponse;
 use crate::vitals::report::Report;
 
@@ -110,6 +114,10 @@ pub fn peer_body(bytes: &[u8]) {
             |bytes| Ok::<_, ()>(agenda::wire::decode_response(bytes)),
             agenda::wire::encode_response,
         ),
+        24 => assert_round_trip(body, QueryRequest::decode, |request| request.encode()),
+        25 => assert_round_trip(body, FollowRequest::decode, |request| request.encode()),
+        26 => drop(query::decode_response::<crate::Messages>(body)),
+        27 => drop(query::decode_response::<Update>(body)),
         30 => assert_round_trip(body, Report::decode, |report| report.encode()),
         _ => {}
     }
@@ -195,6 +203,7 @@ mod tests {
             body: Text::from_utf8("hello".into()).unwrap(),
             reply_to: Some([1; 16]),
             agent: None,
+            details: None,
         };
         let posted = channel::Posted {
             seq: 7,
@@ -234,10 +243,7 @@ mod tests {
             (
                 12,
                 "messages",
-                encode_response(Ok(Messages {
-                    messages: vec![message],
-                    head: 7,
-                })),
+                encode_response(Ok(Messages::of_posts(vec![message], 7))),
             ),
             (
                 13,

@@ -1,13 +1,19 @@
-//! Reads a channel's messages from the store. Index rows locate the log entries that contain the messages.
+//! Answers queries about a channel's messages from one snapshot of the local replica.
 
-use accord_consensus::GroupRows;
+use std::sync::Arc;
+
+use accord_consensus::SnapshotRows;
 use accord_machine::Committed;
-use accord_machine::Message;
+use accord_machine::MachineError;
+use accord_machine::Pos;
 use accord_machine::channel;
-use accord_machine::channel::IndexRow;
-use accord_storage as storage;
+use accord_machine::channel::History;
+use accord_machine::channel::PageLimit;
+use accord_storage::Order;
+use tokio::sync::Semaphore;
 
 use crate::api::Messages;
+use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::group::Replica;
@@ -15,105 +21,160 @@ use crate::group::storage_error;
 
 /// The maximum number of messages per read.
 pub(crate) const MESSAGES_MAX: usize = 1_000;
-/// The number of index rows fetched at a time.
-const ROWS_PER_PAGE: usize = 64;
-/// A read ends once its message bodies exceed this many bytes. The caller continues from the last message.
+/// A read ends once its texts reach this size. The caller continues from the last message.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The maximum number of searches that run or wait.
+const SEARCHES_MAX: usize = 64;
+
+/// Runs one search at a time, so that searches use at most one CPU and leave the others to writes.
+pub(crate) struct Searches {
+    admitted: Semaphore,
+    running: Arc<Semaphore>,
+}
+
+impl Default for Searches {
+    fn default() -> Searches {
+        Searches {
+            admitted: Semaphore::new(SEARCHES_MAX),
+            running: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
 
 /// Reads the messages in `range` that this replica has applied.
 ///
 /// # Errors
-/// `Storage` if rows or entries cannot be read.
+/// `Trimmed`, or `Storage` if rows or entries cannot be read.
 pub(crate) fn read(replica: &Replica, range: Range) -> Result<Messages, ReadError> {
+    answer_now(replica, &Query::Range(range), None)
+}
+
+/// Answers a query. A search runs on a blocking thread.
+///
+/// # Errors
+/// Like [`read`], or `Busy` if too many searches are waiting.
+pub(crate) async fn answer(
+    searches: &Searches,
+    replica: &Arc<Replica>,
+    query: &Query,
+    reader: Option<&str>,
+) -> Result<Messages, ReadError> {
+    if !matches!(query, Query::Search { .. }) {
+        return answer_now(replica, query, reader);
+    }
+    let _admitted = searches
+        .admitted
+        .try_acquire()
+        .map_err(|_| ReadError::Busy)?;
+    let running = Arc::clone(&searches.running).acquire_owned().await;
+    let (replica, query, reader) = (
+        Arc::clone(replica),
+        query.clone(),
+        reader.map(str::to_owned),
+    );
+    let searched = accord_runtime::blocking(move || {
+        // The permit is held until the work ends, even if the caller has gone.
+        let _running = running;
+        answer_now(&replica, &query, reader.as_deref())
+    });
+    searched.await.unwrap_or(Err(ReadError::Stopping))
+}
+
+pub(crate) fn answer_now(
+    replica: &Replica,
+    query: &Query,
+    reader: Option<&str>,
+) -> Result<Messages, ReadError> {
+    if *query == Query::Extent {
+        let head = channel::head(&replica.rows).map_err(storage_error)?;
+        return Ok(Messages::empty(head.extent()));
+    }
     let group = replica.consensus.group();
-    let head = replica.consensus.progress().borrow().head;
-    let messages = match range {
-        Range::Latest { limit } => newest_first(&replica.rows, group, head, limit)?,
-        Range::Before { seq, limit } => {
-            newest_first(&replica.rows, group, seq.saturating_sub(1).min(head), limit)?
+    let rows = SnapshotRows::new(group.snapshot().map_err(storage_error)?);
+    let history = History::new(&rows).map_err(storage_error)?;
+    let extent = history.head().extent();
+    if query
+        .cursor()
+        .is_some_and(|after| extent.has_gap_after(after))
+    {
+        return Err(ReadError::Trimmed {
+            oldest: extent.oldest,
+        });
+    }
+    run(&history, query, reader).map_err(|error| match error {
+        // An index row is written only for an applied entry, and a read never goes below the floor.
+        MachineError::Entry { log_index } => {
+            storage_error(group.report_corruption(log_index, error.to_string()))
         }
-        Range::After { seq, limit } => oldest_first(&replica.rows, group, seq, head, limit)?,
-    };
-    Ok(Messages { messages, head })
+        MachineError::View(_) | MachineError::Row(_) => storage_error(error),
+    })
 }
 
-fn newest_first(
-    rows: &GroupRows,
-    group: &storage::Group,
-    mut up_to: u64,
-    limit: usize,
-) -> Result<Vec<Message>, ReadError> {
-    let mut found: Vec<Message> = Vec::new();
-    let mut bytes = 0;
-    while up_to > 0 {
-        let page = channel::index_up_to(rows, up_to, ROWS_PER_PAGE).map_err(storage_error)?;
-        if page.is_empty() {
-            break;
-        }
-        for (first_seq, row) in page {
-            let batch = batch(group, first_seq, &row)?;
-            for message in batch
-                .messages
-                .into_iter()
-                .rev()
-                .skip_while(|message| message.seq > up_to)
-            {
-                bytes += message.body.as_str().len();
-                found.push(message);
-                if found.len() >= limit.min(MESSAGES_MAX) || bytes > BYTES_MAX {
-                    return Ok(found);
+fn run(
+    history: &History<'_>,
+    query: &Query,
+    reader: Option<&str>,
+) -> Result<Messages, MachineError> {
+    let limit = |items: usize| PageLimit {
+        items: items.min(MESSAGES_MAX),
+        bytes: BYTES_MAX,
+    };
+    let mut found = Messages::empty(history.head().extent());
+    match *query {
+        Query::Extent => {}
+        Query::Range(range) => {
+            found.messages = match range {
+                Range::Latest { limit: items } => {
+                    history.page(u64::MAX, Order::Descending, limit(items))?
                 }
-            }
-            up_to = first_seq.saturating_sub(1);
+                Range::Before { seq, limit: items } => {
+                    history.page(seq.saturating_sub(1), Order::Descending, limit(items))?
+                }
+                Range::After { seq, limit: items } => {
+                    history.page(seq.saturating_add(1), Order::Ascending, limit(items))?
+                }
+            };
+        }
+        Query::Replies {
+            root,
+            after,
+            limit: items,
+        } => {
+            let (replies, has_more) = history.replies(root, after, limit(items))?;
+            found.next = replies
+                .last()
+                .filter(|_| has_more)
+                .map(|last| Pos::of(last.seq));
+            found.messages = replies;
+        }
+        Query::Search {
+            ref words,
+            before,
+            limit: items,
+        } => {
+            let (matches, next) =
+                history.search(words, before, limit(items), channel::SEARCH_SCAN_MAX)?;
+            (found.messages, found.next) = (matches, next.map(Pos::of));
+        }
+        Query::Replay(replay) => {
+            let limit = PageLimit {
+                bytes: replay.bytes_max.min(BYTES_MAX),
+                ..limit(replay.limit)
+            };
+            let Committed {
+                through,
+                messages,
+                changes,
+                ..
+            } = match replay.has_changes {
+                true => history.replay(replay.after, replay.included, limit)?,
+                false => history.replay_messages(replay.after, limit)?,
+            };
+            (found.messages, found.changes, found.next) = (messages, changes, Some(through));
         }
     }
-    Ok(found)
-}
-
-/// Reads one page of the messages above `after`, up to `head`.
-pub(crate) fn oldest_first(
-    rows: &GroupRows,
-    group: &storage::Group,
-    after: u64,
-    head: u64,
-    limit: usize,
-) -> Result<Vec<Message>, ReadError> {
-    let mut found: Vec<Message> = Vec::new();
-    let mut bytes = 0;
-    let mut next = after.saturating_add(1);
-    while next <= head {
-        let page = channel::index_from(rows, next, ROWS_PER_PAGE).map_err(storage_error)?;
-        if page.is_empty() {
-            break;
-        }
-        for (first_seq, row) in page {
-            next = row.last_seq(first_seq).saturating_add(1);
-            let batch = batch(group, first_seq, &row)?;
-            let wanted = batch
-                .messages
-                .into_iter()
-                .filter(|message| message.seq > after && message.seq <= head);
-            for message in wanted {
-                bytes += message.body.as_str().len();
-                found.push(message);
-                if found.len() >= limit.min(MESSAGES_MAX) || bytes > BYTES_MAX {
-                    return Ok(found);
-                }
-            }
-        }
+    if let Some(reader) = reader {
+        history.mark_own_reactions(&mut found.messages, reader)?;
     }
     Ok(found)
-}
-
-fn batch(group: &storage::Group, first_seq: u64, row: &IndexRow) -> Result<Committed, ReadError> {
-    let entry = group.history(row.log_index).map_err(storage_error)?;
-    let index = row.log_index;
-    let Some(entry) = entry else {
-        // An index row is written only for an applied entry, and neither is ever deleted.
-        return Err(storage_error(
-            group.report_corruption(index, "the entry is missing"),
-        ));
-    };
-    let committed = channel::committed(first_seq, row, &entry.payload);
-    committed.map_err(|error| storage_error(group.report_corruption(index, error.to_string())))
 }

@@ -58,6 +58,10 @@ pub(crate) const REPAIR: u8 = 29;
 pub(crate) const VITALS: u8 = URGENT | 30;
 /// Sends padding to measure the capacity of a link.
 pub(crate) const PROBE: u8 = 31;
+/// Like [`READ`], with positions and the current form of messages.
+pub(crate) const QUERY: u8 = 32;
+/// Like [`FEED`], with positions and changes.
+pub(crate) const FOLLOW: u8 = 33;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

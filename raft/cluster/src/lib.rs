@@ -38,6 +38,7 @@ mod node;
 mod peer;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+mod query;
 mod readmission;
 mod recovery;
 mod sequence;
@@ -72,6 +73,8 @@ pub use memory::Memory;
 pub use node::Node;
 pub use node::NotReady;
 pub use node::RepairError;
+pub use node::change::ChangeResult;
+pub use node::change::PendingChange;
 pub use node::pending::Pending;
 pub use node::pending::PostResult;
 pub use recovery::command::OldData;

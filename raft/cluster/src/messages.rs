@@ -1,4 +1,4 @@
-//! The wire format in which a node without a replica reads messages from a peer.
+//! The wire format of reads between nodes if one of them predates positions. See [`crate::query`].
 
 use accord_machine::Message;
 use accord_machine::Text;
@@ -124,6 +124,7 @@ pub(crate) enum WireError {
     Stopping,
     Storage(String),
     Recovering,
+    Trimmed { oldest: u64 },
 }
 
 impl From<ReadError> for WireError {
@@ -135,6 +136,7 @@ impl From<ReadError> for WireError {
             ReadError::Stopping => WireError::Stopping,
             ReadError::Storage(text) => WireError::Storage(text),
             ReadError::Recovering => WireError::Recovering,
+            ReadError::Trimmed { oldest } => WireError::Trimmed { oldest },
         }
     }
 }
@@ -148,6 +150,7 @@ impl From<WireError> for ReadError {
             WireError::Stopping => ReadError::Stopping,
             WireError::Storage(text) => ReadError::Storage(text),
             WireError::Recovering => ReadError::Recovering,
+            WireError::Trimmed { oldest } => ReadError::Trimmed { oldest },
         }
     }
 }
@@ -167,10 +170,10 @@ pub(crate) fn encode_response(result: Result<Messages, ReadError>) -> Bytes {
 /// The error that the peer returned, or `NoLeader` if the response is malformed.
 pub(crate) fn decode_response(body: &[u8]) -> Result<Messages, ReadError> {
     match codec::decode::<ReadResponse, RESPONSE_BYTES_MAX>(body) {
-        Ok(ReadResponse::Messages { head, messages }) => Ok(Messages {
+        Ok(ReadResponse::Messages { head, messages }) => Ok(Messages::of_posts(
+            messages.into_iter().map(message).collect(),
             head,
-            messages: messages.into_iter().map(message).collect(),
-        }),
+        )),
         Ok(ReadResponse::Error(error)) => Err(error.into()),
         Err(Malformed { .. }) => Err(ReadError::NoLeader),
     }
@@ -201,6 +204,7 @@ fn message(wire: WireMessage) -> Message {
         body: text(wire.body),
         reply_to: wire.reply_to,
         agent: wire.agent.map(text),
+        details: None,
     }
 }
 
@@ -216,9 +220,8 @@ mod tests {
             ReadRequest::messages(7, Range::Before { seq: 9, limit: 50 }, Consistency::Stale);
         assert_eq!(ReadRequest::decode(&request.encode()).unwrap(), request);
         assert_eq!(request.range(), Some(Range::Before { seq: 9, limit: 50 }));
-        let found = Messages {
-            head: 3,
-            messages: vec![message(WireMessage {
+        let found = Messages::of_posts(
+            vec![message(WireMessage {
                 seq: 3,
                 id: [1; 16],
                 timestamp_ms: 5,
@@ -227,7 +230,8 @@ mod tests {
                 reply_to: Some([2; 16]),
                 agent: Some("ask".into()),
             })],
-        };
+            3,
+        );
         let back = decode_response(&encode_response(Ok(found.clone()))).unwrap();
         assert_eq!((back.head, back.messages), (found.head, found.messages));
         assert_eq!(

@@ -10,12 +10,13 @@ use accord_storage as storage;
 
 const DEDUP_FORGOTTEN_ON_SNAPSHOT: &str = "dedup_forgotten_on_snapshot";
 const LEASE_READ: &str = "lease_read";
+const APPEND_DOUBLED: &str = "append_doubled";
 
 static LEASE_READS: AtomicBool = AtomicBool::new(false);
 
 /// Lists the names of the planted bugs in this crate and its dependencies.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    [DEDUP_FORGOTTEN_ON_SNAPSHOT, LEASE_READ]
+    [APPEND_DOUBLED, DEDUP_FORGOTTEN_ON_SNAPSHOT, LEASE_READ]
         .into_iter()
         .chain(storage::planted::NAMES)
 }
@@ -26,6 +27,7 @@ pub fn plant(name: &str) -> bool {
         DEDUP_FORGOTTEN_ON_SNAPSHOT => storage::planted::forget_when_installing(|group, key| {
             group != DIRECTORY && channel::is_idempotency_row(key)
         }),
+        APPEND_DOUBLED => channel::planted::double_appends(),
         LEASE_READ => LEASE_READS.store(true, Ordering::SeqCst),
         other => return accord_runtime::planted::plant(other) || storage::planted::plant(other),
     }

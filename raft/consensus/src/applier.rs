@@ -16,6 +16,7 @@ use accord_machine::Committed;
 use accord_machine::Kind;
 use accord_machine::Machine;
 use accord_machine::Overlay;
+use accord_machine::Pos;
 use accord_machine::View;
 use accord_machine::directory;
 use accord_runtime::lock::lock;
@@ -39,8 +40,8 @@ use crate::write_trace::Step;
 pub struct Progress {
     /// Index of the last entry whose rows can be read, plus one; 0 before the first.
     pub applied_next: u64,
-    /// Newest seq of the channel whose row can be read.
-    pub head: u64,
+    /// The position of the last message or change whose row can be read.
+    pub head: Pos,
 }
 
 /// What others on this node see of a replica's progress. It outlives the state machine, which openraft
@@ -97,7 +98,7 @@ pub trait Commits: Send + Sync + 'static {
     /// Listeners may be woken: senders' answers are on their way.
     fn announce(&self);
     /// A snapshot brought the channel to `head`: what lies between was not handed over.
-    fn skipped(&self, head: u64);
+    fn skipped(&self, head: Pos);
     /// What the group has yet to do has changed, in rows that can be read; or there is something to do
     /// in a group that was just opened.
     fn agenda_summary(&self, agenda_summary: &AgendaSummary);
@@ -115,7 +116,7 @@ pub(crate) struct NoListeners;
 impl Commits for NoListeners {
     fn committed(&self, _: &Arc<Committed>) {}
     fn announce(&self) {}
-    fn skipped(&self, _: u64) {}
+    fn skipped(&self, _: Pos) {}
     fn agenda_summary(&self, _: &AgendaSummary) {}
     fn cancelled(&self, _: &[[u8; 16]]) {}
     fn has_listeners(&self) -> bool {
@@ -196,7 +197,7 @@ impl Applier {
                 true => self.apply_batch(&mut overlay, index, &entry.payload)?,
                 false => Responses::default(),
             };
-            let head = head_of(&self.machine);
+            let head = head_of(&self.machine).seq;
             write_trace::entries(
                 self.group.id(),
                 slice::from_ref(&entry),
@@ -308,9 +309,9 @@ fn progress_of(group: &storage::Group, machine: &Machine) -> Progress {
     }
 }
 
-fn head_of(machine: &Machine) -> u64 {
+fn head_of(machine: &Machine) -> Pos {
     match machine {
-        Machine::Directory(_) => 0,
-        Machine::Channel(channel) => channel.head().seq,
+        Machine::Directory(_) => Pos::default(),
+        Machine::Channel(channel) => channel.head().pos(),
     }
 }

@@ -51,6 +51,7 @@ pub use crate::proposal::Proposal;
 pub use crate::proposal::ProposeError;
 pub use crate::quorum::quorum;
 pub use crate::rows::GroupRows;
+pub use crate::rows::SnapshotRows;
 pub use crate::rows::UnopenedRows;
 pub use crate::store::purge;
 pub use crate::wire::fast_path::decode as decode_fast_append;

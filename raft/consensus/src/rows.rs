@@ -10,6 +10,7 @@ use accord_storage::GroupId;
 use accord_storage::Order;
 use accord_storage::Store;
 use accord_storage::Table;
+use bytes::Bytes;
 
 #[derive(Clone)]
 pub struct GroupRows(storage::Group);
@@ -36,6 +37,44 @@ impl View for GroupRows {
         self.0
             .scan(table, from, to, order, limit)
             .map_err(ViewError::new)
+    }
+
+    fn entry(&self, log_index: u64) -> Result<Option<Bytes>, ViewError> {
+        let entry = self.0.history(log_index).map_err(ViewError::new)?;
+        Ok(entry.map(|entry| entry.payload))
+    }
+}
+
+/// A group's rows and log at one instant.
+pub struct SnapshotRows(storage::Snapshot);
+
+impl SnapshotRows {
+    pub fn new(snapshot: storage::Snapshot) -> Self {
+        SnapshotRows(snapshot)
+    }
+}
+
+impl View for SnapshotRows {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
+        self.0.get(table, key).map_err(ViewError::new)
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        order: Order,
+        limit: usize,
+    ) -> Result<Vec<Row>, ViewError> {
+        self.0
+            .scan(table, from, to, order, limit)
+            .map_err(ViewError::new)
+    }
+
+    fn entry(&self, log_index: u64) -> Result<Option<Bytes>, ViewError> {
+        let entry = self.0.entry(log_index).map_err(ViewError::new)?;
+        Ok(entry.map(|entry| entry.payload))
     }
 }
 

@@ -8,7 +8,8 @@
 //! Invariants:
 //! - The same batches in the same order produce identical rows and responses on every replica, whether it
 //!   applies them one at a time, all together, or starting from a snapshot.
-//! - The rows hold all state that affects a response. Memory holds only copies of rows, so [`Machine::load`]
+//! - The rows, and the log entries that they point to, hold all state that affects a response.
+//!   Memory holds only copies of rows, so [`Machine::load`]
 //!   may be called again after any batch.
 //! - Undecodable input gets the response [`Response::Malformed`] on every replica.
 //! - A [`MachineError`] means that this replica cannot read its own rows. The node must stop, or the replica
@@ -26,6 +27,7 @@ pub mod names;
 mod operation;
 mod overlay;
 mod part;
+mod pos;
 mod response;
 mod session;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -47,7 +49,7 @@ pub use batch::{
     BATCH_BYTES_MAX, BATCH_HEADER_BYTES, Batch, BatchBuilder, COMMANDS_PER_BATCH_MAX,
     PART_LENGTH_BYTES, PARTS_MAX,
 };
-pub use channel::{AgendaSummary, ChannelMachine, Committed, IndexRow, Message, Post};
+pub use channel::{AgendaSummary, ChannelMachine, Committed, Extent, IndexRow, Message, Post};
 pub use cluster::{DIRECTORY, NODES_MAX};
 pub use codec::{DecodeError, PART_BYTES_MAX};
 pub use directory::{Channel, DirectoryMachine, Node, Server};
@@ -57,6 +59,7 @@ pub use part::{
     BatchError, COMMANDS_PER_PART_MAX, EncodedCommand, PART_HEADER_BYTES, Part, PartBuilder,
     PartHeader, PartRef, SessionId,
 };
+pub use pos::{Pos, PosError};
 pub use response::{EncodedResult, Response, decode_responses, encode_responses};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use testing::{digest, encode_part};
@@ -86,6 +89,14 @@ pub trait View {
         order: Order,
         limit: usize,
     ) -> Result<Vec<Row>, ViewError>;
+
+    /// Returns the payload of the log entry that an index row points to, or `None` if it is missing.
+    ///
+    /// # Errors
+    /// If the log cannot be read, or the view has none.
+    fn entry(&self, _log_index: u64) -> Result<Option<Bytes>, ViewError> {
+        Err(ViewError::new("this view has no log"))
+    }
 }
 
 /// A storage error that occurred while reading rows.
@@ -122,7 +133,7 @@ pub struct Applied {
     /// The range of responses for each part, in order. A batch that cannot be parsed counts as one part
     /// without a header.
     pub parts: Vec<PartResponses>,
-    /// The messages that the batch added, if any.
+    /// The messages and changes of the batch, if it has any.
     pub committed: Option<Committed>,
     /// The ids of the jobs that the batch cancelled. Their executor must stop running them.
     pub cancelled: Vec<[u8; 16]>,
@@ -170,6 +181,7 @@ pub enum Kind {
 
 /// A state machine of either kind, for callers that treat all groups alike.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "all groups but one are channels")]
 pub enum Machine {
     Directory(DirectoryMachine),
     Channel(ChannelMachine),

@@ -24,6 +24,8 @@ pub const USERNAME_CHARS_MAX: usize = 64;
 pub const KEY_BYTES_MAX: usize = 255;
 /// The maximum size of an agent name.
 pub const AGENT_BYTES_MAX: usize = 32;
+/// The maximum size of a reaction's key. The longest emoji sequences take 35 bytes.
+pub const REACTION_BYTES_MAX: usize = 64;
 
 /// A validation error. In each variant, `what` is the subject of the error message, such as "A username".
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -151,6 +153,37 @@ impl MessageBody {
         }
         Ok(Self(text.into()))
     }
+
+    /// Like [`MessageBody::parse`], but accepts empty and blank text, for a message that has data or is streamed.
+    ///
+    /// # Errors
+    /// If the text is too long.
+    pub fn parse_optional(text: &str, bytes_max: usize) -> Result<Self, NameError> {
+        if !text.is_empty() {
+            bytes("A message", text, bytes_max)?;
+        }
+        Ok(Self(text.into()))
+    }
+}
+
+/// The key of a reaction, such as an emoji or a short name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReactionKey(String);
+
+impl ReactionKey {
+    /// Validates a key. Keys are compared byte by byte.
+    ///
+    /// # Errors
+    /// If the key is blank, too long, or has control characters.
+    pub fn parse(text: impl Into<String>) -> Result<Self, NameError> {
+        let (what, text) = ("A reaction", text.into());
+        bytes(what, &text, REACTION_BYTES_MAX)?;
+        reject_control_chars(what, &text)?;
+        match text.chars().all(is_invisible) {
+            true => Err(NameError::Blank { what }),
+            false => Ok(Self(text)),
+        }
+    }
 }
 
 impl IdempotencyKey {
@@ -204,6 +237,7 @@ impl_string_traits!(
     Username,
     AgentName,
     MessageBody,
+    ReactionKey,
     IdempotencyKey
 );
 

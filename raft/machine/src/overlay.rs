@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use accord_types::{Order, Table, Write};
+use bytes::Bytes;
 
 use super::{Row, View, ViewError};
 
@@ -105,6 +106,10 @@ impl View for Overlay<'_> {
         let below = limit.saturating_add(changes.len());
         let below = self.below.scan(table, from, to, order, below)?;
         Ok(merge(below, changes, order, limit))
+    }
+
+    fn entry(&self, log_index: u64) -> Result<Option<Bytes>, ViewError> {
+        self.below.entry(log_index)
     }
 }
 

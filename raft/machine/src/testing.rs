@@ -23,6 +23,8 @@ const DIGEST_PAGE_ROWS: usize = 1024;
 pub struct Rows {
     pub state: BTreeMap<Vec<u8>, Vec<u8>>,
     pub index: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The payloads of the log entries, by index.
+    pub log: BTreeMap<u64, Bytes>,
 }
 
 impl Rows {
@@ -55,6 +57,10 @@ impl Rows {
 }
 
 impl View for Rows {
+    fn entry(&self, log_index: u64) -> Result<Option<Bytes>, ViewError> {
+        Ok(self.log.get(&log_index).cloned())
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
         Ok(self.table(table).get(key).cloned())
     }
@@ -177,6 +183,9 @@ impl Replicas {
     /// Applies the lazy replica's pending batches and writes the result.
     pub fn catch_up(&mut self) {
         let (machine, rows) = &mut self.lazy;
+        let waiting = self.waiting.iter();
+        rows.log
+            .extend(waiting.map(|(index, payload, _)| (*index, payload.clone())));
         let below = rows.clone();
         let mut overlay = Overlay::new(&below);
         for (index, payload, applied) in self.waiting.drain(..) {
@@ -191,6 +200,7 @@ impl Replicas {
 }
 
 fn apply((machine, rows): &mut (Machine, Rows), index: u64, payload: &Bytes) -> Applied {
+    rows.log.insert(index, payload.clone());
     let mut overlay = Overlay::new(rows);
     let applied = machine.apply(&mut overlay, index, payload).unwrap();
     let writes = overlay.into_writes();

@@ -5,6 +5,10 @@
 use std::fmt;
 use std::ops::Deref;
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 /// A UTF-8 string that shares the memory of its log entry. Cloning increments a reference count. The whole
@@ -41,6 +45,21 @@ impl Text {
         &self.0
     }
 }
+
+/// A text has the same encoding as a string.
+impl Encode for Text {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        self.0[..].encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Text {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        String::decode(decoder).map(Text::from)
+    }
+}
+
+bincode::impl_borrow_decode!(Text);
 
 impl Deref for Text {
     type Target = str;

@@ -108,6 +108,7 @@ impl Shared {
             expected_head: None,
             reply_to: None,
             call: None,
+            extras: None,
         };
         if let Err(error) = node.submit(channel, draft).await {
             tracing::debug!(%job, agent, %error, "the channel was not notified that an agent is unreachable");

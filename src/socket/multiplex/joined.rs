@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
-use accord_raft::ReadError;
-use accord_raft::machine::Message;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
@@ -17,6 +15,7 @@ use uuid::Uuid;
 use super::behind::Behind;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
+use crate::delivery::Page;
 use crate::delivery::ReadResult;
 use crate::delivery::Subscription;
 use crate::delivery::consume_page;
@@ -33,8 +32,6 @@ use crate::socket::channels::Out;
 use crate::socket::sender::Sender;
 use crate::socket::sender::Target;
 use crate::socket::sender::scope_of;
-
-pub type Page = Result<Vec<Message>, ReadError>;
 
 /// The subscriptions of one multiplexed socket.
 pub struct Joined {
@@ -164,7 +161,7 @@ impl Joined {
             if let Some(index) = index(&self.channels, *channel).filter(|_| !catch_up.is_reading())
             {
                 let subscription = &self.channels[index].subscription;
-                catch_up.request_page(&app.history, subscription.channel(), subscription.cursor());
+                catch_up.request_page(&app.history, subscription);
             }
         }
         bytes >= FLUSH_BYTES_MAX
@@ -187,16 +184,19 @@ impl Joined {
             return;
         };
         let entry = &mut self.channels[index];
-        let frames = page
+        let (cursor, before) = (entry.subscription.cursor(), out.len());
+        let consumed = page
             .map_err(|error| Problem::of_read(error, Subject::Channel))
-            .and_then(|page| consume_page(&mut entry.subscription, &page).map_err(Problem::from));
-        let frames = match frames {
-            Ok(frames) => frames,
-            Err(problem) => return self.remove(channel, Some(&problem), out),
-        };
-        app.counters.messages_out.add(frames.len() as u64);
-        let is_stalled = frames.is_empty();
-        out.extend(frames);
+            .and_then(|page| {
+                Ok(consume_page(&mut entry.subscription, &page, |_, frame| {
+                    out.push(frame)
+                })?)
+            });
+        if let Err(problem) = consumed {
+            return self.remove(channel, Some(&problem), out);
+        }
+        app.counters.messages_out.add((out.len() - before) as u64);
+        let is_stalled = entry.subscription.cursor() == cursor;
         catch_up.taken();
         entry.is_behind = entry.subscription.is_behind();
         match entry.is_behind {
@@ -230,7 +230,7 @@ impl Joined {
                 *is_behind = true;
                 return self.behind.push(channel, CatchUp::default(), false);
             }
-            ReadResult::Advanced(to) if to < subscription.head() => {
+            ReadResult::Advanced(to) if to.precedes(subscription.head()) => {
                 self.outlet.cursors(|cursors| cursors.set_due(channel))
             }
             ReadResult::Advanced(_) | ReadResult::CaughtUp => {}

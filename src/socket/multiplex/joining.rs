@@ -36,6 +36,7 @@ use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 use crate::protocol::request::Parsed;
 use crate::protocol::request::Request;
+use crate::protocol::resume::Resume;
 use crate::socket::sender::Sender;
 
 /// Limits concurrent joins across all sockets. A running join uses several kilobytes, a queued one far less.
@@ -70,8 +71,7 @@ struct Deferred {
 pub struct Join {
     pub server: Uuid,
     pub channel: Uuid,
-    pub after: Option<u64>,
-    pub era: Option<String>,
+    pub resume: Box<Resume>,
     pub nonce: Option<String>,
 }
 
@@ -155,10 +155,7 @@ impl Joining {
         if waiting.len() >= app.limits.socket_unacked_max {
             return Err(too_many_sends(app));
         }
-        let text_bytes = match &request {
-            Request::Send { message, .. } => message.len(),
-            _ => 0,
-        };
+        let text_bytes = request.text_bytes();
         let (bytes, commands) = (
             memory_of(text_bytes + nonce.map_or(0, str::len)),
             app.node.commands(),
@@ -231,7 +228,7 @@ impl Join {
         let channel = app.node.channel(self.server, self.channel).await;
         let channel =
             channel.map_err(|error| Failure::Other(Problem::of_read(error, Subject::Channel)))?;
-        subscribe(app, &channel, self.after, self.era.as_deref())
+        subscribe(app, &channel, &self.resume, Some(username.as_str()))
             .await
             .map_err(Failure::Other)
     }

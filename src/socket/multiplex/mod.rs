@@ -26,6 +26,7 @@ use super::sender::Sender;
 use super::unacked::Receipt;
 use super::unacked::Unacked;
 use crate::delivery::Outlet;
+use crate::delivery::Page;
 use crate::delivery::encode::Framing;
 use crate::delivery::encode::named;
 use crate::ops::app::App;
@@ -37,7 +38,6 @@ use crate::protocol::request::FrameError;
 use crate::protocol::request::Parsed;
 use crate::protocol::request::Request;
 use joined::Joined;
-use joined::Page;
 use joining::Failure;
 use joining::FinishedJoin;
 use joining::Join;
@@ -101,13 +101,12 @@ impl Multiplex {
                 );
                 Err(Problem::new(Kind::TOO_MANY_CHANNELS, detail))
             }
-            (Request::Join { server, after, era }, None) => self.joining.begin(
+            (Request::Join { server, resume }, None) => self.joining.begin(
                 sender,
                 Join {
                     server,
                     channel,
-                    after,
-                    era,
+                    resume,
                     nonce: nonce.clone(),
                 },
                 channels,
@@ -120,20 +119,20 @@ impl Multiplex {
                 self.joined.remove(channel, None, out);
                 Ok(())
             }
-            (Request::Send { message, reply_to }, Some(target)) => {
-                let draft = sender.draft(target, nonce.as_deref(), &message, reply_to)?;
-                let index = self.unacked.iter().position(|(id, _)| *id == channel);
-                let index = index.unwrap_or_else(|| {
-                    self.unacked.push((channel, Unacked::new()));
-                    self.unacked.len() - 1
-                });
-                let unacked = &mut self.unacked[index].1;
-                if unacked.len() >= sender.app.limits.socket_unacked_max {
-                    return Err(too_many_sends(&sender.app));
-                }
-                let (sent, pending) = sender.submit(target.channel, draft);
-                unacked.waiting(nonce.take(), sent, pending);
-                Ok(())
+            (
+                Request::Send {
+                    message,
+                    reply_to,
+                    extras,
+                },
+                Some(target),
+            ) => {
+                let unacked = queue_of(&mut self.unacked, &sender.app, channel)?;
+                sender.send(target, nonce, (&message, reply_to, extras), unacked)
+            }
+            (Request::Change(change), Some(target)) => {
+                let unacked = queue_of(&mut self.unacked, &sender.app, channel)?;
+                sender.change(target, nonce, &change, unacked)
             }
             (Request::Typing, Some(target)) => sender.typing(target),
             (Request::Ping | Request::Auth { .. }, Some(_)) => Ok(()),
@@ -241,7 +240,7 @@ impl Channels for Multiplex {
     }
 
     fn has_no_pending_sends(&self) -> bool {
-        self.unacked.is_empty()
+        self.unacked.iter().all(|(_, unacked)| unacked.is_empty())
     }
 
     fn can_read_frame(&self, app: &App) -> bool {
@@ -291,7 +290,8 @@ impl Channels for Multiplex {
     }
 
     fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
-        if self.respond(sender, frame, out) {
+        let is_append = frame.request.as_ref().is_ok_and(Request::is_append);
+        if self.respond(sender, frame, out) && !is_append {
             sender.count_idle_frame();
         }
     }
@@ -311,6 +311,26 @@ impl Channels for Multiplex {
         // Reading may have exhausted the task's cooperative budget, and Tokio would then report ready
         // futures as pending.
         unconstrained(async { self.drain_ready(sender, out) }).now_or_never();
+    }
+}
+
+/// Returns a channel's queue of unacknowledged sends, unless it is full.
+fn queue_of<'a>(
+    queues: &'a mut Vec<(Uuid, Unacked<Pending>)>,
+    app: &App,
+    channel: Uuid,
+) -> Result<&'a mut Unacked<Pending>, Problem> {
+    let index = queues
+        .iter()
+        .position(|(id, _)| *id == channel)
+        .unwrap_or_else(|| {
+            queues.push((channel, Unacked::new()));
+            queues.len() - 1
+        });
+    let unacked = &mut queues[index].1;
+    match unacked.len() < app.limits.socket_unacked_max {
+        true => Ok(unacked),
+        false => Err(too_many_sends(app)),
     }
 }
 

@@ -141,6 +141,17 @@ impl Engine {
         Rows::new(view.maps.clone(), family, lower, upper)
     }
 
+    /// Equals [`iterate_at`](Self::iterate_at), because the simulation has no block cache.
+    pub fn scan_at<'a>(
+        &self,
+        view: &'a View<'_>,
+        family: Family,
+        lower: Vec<u8>,
+        upper: Vec<u8>,
+    ) -> Rows<'a> {
+        self.iterate_at(view, family, lower, upper)
+    }
+
     /// Adds `step` to `batch`. `scratch` is a reusable encoding buffer.
     pub fn add(&self, batch: &mut Batch, step: &Step, scratch: &mut Vec<u8>) {
         batch.bytes += step.bytes();

@@ -1,4 +1,5 @@
-//! Processes a group's due work: delivers scheduled messages and dispatches jobs to the executor.
+//! Processes a group's due work: delivers scheduled messages, interrupts idle streams, and dispatches jobs to
+//! the executor.
 //!
 //! The group's current or last leader does this. That node knows its role without a request to a peer, and a
 //! hibernating group wakes on it without an election. The other replicas check again a little later, and take
@@ -14,6 +15,8 @@ use accord_machine::ToCommand;
 use accord_machine::channel;
 use accord_machine::channel::Deliver;
 use accord_machine::channel::DeliverRejection;
+use accord_machine::channel::ExpireStream;
+use accord_machine::channel::Extended;
 use accord_machine::channel::JobRow;
 use accord_machine::channel::ScheduledRow;
 use accord_machine::channel::Stage;
@@ -102,16 +105,18 @@ async fn process_due_work(
         if has_overdue_work(group, &replica, leader, term)? {
             // This read wakes the leader, which then finds the due work.
             group.caught_up(Consistency::Linearizable).await?;
-            if !deliver(timers, group, &replica).await?.is_all {
+            let delivered = deliver(timers, group, &replica).await?;
+            if !(expire_streams(group, &replica).await? && delivered.is_all) {
                 return Ok(ProcessResult::Failed);
             }
         }
         return Ok(ProcessResult::Elsewhere);
     }
     let delivered = deliver(timers, group, &replica).await?;
+    let has_expired_all = expire_streams(group, &replica).await?;
     let dispatched = dispatch_jobs(timers, group, &replica)?;
     let next_ms = next_due(&replica, delivered.up_to, group.ctx.clocks.now_ms())?;
-    Ok(match (delivered.is_all, dispatched) {
+    Ok(match (delivered.is_all && has_expired_all, dispatched) {
         (false, _) => ProcessResult::Failed,
         (true, DispatchResult::All) => ProcessResult::Accepted { next_ms },
         (true, DispatchResult::NotAll) => ProcessResult::Refused { next_ms },
@@ -157,7 +162,7 @@ fn has_overdue_work(
 ) -> Result<bool, ReadError> {
     let now_ms = group.ctx.clocks.now_ms();
     let first = channel::next_scheduled_time(&replica.rows, None).map_err(storage_error)?;
-    if first.is_some_and(|due_ms| due_ms <= now_ms) {
+    if first.is_some_and(|due_ms| due_ms <= now_ms) || !due_streams(replica, now_ms)?.is_empty() {
         return Ok(true);
     }
     let jobs = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
@@ -287,16 +292,42 @@ fn is_author_banned(group: &Group, row: &ScheduledRow) -> bool {
 
 /// Returns the command that delivers a due message, or that drops it.
 fn delivery_command(id: [u8; 16], row: &ScheduledRow, is_dropped: bool) -> EncodedCommand {
-    match is_dropped {
-        true => Unschedule { id }.to_command(),
-        false => Deliver {
-            id,
-            username: &row.username,
-            body: &row.body,
-            reply_to: row.reply_to,
-        }
-        .to_command(),
+    let base = Deliver {
+        id,
+        username: &row.username,
+        body: &row.body,
+        reply_to: row.reply_to,
+    };
+    match (is_dropped, row.extras()) {
+        (true, _) => Unschedule { id }.to_command(),
+        (false, None) => base.to_command(),
+        (false, Some(extras)) => Extended { base, extras }.to_command(),
     }
+}
+
+/// Interrupts the streams that have reached their deadline. Returns false if one needs a retry.
+async fn expire_streams(group: &GroupHandle, replica: &Replica) -> Result<bool, ReadError> {
+    let now_ms = group.ctx.clocks.now_ms();
+    let due = due_streams(replica, now_ms)?;
+    if due.is_empty() {
+        return Ok(true);
+    }
+    if group.admit().is_err() {
+        return Ok(false);
+    }
+    group.touch();
+    let submit = |seq| group.lane().submit(ExpireStream { seq }.to_command());
+    futures_util::future::join_all(due.into_iter().filter_map(submit)).await;
+    group.caught_up(Consistency::Stale).await?;
+    Ok(due_streams(replica, now_ms)?.is_empty())
+}
+
+fn due_streams(replica: &Replica, now_ms: u64) -> Result<Vec<u64>, ReadError> {
+    let deadlines = channel::stream_deadlines(&replica.rows).map_err(storage_error)?;
+    let due = deadlines
+        .into_iter()
+        .filter(|(_, due_ms)| *due_ms <= now_ms);
+    Ok(due.map(|(seq, _)| seq).collect())
 }
 
 /// The result of dispatching a group's due and running jobs to the executor.
@@ -361,8 +392,8 @@ fn is_live(row: &JobRow) -> bool {
     !read::state_of(row).is_over()
 }
 
-/// Returns the next due time among the waiting jobs that are not due yet and the messages scheduled after
-/// `after`.
+/// Returns the next due time among the waiting jobs that are not due yet, the messages scheduled after
+/// `after`, and the open streams.
 fn next_due(
     replica: &Replica,
     after: Option<ScheduleKey>,
@@ -375,7 +406,9 @@ fn next_due(
         .filter(|(_, row)| matches!(row.stage, Stage::Waiting))
         .map(|(_, row)| row.due_ms)
         .filter(|due_ms| !waits::is_over(*due_ms, now_ms));
-    Ok(jobs.chain(scheduled).min())
+    let streams = channel::stream_deadlines(&replica.rows).map_err(storage_error)?;
+    let streams = streams.into_iter().map(|(_, due_ms)| due_ms);
+    Ok(jobs.chain(scheduled).chain(streams).min())
 }
 
 #[cfg(test)]
@@ -420,6 +453,8 @@ mod tests {
     #[test]
     fn only_commands_wait_for_capacity_and_outward_ones_first() {
         let row = |call: Option<bool>| ScheduledRow {
+            data: None,
+            thread: None,
             due_ms: 1,
             created_ms: 1,
             username: "ada".to_owned(),

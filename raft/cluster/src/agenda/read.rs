@@ -117,11 +117,13 @@ pub(super) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadE
         seq: seq.saturating_sub(1),
         limit: 1,
     };
-    let found = history::read(replica, range)?;
-    let command = found
-        .messages
-        .into_iter()
-        .find(|message| message.seq == seq);
+    let command = match history::read(replica, range) {
+        Err(ReadError::Trimmed { .. }) => None,
+        found => found?
+            .messages
+            .into_iter()
+            .find(|message| message.seq == seq),
+    };
     let state = state_of(&row);
     Ok(Job {
         id: Uuid::from_bytes(row.id),

@@ -39,7 +39,7 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     let head = groups.ctx.store.state_row(id, &channel::head_key()).ok();
     let head = head.and_then(|row| channel::decode_head(row.as_deref()).ok());
     // The stored head may be stale. That is harmless, because delivery skips duplicates.
-    let after = head.map_or(0, |head| head.seq);
+    let after = head.unwrap_or_default().pos();
     let (_hold, held) = oneshot::channel();
     tokio::select! {
         () = feed::run(Arc::clone(&groups.ctx), channel, after, held) => {}

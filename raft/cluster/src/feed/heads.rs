@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use accord_machine::Pos;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use tokio::sync::watch;
@@ -22,19 +23,19 @@ pub(crate) struct FeedHeads {
 }
 
 struct Followed {
-    heads: Arc<watch::Sender<u64>>,
+    heads: Arc<watch::Sender<Pos>>,
     asked: Instant,
 }
 
 impl FeedHeads {
     /// Returns the watch channel for the head of `group`, if a feed follows the group.
-    pub(crate) fn of(&self, group: GroupId) -> Option<Arc<watch::Sender<u64>>> {
+    pub(crate) fn of(&self, group: GroupId) -> Option<Arc<watch::Sender<Pos>>> {
         let followed = lock(&self.followed);
         followed.get(&group).map(|it| Arc::clone(&it.heads))
     }
 
     /// Records a feed request for `group`, whose replica publishes its head to `heads`.
-    pub(crate) fn follow(&self, group: GroupId, heads: &Arc<watch::Sender<u64>>) {
+    pub(crate) fn follow(&self, group: GroupId, heads: &Arc<watch::Sender<Pos>>) {
         let mut followed = lock(&self.followed);
         let it = Followed {
             heads: Arc::clone(heads),

@@ -9,17 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::Committed;
-use accord_machine::Message;
+use accord_machine::Pos;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use tokio::sync::oneshot;
-use uuid::Uuid;
 
 use crate::api::Channel;
 use crate::context::Context;
 use crate::kind;
 use crate::messages;
+use crate::query;
 use wire::FeedRequest;
+use wire::FollowRequest;
+use wire::Update;
 use wire::WAIT_MAX;
 
 /// The initial backoff before trying another replica after a failure. It doubles with each consecutive
@@ -27,11 +29,11 @@ use wire::WAIT_MAX;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(800);
 
-/// Delivers all messages after `after`, until the sender of `hold` is dropped or the node stops.
+/// Delivers all events after `after`, until the sender of `hold` is dropped or the node stops.
 pub(crate) async fn run(
     ctx: Arc<Context>,
     channel: Arc<Channel>,
-    mut after: u64,
+    mut after: Pos,
     hold: oneshot::Receiver<()>,
 ) {
     let mut stopping = ctx.stopping.subscribe();
@@ -43,13 +45,15 @@ pub(crate) async fn run(
                 retry_pause = RETRY_PAUSE;
             }
             match answer {
-                Some(messages) if !messages.is_empty() => {
-                    match deliver(&ctx, &channel, after, messages) {
-                        Some(last) => after = last,
-                        None => pause(RETRY_PAUSE).await,
-                    }
+                Some(Update::Events(batch)) if batch.through > after => {
+                    after = batch.through;
+                    ctx.deliver(GroupId(channel.group), batch);
                 }
-                // The long poll returned no messages. Try another replica, which may be further ahead.
+                Some(Update::Skipped(head)) if head > after => {
+                    after = head;
+                    ctx.delivery.skipped(GroupId(channel.group), head);
+                }
+                // The long poll returned nothing. Try another replica, which may be further ahead.
                 Some(_) => turn += 1,
                 None => {
                     turn += 1;
@@ -66,49 +70,36 @@ pub(crate) async fn run(
     }
 }
 
-async fn long_poll(
-    ctx: &Context,
-    channel: &Channel,
-    after: u64,
-    turn: usize,
-) -> Option<Vec<Message>> {
+async fn long_poll(ctx: &Context, channel: &Channel, after: Pos, turn: usize) -> Option<Update> {
     let up = ctx.readable(GroupId(channel.group), &channel.replicas);
     // Start with the last replica: the first is the preferred leader, which has the most load.
     let node = up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))?;
-    let request = FeedRequest {
-        group: channel.group,
+    let peer = ctx.peer(*node)?;
+    let (group, deadline) = (channel.group, WAIT_MAX + Duration::from_secs(5));
+    let wait_ms = u32::try_from(WAIT_MAX.as_millis()).unwrap_or(u32::MAX);
+    let request = FollowRequest {
+        group,
         after,
-        wait_ms: u32::try_from(WAIT_MAX.as_millis()).unwrap_or(u32::MAX),
+        wait_ms,
     };
-    let deadline = WAIT_MAX + Duration::from_secs(5);
-    let call = ctx
-        .peer(*node)?
-        .call(kind::FEED, request.encode(), deadline);
-    let answer = call.await.ok()?;
-    messages::decode_response(&answer)
-        .ok()
-        .map(|found| found.messages)
-}
-
-/// Delivers the messages and returns the new cursor. Returns `None` and delivers nothing if they have a gap;
-/// the caller then requests them again.
-fn deliver(ctx: &Context, channel: &Channel, after: u64, messages: Vec<Message>) -> Option<u64> {
-    let first = messages.first()?;
-    let gapless = messages
-        .iter()
-        .zip(after + 1..)
-        .all(|(message, seq)| message.seq == seq);
-    if !gapless {
-        tracing::error!(channel = %Uuid::from_bytes(channel.id), after, "a feed had a gap");
-        return None;
+    match peer.call(kind::FOLLOW, request.encode(), deadline).await {
+        Ok(response) => query::decode_response(&response).ok(),
+        Err(error) if query::is_unknown_request(&error) => {
+            let request = FeedRequest {
+                group,
+                after: after.seq,
+                wait_ms,
+            };
+            let response = peer
+                .call(kind::FEED, request.encode(), deadline)
+                .await
+                .ok()?;
+            let found = messages::decode_response(&response).ok()?;
+            Some(Update::Events(Committed::of_messages(
+                after,
+                found.messages,
+            )))
+        }
+        Err(_) => None,
     }
-    let last = after + messages.len() as u64;
-    let batch = Committed {
-        first_seq: first.seq,
-        timestamp_ms: first.timestamp_ms,
-        messages,
-    };
-    let group = GroupId(channel.group);
-    ctx.deliver(group, batch);
-    Some(last)
 }

@@ -7,6 +7,8 @@ use std::sync::Mutex;
 use accord_consensus::Commits;
 use accord_machine::AgendaSummary;
 use accord_machine::Committed;
+use accord_machine::Pos;
+use accord_machine::channel::Change;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_storage::MemoryPool;
@@ -29,7 +31,7 @@ pub(crate) struct DeliveryBuffer {
     timers: Arc<Timers>,
     clocks: Arc<Clocks>,
     recent: Mutex<Recent>,
-    heads: Arc<watch::Sender<u64>>,
+    heads: Arc<watch::Sender<Pos>>,
 }
 
 #[derive(Default)]
@@ -57,11 +59,12 @@ impl Recent {
 }
 
 fn bytes_of(batch: &Committed) -> usize {
-    let bodies = batch
-        .messages
-        .iter()
-        .map(|message| message.body.as_bytes().len());
-    bodies.sum()
+    let bodies = batch.messages.iter().map(|message| {
+        message.body.as_bytes().len() + message.data().map_or(0, |data| data.as_bytes().len())
+    });
+    bodies
+        .chain(batch.changes.iter().map(Change::text_bytes))
+        .sum()
 }
 
 impl DeliveryBuffer {
@@ -69,7 +72,7 @@ impl DeliveryBuffer {
     pub(crate) fn new(
         delivery: Arc<dyn Delivery>,
         group: GroupId,
-        heads: Arc<watch::Sender<u64>>,
+        heads: Arc<watch::Sender<Pos>>,
         timers: Arc<Timers>,
         clocks: Arc<Clocks>,
         recent: &Arc<MemoryPool>,
@@ -89,29 +92,38 @@ impl DeliveryBuffer {
 
     /// Returns the newest `seq` committed on this node. Its row may not be written yet.
     pub(crate) fn head(&self) -> u64 {
+        self.pos().seq
+    }
+
+    /// Like [`DeliveryBuffer::head`], but also counts changes.
+    pub(crate) fn pos(&self) -> Pos {
         *self.heads.borrow()
     }
 
-    pub(crate) fn heads(&self) -> &Arc<watch::Sender<u64>> {
+    pub(crate) fn heads(&self) -> &Arc<watch::Sender<Pos>> {
         &self.heads
     }
 
     /// Initializes the head when the replica opens.
-    pub(crate) fn begin(&self, head: u64) {
+    pub(crate) fn begin(&self, head: Pos) {
         // The replica is already running and may have advanced the head.
         self.heads
             .send_modify(|current| *current = head.max(*current));
     }
 
-    /// Returns all batches after `seq`, or `None` if some are no longer cached.
-    pub(crate) fn recent_after(&self, seq: u64) -> Option<Vec<Arc<Committed>>> {
+    /// Returns up to `limit` events that follow `after`, or `None` if the first is no longer cached.
+    pub(crate) fn recent_after(&self, after: Pos, limit: usize) -> Option<Committed> {
         let recent = lock(&self.recent);
-        let oldest = recent.batches.front()?.first_seq;
-        if seq.saturating_add(1) < oldest {
+        if after < recent.batches.front()?.after {
             return None;
         }
-        let after = recent.batches.iter().filter(|batch| last_seq(batch) > seq);
-        Some(after.cloned().collect())
+        let batches = recent.batches.iter().filter(|batch| batch.through > after);
+        let events = batches
+            .flat_map(|batch| batch.events())
+            .filter(|event| event.pos() > after);
+        let mut found = Committed::empty(after);
+        events.take(limit).for_each(|event| found.push(event));
+        Some(found)
     }
 }
 
@@ -123,14 +135,14 @@ impl Commits for DeliveryBuffer {
         }
         self.delivery.committed(self.group, batch);
         // Publish the head last, so that a reader that sees it also finds the batch.
-        self.heads.send_replace(last_seq(batch));
+        self.heads.send_replace(batch.through);
     }
 
     fn announce(&self) {
         self.delivery.announce(self.group);
     }
 
-    fn skipped(&self, head: u64) {
+    fn skipped(&self, head: Pos) {
         lock(&self.recent).clear();
         self.delivery.skipped(self.group, head);
         self.heads.send_replace(head);
@@ -152,10 +164,6 @@ impl Commits for DeliveryBuffer {
     }
 }
 
-pub(crate) fn last_seq(batch: &Committed) -> u64 {
-    batch.first_seq + batch.messages.len() as u64 - 1
-}
-
 #[cfg(test)]
 mod tests {
     use accord_machine::Message;
@@ -172,12 +180,9 @@ mod tests {
             body: Text::from("x".repeat(bytes)),
             reply_to: None,
             agent: None,
+            details: None,
         };
-        Arc::new(Committed {
-            first_seq: seq,
-            timestamp_ms: 0,
-            messages: vec![message],
-        })
+        Arc::new(Committed::of_messages(Pos::of(seq - 1), vec![message]))
     }
 
     #[test]

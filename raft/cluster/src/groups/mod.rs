@@ -29,6 +29,7 @@ use crate::group::Replica;
 use crate::group::closing::Closing;
 use crate::group::host::Host;
 use crate::group::lane::LaneResources;
+use crate::history::Searches;
 use crate::recovery::state::Recovery;
 use crate::sequence::Sequences;
 use crate::witness::Witness;
@@ -40,6 +41,7 @@ pub(crate) struct Groups {
     pub(crate) ctx: Arc<Context>,
     pub(crate) registry: Registry,
     pub(crate) feeds: FeedHeads,
+    pub(crate) searches: Searches,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
     lane_resources: LaneResources,
@@ -77,6 +79,7 @@ impl Groups {
             ctx: Arc::clone(ctx),
             registry: Registry::default(),
             feeds: FeedHeads::default(),
+            searches: Searches::default(),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),
             lane_resources: LaneResources::new(&options.memory, sequences),

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use accord_consensus::quorum;
+use accord_machine::Extent;
 use accord_machine::channel;
 use accord_storage::ReplicaPosition;
 use futures_util::StreamExt;
@@ -21,9 +22,9 @@ use crate::group::Group;
 /// the channel.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// Returns the seq of the channel's last message. Returns `None` if the local replica is open, or if the head
+/// Returns the bounds of the channel's history. Returns `None` if the local replica is open, or if the head
 /// cannot be confirmed without waking the channel.
-pub(crate) async fn of(group: &Group) -> Option<u64> {
+pub(crate) async fn of(group: &Group) -> Option<Extent> {
     if group.open_replica().is_some() {
         return None;
     }
@@ -35,7 +36,7 @@ pub(crate) async fn of(group: &Group) -> Option<u64> {
     let row = store.state_row(group.id, &channel::head_key());
     let head = channel::decode_head(row.ok()?.as_deref()).ok()?;
     // If the replica has opened in the meantime, a snapshot may have replaced the state that was read.
-    group.open_replica().is_none().then_some(head.seq)
+    group.open_replica().is_none().then_some(head.extent())
 }
 
 /// Whether a majority of the replicas, including this one, has the same last log entry.

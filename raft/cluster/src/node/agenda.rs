@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::EncodedCommand;
 use accord_machine::OpResult;
 use accord_machine::Operation;
 use accord_machine::Response;
@@ -11,6 +12,7 @@ use accord_machine::channel::Cancel;
 use accord_machine::channel::CancelRejection;
 use accord_machine::channel::Claim;
 use accord_machine::channel::Command;
+use accord_machine::channel::Extended;
 use accord_machine::channel::Fail;
 use accord_machine::channel::JobRejection;
 use accord_machine::channel::KeyedRequest;
@@ -18,6 +20,7 @@ use accord_machine::channel::Reply;
 use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
 use accord_machine::channel::ScheduleRejection;
+use accord_machine::directory::CHANGES_LEVEL;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use tokio::time::Instant;
@@ -255,9 +258,20 @@ impl Node {
             due_ms: deliver_at_ms,
             call: draft.call.as_ref().map(pending::call),
         };
-        let recover = self.recover_schedule(channel, &schedule);
+        let (command, level) = match draft.extras.as_ref().map(|extras| extras.borrowed()) {
+            None => (Command::Schedule(schedule), Schedule::LEVEL),
+            Some(extras) => (
+                Command::ExtendedSchedule(Extended {
+                    base: schedule,
+                    extras,
+                }),
+                CHANGES_LEVEL,
+            ),
+        };
+        let encoded = EncodedCommand::new(&command);
+        let recover = self.recover_schedule(channel, command, draft.id);
         let scheduled = self
-            .execute_or_recover(&self.group(channel), &schedule, recover)
+            .execute_command::<Schedule<'_>>(&self.group(channel), encoded, level, recover)
             .await?;
         let id = Uuid::from_bytes(scheduled.id);
         Ok(ScheduledReceipt {
@@ -367,22 +381,21 @@ impl Node {
     async fn recover_schedule<'a>(
         &self,
         channel: &Arc<Channel>,
-        schedule: &Schedule<'a>,
+        command: Command<'a>,
+        id: Uuid,
     ) -> ExecuteResult<Schedule<'a>> {
-        let command = Command::Schedule(schedule.clone());
         if let Ok(Some(result)) = self
             .find_stored_response::<Schedule<'_>>(channel, &command)
             .await
         {
             return result.map_err(ExecuteError::Rejected);
         }
-        let id = schedule.post.id;
         match self
-            .scheduled_message(channel, Uuid::from_bytes(id), Consistency::Linearizable)
+            .scheduled_message(channel, id, Consistency::Linearizable)
             .await
         {
             Ok(Some(message)) => Ok(channel::Scheduled {
-                id,
+                id: id.into_bytes(),
                 due_ms: message.deliver_at_ms,
                 repeated: false,
             }),

@@ -1,8 +1,10 @@
 //! The path of every replicated operation except posts: admission, the feature level check, the proposal,
-//! and recovery of a lost result. Posts are pipelined, so `pending.rs` has their own entry point.
+//! and recovery of a lost result. Posts and changes of messages are pipelined, so they have their own
+//! entry points.
 
 use std::sync::Arc;
 
+use accord_machine::EncodedCommand;
 use accord_machine::Operation;
 use accord_machine::channel::ChannelOp;
 use accord_machine::directory::FIRST_LEVEL;
@@ -52,16 +54,26 @@ impl Node {
         operation: &O,
         recover: impl Future<Output = ExecuteResult<O>>,
     ) -> ExecuteResult<O> {
+        self.execute_command::<O>(group, operation.to_command(), O::LEVEL, recover)
+            .await
+    }
+
+    /// Like [`Node::execute_or_recover`], for a command of the feature level `level` that has the results of `O`:
+    /// the operation itself, or its extended form.
+    pub(super) async fn execute_command<O: Operation>(
+        &self,
+        group: &GroupHandle,
+        command: EncodedCommand,
+        level: u32,
+        recover: impl Future<Output = ExecuteResult<O>>,
+    ) -> ExecuteResult<O> {
         match O::RUNS_WHILE_DRAINING {
             true => group.admit()?,
             false => self.admit(group)?,
         }
-        self.require_level(O::LEVEL).await?;
+        self.require_level(level).await?;
         group.wake();
-        let response = group
-            .lane()
-            .submit(operation.to_command())
-            .ok_or(WriteError::Busy)?;
+        let response = group.lane().submit(command).ok_or(WriteError::Busy)?;
         let verdict = response.await.unwrap_or(CommandOutcome::Unknown);
         if let Some(result) = verdict.result::<O>() {
             return result;
@@ -82,15 +94,23 @@ impl Node {
 
     /// Checks that the cluster has reached a feature level. It never raises the level, because that would
     /// prevent a rollback.
-    async fn require_level(&self, level: u32) -> Result<(), WriteError> {
-        if level <= FIRST_LEVEL || self.feature_level() >= level {
+    ///
+    /// # Errors
+    /// `LevelTooLow`, or `NoLeader` if this node cannot confirm the level.
+    pub async fn require_level(&self, level: u32) -> Result<(), WriteError> {
+        if self.check_level(level).is_ok() {
             return Ok(());
         }
         // The level may have risen in an entry that this node has not applied yet.
         let directory = self.groups().directory();
         let caught_up = Box::pin(directory.caught_up(Consistency::Linearizable)).await;
         caught_up.map_err(|_| WriteError::NoLeader)?;
-        match self.feature_level() >= level {
+        self.check_level(level)
+    }
+
+    /// Like [`Node::require_level`], but relies on this node's copy of the directory.
+    pub(super) fn check_level(&self, level: u32) -> Result<(), WriteError> {
+        match level <= FIRST_LEVEL || self.services().witness.has_level(level) {
             true => Ok(()),
             false => Err(WriteError::LevelTooLow { needed: level }),
         }

@@ -1,6 +1,7 @@
 //! [`Node`], the handle through which the server uses the cluster.
 
 mod agenda;
+pub(crate) mod change;
 mod create;
 mod execute;
 mod health;
@@ -17,6 +18,9 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::EncodedCommand;
+use accord_machine::directory::CHANGES_LEVEL;
+use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::directory::RaiseLevel;
 use accord_runtime::pause;
 use accord_storage::GroupId;
@@ -24,6 +28,7 @@ use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
 use accord_transport::Traffic;
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::Channel;
@@ -35,6 +40,7 @@ use crate::budget::Budget;
 use crate::context::Context;
 use crate::format;
 use crate::group::GroupHandle;
+use crate::group::outbox::CommandOutcome;
 use crate::groups::Groups;
 use crate::kind;
 use crate::leadership::transfer::start_transfer;
@@ -131,18 +137,33 @@ impl Node {
     /// Submits a post without waiting for it. Posts from this node commit in the order of these calls.
     pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> Pending {
         let group = self.group(channel);
-        if let Err(error) = self.admit(&group) {
-            return Pending::refused(error);
+        let level = if draft.extras.is_some() {
+            CHANGES_LEVEL
+        } else {
+            FIRST_LEVEL
+        };
+        let head = group.open_replica().map_or(0, |replica| replica.tap.head());
+        match self
+            .check_level(level)
+            .and_then(|()| self.enqueue(&group, pending::encode(&draft)))
+        {
+            Ok(answer) => Pending::new(self.clone(), Arc::clone(channel), &draft, head, answer),
+            Err(error) => Pending::refused(error),
         }
-        if self.groups().is_opening_overloaded(&group) {
-            return Pending::refused(WriteError::Busy);
+    }
+
+    /// Queues a client's pipelined command, which is rejected early under overload.
+    fn enqueue(
+        &self,
+        group: &GroupHandle,
+        command: EncodedCommand,
+    ) -> Result<oneshot::Receiver<CommandOutcome>, WriteError> {
+        self.admit(group)?;
+        if self.groups().is_opening_overloaded(group) {
+            return Err(WriteError::Busy);
         }
         group.wake();
-        let head = group.open_replica().map_or(0, |replica| replica.tap.head());
-        match group.lane().post(pending::encode(&draft)) {
-            Some(answer) => Pending::new(self.clone(), Arc::clone(channel), &draft, head, answer),
-            None => Pending::refused(WriteError::Busy),
-        }
+        group.lane().post(command).ok_or(WriteError::Busy)
     }
 
     /// Calls [`Delivery::ephemeral`](crate::Delivery::ephemeral) on every node, including this one. Best

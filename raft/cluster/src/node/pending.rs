@@ -9,6 +9,7 @@ use std::task::Poll;
 use accord_machine::EncodedCommand;
 use accord_machine::channel::AgentCall;
 use accord_machine::channel::Command;
+use accord_machine::channel::Extended;
 use accord_machine::channel::Post;
 use accord_machine::channel::PostCall;
 use accord_machine::channel::PostRejection;
@@ -60,6 +61,7 @@ struct Origin {
     keyed: Option<Draft>,
     is_conditional: bool,
     is_command: bool,
+    has_extras: bool,
     /// The channel's head as this node knew it when the post was submitted.
     head_before: u64,
 }
@@ -85,6 +87,7 @@ impl Pending {
             keyed: draft.key.is_some().then(|| draft.clone()),
             is_conditional: draft.expected_head.is_some(),
             is_command: draft.call.is_some(),
+            has_extras: draft.extras.is_some(),
             head_before,
         });
         Pending {
@@ -102,11 +105,14 @@ pub(crate) fn encode(draft: &Draft) -> EncodedCommand {
 
 fn command(draft: &Draft) -> Command<'_> {
     let post = post(draft);
-    match &draft.call {
-        None => Command::Post(post),
-        Some(call) => Command::AgentCall(PostCall {
-            post,
-            call: self::call(call),
+    let extras = draft.extras.as_ref().map(|extras| extras.borrowed());
+    match (draft.call.as_ref().map(call), extras) {
+        (None, None) => Command::Post(post),
+        (Some(call), None) => Command::AgentCall(PostCall { post, call }),
+        (None, Some(extras)) => Command::ExtendedPost(Extended { base: post, extras }),
+        (Some(call), Some(extras)) => Command::ExtendedCall(Extended {
+            base: PostCall { post, call },
+            extras,
         }),
     }
 }
@@ -217,7 +223,11 @@ impl Origin {
                 .last()
                 .filter(|message| message.seq > self.head_before);
             let Some(older) = older else {
-                return Err(self.refusal(head.unwrap_or(0)));
+                return Err(match page.extent.oldest > self.head_before + 1 {
+                    // Retention may have removed the message.
+                    true => UNKNOWN,
+                    false => self.refusal(head.unwrap_or(0)),
+                });
             };
             searched += page.messages.len();
             consistency = Consistency::Stale;
@@ -234,6 +244,8 @@ impl Origin {
         match (self.is_conditional, self.is_command) {
             // The message may exist under the id of an earlier request whose key has expired.
             _ if self.keyed.is_some() => UNKNOWN,
+            // Extras have their own reasons for a rejection.
+            _ if self.has_extras => UNKNOWN,
             (true, _) => ExecuteError::Rejected(PostRejection::HeadMismatch { head }),
             (false, true) => ExecuteError::Rejected(PostRejection::TooManyJobs),
             (false, false) => UNKNOWN,

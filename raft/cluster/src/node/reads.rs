@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use accord_machine::Extent;
+use accord_machine::Pos;
 use accord_machine::directory;
 use accord_runtime::lock::lock;
 use accord_runtime::pause;
@@ -21,6 +23,7 @@ use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::Messages;
 use crate::api::Page;
+use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Server;
@@ -31,9 +34,7 @@ use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::hibernation::unopened_head;
 use crate::history;
-use crate::kind;
-use crate::messages;
-use crate::messages::ReadRequest;
+use crate::query::QueryRequest;
 use crate::witness::ChannelEra;
 
 /// The minimum number of attempts at a remote read, on different replicas, even past the deadline.
@@ -45,16 +46,16 @@ const ATTACH_WAIT: Duration = Duration::from_secs(2);
 /// Entries last as long as the process, because reads through one node must be monotonic within an era,
 /// however long the channel hibernates.
 #[derive(Default)]
-pub(super) struct HeadsSeen(Mutex<BTreeMap<GroupId, (ChannelEra, u64)>>);
+pub(super) struct HeadsSeen(Mutex<BTreeMap<GroupId, (ChannelEra, Pos)>>);
 
 impl HeadsSeen {
-    fn of(&self, group: GroupId, era: ChannelEra) -> u64 {
+    fn of(&self, group: GroupId, era: ChannelEra) -> Pos {
         let heads = lock(&self.0);
         let seen = heads.get(&group).filter(|seen| seen.0 == era);
-        seen.map_or(0, |seen| seen.1)
+        seen.map_or(Pos::default(), |seen| seen.1)
     }
 
-    fn record(&self, group: GroupId, era: ChannelEra, head: u64) {
+    fn record(&self, group: GroupId, era: ChannelEra, head: Pos) {
         let mut heads = lock(&self.0);
         let seen = heads.entry(group).or_insert((era, head));
         *seen = (
@@ -174,6 +175,21 @@ impl Node {
         range: Range,
         consistency: Consistency,
     ) -> Result<Messages, ReadError> {
+        self.query(channel, Query::Range(range), None, consistency)
+            .await
+    }
+
+    /// Answers a query from the local replica, or else from a remote one. Marks the reactions of `reader`.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub async fn query(
+        &self,
+        channel: &Arc<Channel>,
+        query: Query,
+        reader: Option<&str>,
+        consistency: Consistency,
+    ) -> Result<Messages, ReadError> {
         let group = self.group(channel);
         if self.groups().is_opening_overloaded(&group) {
             return Err(ReadError::Busy);
@@ -182,15 +198,11 @@ impl Node {
             let replica = group.caught_up(consistency).await?;
             // The local replica may still be behind a remote read that this node has served.
             if consistency == Consistency::Linearizable || self.has_caught_up(&group, &replica) {
-                return history::read(&replica, range);
+                return history::answer(&self.groups().searches, &replica, &query, reader).await;
             }
         }
-        self.read_remote(
-            &group,
-            channel,
-            ReadRequest::messages(channel.group, range, consistency),
-        )
-        .await
+        self.read_remote(&group, channel, query, reader, consistency)
+            .await
     }
 
     /// Returns the channel's head.
@@ -202,24 +214,36 @@ impl Node {
         channel: &Arc<Channel>,
         consistency: Consistency,
     ) -> Result<u64, ReadError> {
+        Ok(self.extent(channel, consistency).await?.pos.seq)
+    }
+
+    /// Returns the bounds of the channel's history, without waking the channel if possible.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub async fn extent(
+        &self,
+        channel: &Arc<Channel>,
+        consistency: Consistency,
+    ) -> Result<Extent, ReadError> {
         let group = self.group(channel);
         if group.can_serve_locally() {
-            if let Some(head) = unopened_head::of(&group).await {
-                return Ok(head);
+            if let Some(extent) = unopened_head::of(&group).await {
+                return Ok(extent);
             }
             let replica = group.caught_up(consistency).await?;
-            return Ok(replica.tap.head());
+            return Ok(history::answer_now(&replica, &Query::Extent, None)?.extent);
         }
-        let request = ReadRequest::head(channel.group, consistency);
-        self.read_remote(&group, channel, request)
-            .await
-            .map(|found| found.head)
+        let found = self
+            .read_remote(&group, channel, Query::Extent, None, consistency)
+            .await?;
+        Ok(found.extent)
     }
 
     /// Returns whether the local replica has every message that this node has served from remote replicas.
     fn has_caught_up(&self, group: &Group, replica: &Replica) -> bool {
         let era = self.services().witness.channel_era(group.id);
-        replica.tap.head() >= self.0.heads_seen.of(group.id, era)
+        replica.tap.pos() >= self.0.heads_seen.of(group.id, era)
     }
 
     /// Tries the remote replicas in turn. It rejects a head below any that this node has returned, so that
@@ -228,12 +252,20 @@ impl Node {
         &self,
         group: &Group,
         channel: &Arc<Channel>,
-        request: ReadRequest,
+        query: Query,
+        reader: Option<&str>,
+        consistency: Consistency,
     ) -> Result<Messages, ReadError> {
+        let request = QueryRequest {
+            group: channel.group,
+            is_linearizable: consistency == Consistency::Linearizable,
+            query,
+            reader: reader.map(str::to_owned),
+        };
         let deadline = self.deadline();
         // The local replica may have served reads before it fell behind.
         let own = group.open_replica();
-        let own = own.map_or(0, |replica| replica.tap.head());
+        let own = own.map_or(Pos::default(), |replica| replica.tap.pos());
         let era = self.era(channel);
         let least = self.0.heads_seen.of(group.id, era).max(own);
         let mut tries = 0;
@@ -243,28 +275,24 @@ impl Node {
                 .get(tries % up.len().max(1))
                 .and_then(|node| self.ctx().peer(*node));
             if let Some(peer) = peer {
-                let call = peer.call(kind::READ, request.encode(), kind::CLIENT_DEADLINE);
-                match call.await {
-                    Ok(answer) => match messages::decode_response(&answer) {
-                        Err(
-                            error @ (ReadError::NoLeader
-                            | ReadError::Busy
-                            | ReadError::Stopping
-                            | ReadError::Recovering
-                            | ReadError::Storage(_)),
-                        ) => {
-                            tracing::debug!(node = peer.node(), %error, "a read failed on another node")
-                        }
-                        Ok(found) if found.head < least => {
-                            tracing::debug!(node = peer.node(), "a replica is behind the last read")
-                        }
-                        Ok(found) => {
-                            self.0.heads_seen.record(group.id, era, found.head);
-                            return Ok(found);
-                        }
-                        Err(ReadError::NotFound) => return Err(ReadError::NotFound),
-                    },
-                    Err(error) => {
+                match request.send(&peer).await {
+                    Ok(found) if found.extent.pos < least => {
+                        tracing::debug!(node = peer.node(), "a replica is behind the last read")
+                    }
+                    Ok(found) => {
+                        self.0.heads_seen.record(group.id, era, found.extent.pos);
+                        return Ok(found);
+                    }
+                    Err(error @ (ReadError::NotFound | ReadError::Trimmed { .. })) => {
+                        return Err(error);
+                    }
+                    Err(
+                        error @ (ReadError::NoLeader
+                        | ReadError::Busy
+                        | ReadError::Stopping
+                        | ReadError::Recovering
+                        | ReadError::Storage(_)),
+                    ) => {
                         tracing::debug!(node = peer.node(), %error, "a read failed on another node")
                     }
                 }
@@ -288,10 +316,10 @@ impl Node {
         let head = match can_serve_locally {
             true => local_head(&group).await?,
             false => {
-                let head = self.head(channel, Consistency::Linearizable);
-                match tokio::time::timeout(ATTACH_WAIT, head).await {
-                    Ok(Ok(head)) => head,
-                    Ok(Err(_)) | Err(_) => self.head(channel, Consistency::Stale).await?,
+                let extent = self.extent(channel, Consistency::Linearizable);
+                match tokio::time::timeout(ATTACH_WAIT, extent).await {
+                    Ok(Ok(extent)) => extent.pos,
+                    Ok(Err(_)) | Err(_) => self.extent(channel, Consistency::Stale).await?.pos,
                 }
             }
         };
@@ -309,15 +337,15 @@ impl Node {
     }
 }
 
-/// Returns the `seq` after which the local replica delivers to a new subscriber.
-async fn local_head(group: &GroupHandle) -> Result<u64, ReadError> {
+/// Returns the position after which the local replica delivers to a new subscriber.
+async fn local_head(group: &GroupHandle) -> Result<Pos, ReadError> {
     // Subscribing must not wake a channel.
-    if let Some(head) = unopened_head::of(group).await {
-        return Ok(head);
+    if let Some(extent) = unopened_head::of(group).await {
+        return Ok(extent.pos);
     }
     let replica = group.replica().await?;
     // Messages acknowledged before the socket connected must not appear as new. Without a leader, the local
     // head is the best available.
     let _ = tokio::time::timeout(ATTACH_WAIT, group.caught_up(Consistency::Linearizable)).await;
-    Ok(replica.tap.head())
+    Ok(replica.tap.pos())
 }

@@ -7,8 +7,12 @@
 
 use std::sync::Arc;
 
+use accord_consensus::SnapshotRows;
+use accord_machine::channel::History;
 use accord_machine::channel::LogicalHash;
+use accord_machine::channel::PageLimit;
 use accord_storage as storage;
+use accord_storage::Order;
 use sha2::Digest as _;
 use sha2::Sha256;
 use tokio::sync::Semaphore;
@@ -17,13 +21,17 @@ use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::group::Replica;
 use crate::group::storage_error;
-use crate::history;
 
 /// The chunk size. Chunk headers are hashed too, so all replicas must use the same size.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The maximum number of concurrent hash computations. Each reads a channel's whole history.
 const CONCURRENT_MAX: usize = 2;
+/// The messages that are in memory at a time.
+const PAGE: PageLimit = PageLimit {
+    items: 1_000,
+    bytes: 4 << 20,
+};
 
 /// Limits concurrent hash computations.
 pub(super) struct StateHashes(Arc<Semaphore>);
@@ -50,17 +58,16 @@ pub(super) async fn of(
         .group()
         .snapshot()
         .map_err(storage_error)?;
-    let replica = Arc::clone(replica);
     let hashed = accord_runtime::blocking(move || {
         // The permit is held until the work ends, even if the caller has gone.
         let _permit = permit;
-        hash(&view, &replica)
+        hash(&view)
     });
     let hashed = hashed.await;
     hashed.unwrap_or(Err(ReadError::Stopping))
 }
 
-fn hash(view: &storage::Snapshot, replica: &Replica) -> Result<Option<StateHash>, ReadError> {
+fn hash(view: &storage::Snapshot) -> Result<Option<StateHash>, ReadError> {
     let Some(applied) = view.applied() else {
         return Ok(None);
     };
@@ -71,26 +78,23 @@ fn hash(view: &storage::Snapshot, replica: &Replica) -> Result<Option<StateHash>
     Ok(Some(StateHash {
         applied: applied.index,
         hash: hash.finalize().into(),
-        logical: logical_hash(view, replica)?,
+        logical: logical_hash(view)?,
     }))
 }
 
-fn logical_hash(view: &storage::Snapshot, replica: &Replica) -> Result<[u8; 32], ReadError> {
+fn logical_hash(view: &storage::Snapshot) -> Result<[u8; 32], ReadError> {
     let mut hash = LogicalHash::default();
     let added = view.for_each_state_row(|key, value| hash.add_row(key, value));
     added.map_err(storage_error)?.map_err(storage_error)?;
-    // Messages never change, so those up to the snapshot's head can be read from the live replica.
-    let (head, mut after) = (hash.head(), 0);
-    while after < head {
-        let page = history::oldest_first(
-            &replica.rows,
-            replica.consensus.group(),
-            after,
-            head,
-            usize::MAX,
-        )?;
-        let missing = || ReadError::Storage(format!("the messages after {after} are missing"));
-        after = page.last().ok_or_else(missing)?.seq;
+    let rows = SnapshotRows::new(view.clone());
+    let history = History::new(&rows).map_err(storage_error)?;
+    let mut next = history.head().oldest();
+    while next <= hash.head() {
+        let page = history
+            .page(next, Order::Ascending, PAGE)
+            .map_err(storage_error)?;
+        let missing = || ReadError::Storage(format!("the messages from {next} on are missing"));
+        next = page.last().ok_or_else(missing)?.seq + 1;
         page.iter().for_each(|message| hash.add_message(message));
     }
     Ok(hash.finish())

@@ -1,8 +1,10 @@
-//! Long-polls a channel's committed messages for a node without a replica.
+//! Long-polls a channel's committed messages and changes for a node without a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::Committed;
+use accord_machine::Pos;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
@@ -14,18 +16,43 @@ use super::replica::open_for_read;
 use super::respond_async;
 use crate::api::Consistency;
 use crate::api::Messages;
-use crate::api::Range;
+use crate::api::Query;
 use crate::api::ReadError;
+use crate::api::Replay;
 use crate::feed::wire::FeedRequest;
+use crate::feed::wire::FollowRequest;
+use crate::feed::wire::Update;
 use crate::feed::wire::WAIT_MAX;
 use crate::history;
 use crate::kind;
 use crate::messages;
+use crate::query;
 use crate::services::Services;
 
-/// The maximum number of messages in one response.
-const MESSAGES_MAX: usize = 512;
+/// The maximum number of messages and changes in one response.
+const EVENTS_MAX: usize = 512;
 
+pub(super) struct Follow;
+
+impl Request for Follow {
+    const KIND: u8 = kind::FOLLOW;
+
+    fn handle(
+        services: &Arc<Services>,
+        _: NodeId,
+        body: Bytes,
+        reply: Reply,
+    ) -> Result<(), Rejection> {
+        let services = Arc::clone(services);
+        respond_async(reply, async move {
+            let request = FollowRequest::decode(&body).map_err(Rejection::of)?;
+            Ok(query::encode_response(follow(&services, request).await))
+        });
+        Ok(())
+    }
+}
+
+/// Serves peers without positions. While such a peer runs, no channel has changes.
 pub(super) struct Feed;
 
 impl Request for Feed {
@@ -39,16 +66,36 @@ impl Request for Feed {
     ) -> Result<(), Rejection> {
         let services = Arc::clone(services);
         respond_async(reply, async move {
-            let request = FeedRequest::decode(&body).map_err(Rejection::of)?;
-            Ok(messages::encode_response(feed(&services, request).await))
+            let FeedRequest {
+                group,
+                after,
+                wait_ms,
+            } = FeedRequest::decode(&body).map_err(Rejection::of)?;
+            let update = follow(
+                &services,
+                FollowRequest {
+                    group,
+                    after: Pos::of(after),
+                    wait_ms,
+                },
+            )
+            .await;
+            Ok(messages::encode_response(update.and_then(
+                |update| match update {
+                    Update::Events(batch) => {
+                        Ok(Messages::of_posts(batch.messages, batch.through.seq))
+                    }
+                    Update::Skipped(_) => Err(ReadError::NoLeader),
+                },
+            )))
         });
         Ok(())
     }
 }
 
-/// Waits for messages after `request.after`. Holds no group handle while waiting, so a followed channel can
+/// Waits for events after `request.after`. Holds no group handle while waiting, so a followed channel can
 /// hibernate.
-async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages, ReadError> {
+async fn follow(services: &Arc<Services>, request: FollowRequest) -> Result<Update, ReadError> {
     let id = GroupId(request.group);
     let groups = &services.groups;
     let heads = match groups.feeds.of(id) {
@@ -63,26 +110,38 @@ async fn feed(services: &Arc<Services>, request: FeedRequest) -> Result<Messages
     let mut heads = heads.subscribe();
     let newer = heads.wait_for(|head| *head > request.after);
     if tokio::time::timeout(wait, newer).await.is_err() {
-        // A timeout is not an error: there are no new messages.
-        return Ok(Messages {
-            messages: Vec::new(),
-            head: request.after,
-        });
+        // A timeout is not an error: nothing has happened.
+        return Ok(Update::Events(Committed::empty(request.after)));
     }
     let (group, replica) = open_for_read(services, id).await?;
-    if let Some(recent) = replica.tap.recent_after(request.after) {
-        // The cache's size limit is far below the maximum frame size.
-        let messages = recent.iter().flat_map(|batch| batch.messages.iter());
-        let after = messages.filter(|message| message.seq > request.after);
-        return Ok(Messages {
-            messages: after.take(MESSAGES_MAX).cloned().collect(),
-            head: replica.tap.head(),
-        });
+    // The cache's size limit is far below the maximum frame size.
+    if let Some(recent) = replica.tap.recent_after(request.after, EVENTS_MAX) {
+        return Ok(Update::Events(recent));
     }
     let replica = group.caught_up(Consistency::Stale).await?;
-    let range = Range::After {
-        seq: request.after,
-        limit: MESSAGES_MAX,
+    let replay = Query::Replay(Replay {
+        after: request.after,
+        has_changes: true,
+        included: None,
+        limit: EVENTS_MAX,
+        bytes_max: usize::MAX,
+    });
+    let page = match history::answer_now(&replica, &replay, None) {
+        Err(ReadError::Trimmed { .. }) => return Ok(Update::Skipped(replica.tap.pos())),
+        page => page?,
     };
-    history::read(&replica, range)
+    let has_gap = request.after.seq + 1 < page.extent.oldest;
+    let page = page.into_replayed(request.after);
+    // A replayed message marks the reader's own reactions, so it differs between subscribers.
+    Ok(
+        match has_gap
+            || page
+                .messages
+                .iter()
+                .any(|message| !message.reactions().is_empty())
+        {
+            true => Update::Skipped(page.through),
+            false => Update::Events(page),
+        },
+    )
 }

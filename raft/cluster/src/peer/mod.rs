@@ -30,6 +30,7 @@ pub(crate) mod links;
 mod positions;
 mod pre_vote;
 mod presence;
+mod query;
 mod read;
 mod read_index;
 mod recovers;
@@ -114,7 +115,9 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<presence::Presence>()
     .with::<repair::Repair>()
     .with::<vitals::Vitals>()
-    .with::<vitals::Probe>();
+    .with::<vitals::Probe>()
+    .with::<query::Query>()
+    .with::<feed::Follow>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -248,6 +251,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=33).collect::<Vec<_>>());
     }
 }

@@ -1,22 +1,22 @@
-//! Reads a channel's messages for a node without a replica.
+//! Reads a channel's messages for a node that has no replica and predates positions.
 
 use std::sync::Arc;
 
-use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::replica::open_for_read;
 use super::respond_async;
+use crate::api::Consistency;
 use crate::api::Messages;
+use crate::api::Query;
 use crate::api::ReadError;
-use crate::history;
 use crate::kind;
 use crate::messages;
 use crate::messages::ReadRequest;
+use crate::query::QueryRequest;
 use crate::services::Services;
 
 pub(super) struct Read;
@@ -40,13 +40,11 @@ impl Request for Read {
 }
 
 async fn read(services: &Arc<Services>, request: ReadRequest) -> Result<Messages, ReadError> {
-    let (group, _) = open_for_read(services, GroupId(request.group)).await?;
-    let replica = group.caught_up(request.consistency()).await?;
-    match request.range() {
-        Some(range) => history::read(&replica, range),
-        None => Ok(Messages {
-            messages: Vec::new(),
-            head: replica.tap.head(),
-        }),
-    }
+    let request = QueryRequest {
+        group: request.group,
+        is_linearizable: request.consistency() == Consistency::Linearizable,
+        query: request.range().map_or(Query::Extent, Query::Range),
+        reader: None,
+    };
+    super::query::answer(services, &request).await
 }

@@ -23,6 +23,11 @@ impl Witness {
         stored.unwrap_or_else(|_| self.level.load(Ordering::Relaxed))
     }
 
+    /// Returns whether `level` is active. The level never falls, so this usually needs no read.
+    pub(crate) fn has_level(&self, level: u32) -> bool {
+        self.level.load(Ordering::Relaxed) >= level || self.level() >= level
+    }
+
     pub(super) fn set_level(&self, level: u32) {
         self.level.store(level, Ordering::Relaxed);
         self.update_introduction_requirement();

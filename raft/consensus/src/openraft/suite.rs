@@ -212,9 +212,9 @@ impl Commits for HeadFirst {
     fn committed(&self, _: &Arc<Committed>) {}
     fn announce(&self) {}
 
-    fn skipped(&self, head: u64) {
+    fn skipped(&self, head: accord_machine::Pos) {
         let published = self.progress.get().unwrap().borrow().head;
-        self.skips.lock().unwrap().push((head, published));
+        self.skips.lock().unwrap().push((head.seq, published.seq));
     }
 
     fn agenda_summary(&self, _: &AgendaSummary) {}
@@ -279,5 +279,5 @@ async fn a_snapshot_moves_the_head_before_it_is_progress() {
         .await
         .unwrap();
     assert_eq!(*watcher.skips.lock().unwrap(), [(1, 0)]);
-    assert_eq!(published.progress().borrow().head, 1);
+    assert_eq!(published.progress().borrow().head.seq, 1);
 }

@@ -11,7 +11,15 @@
 //! | State | `06` id (16 bytes) | scheduled message |
 //! | State | `07` seq u64 BE | job of the agent command with that seq |
 //! | State | `08` user | ban: only a version byte |
-//! | Index | first seq u64 BE | index row |
+//! | State | `09` seq u64 BE | message row, see `message_row.rs` |
+//! | State | `0a` seq u64 BE, number u32 BE | a long body (number 0), or a chunk of an open stream |
+//! | State | `0b` seq u64 BE, user | the keys of the user's reactions to the message |
+//! | State | `0c` root seq u64 BE, seq u64 BE | a reply in a thread: only a version byte |
+//! | State | `0d` seq u64 BE | the deadline of an open stream |
+//! | State | `0e` key hash (16 bytes) | stored result for the idempotency key of a change |
+//! | State | `0f` number u64 BE | expiry index of those keys |
+//! | Index | seq u64 BE | index row of a batch that starts with a message |
+//! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
 //! Keys in `Table::State` that start with `00` are reserved for the Raft layer. Storage rewrites the rows
 //! with tags up to `02` on every change to the channel (`accord_storage::INLINE_TAG_MAX`).
@@ -20,6 +28,7 @@
 
 use std::ops::Bound;
 
+use crate::Pos;
 use crate::session::SESSION_TAG;
 
 const HEAD_TAG: u8 = 0x01;
@@ -29,6 +38,15 @@ const DUE_INDEX_TAG: u8 = 0x05;
 const SCHEDULED_TAG: u8 = 0x06;
 const JOB_TAG: u8 = 0x07;
 const BAN_TAG: u8 = 0x08;
+const MESSAGE_TAG: u8 = 0x09;
+const TEXT_TAG: u8 = 0x0a;
+pub(super) const USER_REACTIONS_TAG: u8 = 0x0b;
+const REPLY_TAG: u8 = 0x0c;
+const STREAM_TAG: u8 = 0x0d;
+const CHANGE_KEY_TAG: u8 = 0x0e;
+const CHANGE_KEY_EXPIRY_TAG: u8 = 0x0f;
+/// The tags of the rows that are deleted when their message is trimmed.
+pub(super) const MESSAGE_TAGS: [u8; 4] = [MESSAGE_TAG, TEXT_TAG, USER_REACTIONS_TAG, REPLY_TAG];
 
 /// The hash of a username and an idempotency key.
 pub(super) type KeyHash = [u8; 16];
@@ -36,7 +54,10 @@ pub(super) type KeyHash = [u8; 16];
 /// Whether a key belongs to the Raft layer, the head, a session or the expiry index. These rows depend on how
 /// commands reached the log, so the logical hash skips them.
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(0..=SESSION_TAG | EXPIRY_TAG)))
+    matches!(
+        key.first(),
+        Some(&(0..=SESSION_TAG | EXPIRY_TAG | CHANGE_KEY_EXPIRY_TAG))
+    )
 }
 
 pub(super) fn head() -> Vec<u8> {
@@ -109,12 +130,78 @@ pub(super) const ALL_EXPIRY: (Bound<&[u8]>, Bound<&[u8]>) = (
     Bound::Excluded(&[EXPIRY_TAG + 1]),
 );
 
-pub(super) fn index(first_seq: u64) -> Vec<u8> {
-    first_seq.to_be_bytes().to_vec()
+/// Returns the lowest key with this tag that belongs to a message.
+pub(super) fn of_message(tag: u8, seq: u64) -> Vec<u8> {
+    numbered(tag, seq, &[])
 }
 
-pub(super) fn parse_index(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.try_into().ok()?))
+/// Returns the `seq` that follows the tag of a key.
+pub(super) fn parse_seq(key: &[u8]) -> Option<u64> {
+    Some(parse_number(*key.first()?, key)?.0)
+}
+
+pub(super) fn message(seq: u64) -> Vec<u8> {
+    of_message(MESSAGE_TAG, seq)
+}
+
+#[cfg(feature = "planted-bugs")]
+pub fn is_message_row(key: &[u8]) -> bool {
+    key.first() == Some(&MESSAGE_TAG)
+}
+
+pub(super) fn text(seq: u64, number: u32) -> Vec<u8> {
+    numbered(TEXT_TAG, seq, &number.to_be_bytes())
+}
+
+pub(super) fn user_reactions(seq: u64, user: &str) -> Vec<u8> {
+    numbered(USER_REACTIONS_TAG, seq, user.as_bytes())
+}
+
+pub(super) fn reply(root: u64, seq: u64) -> Vec<u8> {
+    numbered(REPLY_TAG, root, &seq.to_be_bytes())
+}
+
+/// Returns the `seq` of the reply in the key of a thread row.
+pub(super) fn parse_reply(key: &[u8]) -> Option<u64> {
+    let (_, seq) = parse_number(REPLY_TAG, key)?;
+    Some(u64::from_be_bytes(seq.try_into().ok()?))
+}
+
+pub(super) fn stream(seq: u64) -> Vec<u8> {
+    of_message(STREAM_TAG, seq)
+}
+
+/// The key range of the deadlines of open streams.
+pub(super) const ALL_STREAMS: (Bound<&[u8]>, Bound<&[u8]>) = (
+    Bound::Included(&[STREAM_TAG]),
+    Bound::Excluded(&[STREAM_TAG + 1]),
+);
+
+pub(super) fn change_key(key_hash: &KeyHash) -> Vec<u8> {
+    tagged(CHANGE_KEY_TAG, key_hash)
+}
+
+pub(super) fn change_key_expiry(number: u64) -> Vec<u8> {
+    numbered(CHANGE_KEY_EXPIRY_TAG, number, &[])
+}
+
+/// Returns the key of the index row that starts at `first`.
+#[must_use]
+pub fn index(first: Pos) -> Vec<u8> {
+    match first.change {
+        0 => first.seq.to_be_bytes().to_vec(),
+        change => [first.seq.to_be_bytes(), change.to_be_bytes()].concat(),
+    }
+}
+
+pub(super) fn parse_index(key: &[u8]) -> Option<Pos> {
+    let (seq, change) = key.split_first_chunk()?;
+    let change = match change {
+        [] => 0,
+        bytes => Some(u64::from_be_bytes(bytes.try_into().ok()?)).filter(|change| *change > 0)?,
+    };
+    let seq = u64::from_be_bytes(*seq);
+    Some(Pos { seq, change })
 }
 
 fn numbered(tag: u8, number: u64, rest: &[u8]) -> Vec<u8> {
@@ -159,16 +246,23 @@ mod tests {
         );
         assert_eq!(scheduled(&[9; 16]), [&[6][..], &[9; 16]].concat());
         assert_eq!(job(0x0102), [7, 0, 0, 0, 0, 0, 0, 1, 2]);
-        assert_eq!(index(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(index(Pos::of(0x0102)), [0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(
+            index(Pos { seq: 1, change: 2 }),
+            [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2]
+        );
     }
 
     proptest! {
         #[test]
         fn round_trip_in_order(a: u64, b: u64, id: [u8; 16], bytes in proptest::collection::vec(any::<u8>(), 0..27)) {
             prop_assert_eq!(parse_expiry(&expiry(a)), Some(a));
-            prop_assert_eq!(parse_index(&index(a)), Some(a));
+            let positions = [Pos::of(a), Pos::of(b), Pos { seq: a, change: b }, Pos { seq: a, change: a }];
+            for (one, other) in positions.iter().zip(positions.iter().cycle().skip(1)) {
+                prop_assert_eq!(parse_index(&index(*one)), Some(*one));
+                prop_assert_eq!(index(*one).cmp(&index(*other)), one.cmp(other));
+            }
             prop_assert_eq!(expiry(a).cmp(&expiry(b)), a.cmp(&b));
-            prop_assert_eq!(index(a).cmp(&index(b)), a.cmp(&b));
             prop_assert_eq!(parse_expiry(&expiry_of_scheduled(a, &id)), Some(a));
             prop_assert_eq!(parse_due_key(&due_key(a, &id)), Some((a, id)));
             prop_assert_eq!(parse_job(&job(a)), Some(a));

@@ -1,7 +1,7 @@
 //! A hash of a channel's content that does not depend on its Raft log.
 //!
 //! The hash covers the head's `seq`, the messages, and all state rows except bookkeeping: today the
-//! idempotency keys, scheduled messages, jobs and bans. New kinds of row are covered automatically. It ignores
+//! idempotency keys, scheduled messages, jobs, bans and message rows. New kinds of row are covered automatically. It ignores
 //! terms, log indexes, batch boundaries, sessions, membership, rejected and duplicate commands, and the node
 //! that runs a job. A moved or restored replica therefore has the same hash as the original.
 //!
@@ -11,10 +11,10 @@
 use sha2::{Digest as _, Sha256};
 
 use super::{Message, agenda, decode_head, keys};
-use crate::{MachineError, codec};
+use crate::{MachineError, Pos, codec};
 
-/// Computes the hash. Add all state rows in key order, then the messages up to [`head`](Self::head) in
-/// order of `seq`.
+/// Computes the hash. Add all state rows in key order, then the retained messages up to
+/// [`head`](Self::head), in order of `seq` and in their current form.
 #[derive(Debug, Default)]
 pub struct LogicalHash {
     hash: Sha256,
@@ -28,7 +28,11 @@ impl LogicalHash {
     /// If the row is damaged.
     pub fn add_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), MachineError> {
         if key == keys::head() {
-            self.head = decode_head(Some(value))?.seq;
+            let head = decode_head(Some(value))?;
+            self.head = head.seq;
+            if head.extent().changed_at != Pos::default() {
+                self.add(EXTENT, &head.extent());
+            }
         } else if keys::parse_job(key).is_some() {
             let job = agenda::without_claimant(value).ok_or(MachineError::Row("job"))?;
             self.add(ROW, &(key, job));
@@ -53,9 +57,13 @@ impl LogicalHash {
             body,
             reply_to,
             agent,
+            details,
         } = message;
         let texts = (username.as_str(), body.as_str(), agent.as_deref());
         self.add(MESSAGE, &(seq, id, timestamp_ms, texts, reply_to));
+        if let Some(details) = details {
+            self.add(DETAILS, details);
+        }
     }
 
     /// Returns the SHA-256 hash.
@@ -74,6 +82,8 @@ impl LogicalHash {
 const ROW: u8 = 0;
 const MESSAGE: u8 = 1;
 const HEAD: u8 = 2;
+const DETAILS: u8 = 3;
+const EXTENT: u8 = 4;
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::window::{Expiry, KeyRecord};
 use super::*;
 use crate::testing::{Replicas, Rows};
-use crate::{Kind, Machine, SessionId, encode_part};
+use crate::{Kind, Machine, Pos, SessionId, codec, encode_part};
 use crate::{Response, expect};
 
 fn post<'a>(username: &'a str, body: &'a str) -> Post<'a> {
@@ -602,6 +602,7 @@ impl Model {
             body: BODIES[post.body].into(),
             reply_to: post.reply_to.map(|id| [id; 16]),
             agent: None,
+            details: None,
         };
         if let Some(slot) = slot {
             let key = (
@@ -711,9 +712,9 @@ proptest! {
                 None => prop_assert!(new.is_empty()),
                 Some(committed) => {
                     prop_assert_eq!(&committed.messages, new);
-                    prop_assert_eq!(committed.first_seq, before + 1);
-                    prop_assert_eq!(committed.timestamp_ms, new[0].timestamp_ms);
-                    published.insert(committed.first_seq, committed.clone());
+                    prop_assert_eq!(committed.after, Pos::of(before));
+                    prop_assert_eq!(committed.through, Pos::of(model.head()));
+                    published.insert(before + 1, committed.clone());
                 }
             }
             log.insert(replicas.applied(), payload);
@@ -765,7 +766,7 @@ proptest! {
 
     #[test]
     fn heads_round_trip(seq: u64, clock_ms: u64, oldest_key: Option<(u64, u64)>, jobs in 0..3_u32, scheduled in 0..3_u32) {
-        let head = Head { seq, clock_ms, oldest_key, jobs, scheduled, bans: 0 };
+        let head = Head { seq, clock_ms, oldest_key, jobs, scheduled, ..Head::default() };
         prop_assert_eq!(Head::decode(&head.encode()).unwrap(), head);
     }
 }
@@ -783,37 +784,40 @@ fn check_history(
 ) {
     let mut last_ms = 0;
     for (expected, seq) in model.messages.iter().zip(1..) {
-        let (first_seq, row) = index_at(rows, seq).unwrap().unwrap();
-        let found = committed(first_seq, &row, &log[&row.log_index]).unwrap();
-        assert_eq!(found, published[&first_seq]);
-        assert_eq!(&found.messages[(seq - first_seq) as usize], expected);
+        let (first, row) = index_at(rows, Pos::of(seq)).unwrap().unwrap();
+        let first_seq = first.seq;
+        let found = messages_of(first, &row, &log[&row.log_index]).unwrap();
+        assert_eq!(found, published[&first_seq].messages);
+        assert_eq!(&found[(seq - first_seq) as usize], expected);
         assert_eq!(expected.seq, seq);
         assert!(expected.timestamp_ms >= last_ms);
         last_ms = expected.timestamp_ms;
 
-        let later = index_from(rows, seq, 2).unwrap();
-        assert_eq!(later[0].0, first_seq);
-        let earlier = index_up_to(rows, seq, 2).unwrap();
-        assert_eq!(earlier[0].0, first_seq);
+        let later = index_from(rows, Pos::of(seq), 2).unwrap();
+        assert_eq!(later[0].0, first);
+        let earlier = index_up_to(rows, Pos::of(seq), 2).unwrap();
+        assert_eq!(earlier[0].0, first);
         assert_eq!(
-            later.get(1).map(|next| next.0),
+            later.get(1).map(|next| next.0.seq),
             published.range(first_seq + 1..).next().map(|next| *next.0)
         );
         assert_eq!(
-            earlier.get(1).map(|next| next.0),
+            earlier.get(1).map(|next| next.0.seq),
             published.range(..first_seq).next_back().map(|next| *next.0)
         );
     }
     let head = model.head();
-    assert_eq!(index_at(rows, 0).unwrap(), None);
-    assert_eq!(index_at(rows, head + 1).unwrap(), None);
-    assert_eq!(index_from(rows, head + 1, 9).unwrap(), []);
+    assert_eq!(index_at(rows, Pos::of(0)).unwrap(), None);
+    assert_eq!(index_at(rows, Pos::of(head + 1)).unwrap(), None);
+    assert_eq!(index_from(rows, Pos::of(head + 1), 9).unwrap(), []);
     assert_eq!(
-        index_from(rows, 0, usize::MAX).unwrap().len(),
+        index_from(rows, Pos::of(0), usize::MAX).unwrap().len(),
         published.len()
     );
     assert_eq!(
-        index_up_to(rows, u64::MAX, usize::MAX).unwrap().len(),
+        index_up_to(rows, Pos::of(u64::MAX), usize::MAX)
+            .unwrap()
+            .len(),
         published.len()
     );
 }
@@ -826,9 +830,10 @@ fn a_damaged_entry_or_row_is_an_error() {
         timestamp_ms: 1,
         count,
         accepted,
+        changes: Vec::new(),
     };
-    assert!(committed(1, &row(2, Accepted::All), &payload).is_ok());
-    assert!(committed(1, &row(1, Accepted::Some(vec![2])), &payload).is_ok());
+    assert!(messages_of(Pos::of(1), &row(2, Accepted::All), &payload).is_ok());
+    assert!(messages_of(Pos::of(1), &row(1, Accepted::Some(vec![2])), &payload).is_ok());
     for (first_seq, row) in [
         (1, row(1, Accepted::All)),
         (1, row(3, Accepted::All)),
@@ -837,13 +842,16 @@ fn a_damaged_entry_or_row_is_an_error() {
         (0, row(2, Accepted::All)),
         (u64::MAX, row(2, Accepted::All)),
     ] {
-        assert!(committed(first_seq, &row, &payload).is_err(), "{row:?}");
+        assert!(
+            messages_of(Pos::of(first_seq), &row, &payload).is_err(),
+            "{row:?}"
+        );
     }
     let mut rows = Rows::default();
     rows.state.insert(keys::head(), vec![2]);
     assert!(ChannelMachine::load(&rows).is_err());
     rows.index.insert(vec![1], vec![]);
-    assert!(index_from(&rows, 0, 1).is_err());
+    assert!(index_from(&rows, Pos::of(0), 1).is_err());
 }
 
 /// The cost of applying, over rows in memory: no clock may be named here, so

@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Head;
 use super::keys::{self, KeyHash};
-use super::ops::{Command, Post};
+use super::ops::{Command, Extras, Post};
 use super::ops::{PostRejection, Posted, Schedule, Scheduled};
 use crate::{MachineError, Overlay, Response, Row, View, codec};
 
@@ -35,6 +35,10 @@ const DELETE_BUDGET_MIN: usize = 64;
 /// catches up.
 const DELETE_BUDGET_PER_KEY: usize = 2;
 
+/// The number of expiry rows searched for the key of a scheduled message that is edited or deleted.
+const SCHEDULED_SEARCH_ROWS: usize = 4_096;
+/// The fingerprint of a request whose text was edited or deleted. It matches every request.
+const CLEARED: Fingerprint = [0; 16];
 const KEY_RECORD_VERSION: u8 = 1;
 /// The row version for the key of a scheduled message, which adds the due time.
 const SCHEDULED_VERSION: u8 = 2;
@@ -103,6 +107,12 @@ pub(super) struct Expiry {
     pub(super) key_hash: KeyHash,
 }
 
+impl Expiry {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        codec::encode_record(EXPIRY_VERSION, self)
+    }
+}
+
 /// The hashes of an idempotency key and of its request. Their size is fixed, whatever the client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct KeyedRequest {
@@ -115,13 +125,13 @@ impl KeyedRequest {
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
         let (post, due_ms) = command.keyed_post()?;
-        Self::new(post, due_ms)
+        Self::new(post, due_ms, &command.extras())
     }
 
-    fn new(post: &Post<'_>, due_ms: Option<u64>) -> Option<Self> {
+    fn new(post: &Post<'_>, due_ms: Option<u64>, extras: &Extras<'_>) -> Option<Self> {
         Some(Self {
             key_hash: key_hash(post.username, post.key?),
-            fingerprint: fingerprint(post, due_ms),
+            fingerprint: with_extras(fingerprint(post, due_ms), extras),
         })
     }
 }
@@ -169,8 +179,9 @@ impl KeyLookup {
         head: &Head,
         post: &Post<'_>,
         due_ms: Option<u64>,
+        extras: &Extras<'_>,
     ) -> Result<Option<Self>, MachineError> {
-        let keyed = KeyedRequest::new(post, due_ms);
+        let keyed = KeyedRequest::new(post, due_ms, extras);
         keyed.map(|keyed| Self::find(view, head, keyed)).transpose()
     }
 
@@ -190,7 +201,7 @@ impl KeyLookup {
     /// Returns the stored result for the key, unless the key is new or has expired.
     pub(super) fn replay(&self) -> Option<Replay> {
         let first = self.found.filter(|_| self.is_live)?;
-        if first.fingerprint != self.keyed.fingerprint {
+        if ![self.keyed.fingerprint, CLEARED].contains(&first.fingerprint) {
             return Some(Replay::Conflict);
         }
         let (id, repeated) = (first.id, true);
@@ -236,13 +247,68 @@ impl KeyLookup {
             keys::key_record(&self.keyed.key_hash),
             key_record.encode(),
         );
-        overlay.put(
-            Table::State,
-            key_record.expiry_key(),
-            codec::encode_record(EXPIRY_VERSION, &expiry),
-        );
+        overlay.put(Table::State, key_record.expiry_key(), expiry.encode());
         head.oldest_key.get_or_insert((head.seq, head.clock_ms));
     }
+}
+
+/// Returns whether a user's post with this idempotency key is stored, and still in the window.
+pub(super) fn is_stored(
+    view: &dyn View,
+    head: &Head,
+    username: &str,
+    key: &str,
+) -> Result<bool, MachineError> {
+    let keyed = KeyedRequest {
+        key_hash: key_hash(username, key),
+        fingerprint: CLEARED,
+    };
+    Ok(KeyLookup::find(view, head, keyed)?.is_live)
+}
+
+/// Clears the fingerprint in the key of the message `seq`, if it has one. The fingerprint is an unsalted hash, from
+/// which a short text could be guessed. The key remains, so that a retry cannot post the text again.
+pub(super) fn clear_fingerprint(
+    overlay: &mut Overlay<'_>,
+    seq: u64,
+    id: &[u8; 16],
+    was_scheduled: bool,
+) -> Result<(), MachineError> {
+    let expiry_key = keys::expiry(seq);
+    let expiry = match was_scheduled {
+        false => overlay.get(Table::State, &expiry_key)?,
+        // The key is filed under the head at the time of scheduling, which is not stored.
+        true => {
+            let (from, to) = (keys::ALL_EXPIRY.0, Bound::Excluded(&*expiry_key));
+            let rows = overlay.scan(
+                Table::State,
+                from,
+                to,
+                Order::Descending,
+                SCHEDULED_SEARCH_ROWS,
+            )?;
+            rows.into_iter()
+                .find(|(key, _)| key.ends_with(id))
+                .map(|(_, value)| value)
+        }
+    };
+    let Some(expiry) = expiry else {
+        return Ok(());
+    };
+    let key = keys::key_record(&decode_expiry(&expiry)?.key_hash);
+    if let Some(row) = overlay.get(Table::State, &key)? {
+        let record = KeyRecord {
+            fingerprint: CLEARED,
+            ..KeyRecord::decode(&row)?
+        };
+        overlay.put(Table::State, key, record.encode());
+    }
+    Ok(())
+}
+
+/// Returns the number of expired keys that a batch may delete if it added `added` keys.
+pub(super) fn delete_budget(added: usize) -> usize {
+    DELETE_BUDGET_MIN.max(added * DELETE_BUDGET_PER_KEY)
 }
 
 /// Deletes expired keys, oldest first. Runs at the end of each batch; `added` is the number of its commands
@@ -257,7 +323,7 @@ pub(super) fn delete_expired(
         Some((seq, timestamp_ms)) if !is_live(head, seq, timestamp_ms) => keys::expiry(seq),
         _ => return Ok(()),
     };
-    let mut left = DELETE_BUDGET_MIN.max(added * DELETE_BUDGET_PER_KEY);
+    let mut left = delete_budget(added);
     // In a steady state about as many keys expire as are added, so the first page wastes few reads. Pages
     // grow only if there is a backlog.
     let mut page = added + 2;
@@ -306,7 +372,7 @@ fn is_live(head: &Head, seq: u64, timestamp_ms: u64) -> bool {
 
 /// Hashes a key together with its username, because each user has separate keys. The length prefix keeps the
 /// boundary between the two unambiguous.
-fn key_hash(username: &str, key: &str) -> KeyHash {
+pub(super) fn key_hash(username: &str, key: &str) -> KeyHash {
     let mut hash = Sha256::new();
     hash.update((username.len() as u64).to_le_bytes());
     hash.update(username);
@@ -333,12 +399,28 @@ fn fingerprint(post: &Post<'_>, due_ms: Option<u64>) -> Fingerprint {
     truncated(hash)
 }
 
+/// Adds a message's extras to its fingerprint. `follows` is a condition, which a retry may omit.
+fn with_extras(fingerprint: Fingerprint, extras: &Extras<'_>) -> Fingerprint {
+    let extras = Extras {
+        follows: None,
+        ..*extras
+    };
+    match extras == Extras::default() {
+        true => fingerprint,
+        false => hash_of(&codec::encode_record(3, &(fingerprint, extras))),
+    }
+}
+
+pub(super) fn hash_of(bytes: &[u8]) -> Fingerprint {
+    truncated(Sha256::new_with_prefix(bytes))
+}
+
 fn truncated(hash: Sha256) -> [u8; 16] {
     let hash: [u8; 32] = hash.finalize().into();
     *hash.first_chunk().expect("16 of 32 bytes")
 }
 
-fn decode_expiry(row: &[u8]) -> Result<Expiry, MachineError> {
+pub(super) fn decode_expiry(row: &[u8]) -> Result<Expiry, MachineError> {
     codec::decode_record(EXPIRY_VERSION, row).map_err(|_| MachineError::Row("key expiry"))
 }
 

@@ -51,6 +51,8 @@ pub const FIRST_LEVEL: u32 = 1;
 pub const RULES_LEVEL: u32 = 3;
 /// The feature level that introduced [`CreateChannelAvoiding`].
 pub const PLACEMENT_LEVEL: u32 = 4;
+/// The feature level that introduced changes to messages, channels and servers.
+pub const CHANGES_LEVEL: u32 = 5;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

@@ -156,6 +156,11 @@ impl Jobs {
         self.live.len() >= most
     }
 
+    /// Returns the lowest `seq` among the commands of unfinished jobs.
+    pub(in super::super) fn first_live_seq(&self) -> Option<u64> {
+        self.live.iter().map(|(_, seq)| *seq).min()
+    }
+
     pub(super) fn any_running(&self) -> bool {
         self.running > 0
     }

@@ -1,4 +1,4 @@
-//! The agenda of a channel: its agent jobs and scheduled messages.
+//! The agenda of a channel: its agent jobs, scheduled messages and open streams.
 //!
 //! The only time source is the channel's clock, which advances with the timestamps of batches. The state
 //! machine has no timers. The caller reads the next due time from [`Agenda::agenda_summary`] and proposes a command
@@ -12,6 +12,7 @@
 
 mod jobs;
 mod scheduled;
+mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,8 @@ pub use scheduled::{
     AgentCallRow, SCHEDULED_MAX, ScheduledRow, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until,
 };
+use streams::Streams;
+pub use streams::{STREAM_IDLE_MS_MAX, STREAMS_MAX, stream_deadlines};
 
 use super::Head;
 use crate::{MachineError, View};
@@ -32,7 +35,7 @@ use crate::{MachineError, View};
 /// A summary of a channel's agenda. Every field except `revision` is derived from the rows alone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AgendaSummary {
-    /// The earliest due time of any job or scheduled message, in Unix milliseconds. It may be in the past.
+    /// The earliest due time of any job, scheduled message or stream, in Unix milliseconds. It may be in the past.
     pub due_ms: Option<u64>,
     /// The earliest due time of any job.
     pub jobs_due_ms: Option<u64>,
@@ -47,6 +50,7 @@ pub struct AgendaSummary {
 pub(super) struct Agenda {
     pub(super) jobs: Jobs,
     pub(super) scheduled: Schedules,
+    pub(super) streams: Streams,
 }
 
 impl Agenda {
@@ -55,16 +59,21 @@ impl Agenda {
         Ok(Self {
             jobs: Jobs::load(view, head.jobs)?,
             scheduled: Schedules::load(view, head.scheduled)?,
+            streams: Streams::load(view, head.extension.streams)?,
         })
     }
 
     pub(super) fn agenda_summary(&self) -> AgendaSummary {
         let (jobs, scheduled) = (self.jobs.next_due(), self.scheduled.next_due());
         AgendaSummary {
-            due_ms: jobs.into_iter().chain(scheduled).min(),
+            due_ms: jobs
+                .into_iter()
+                .chain(scheduled)
+                .chain(self.streams.next_due())
+                .min(),
             jobs_due_ms: jobs,
             runs: self.jobs.any_running(),
-            revision: self.jobs.revision() + self.scheduled.revision(),
+            revision: self.jobs.revision() + self.scheduled.revision() + self.streams.revision(),
         }
     }
 }

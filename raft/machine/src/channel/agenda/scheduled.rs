@@ -16,18 +16,20 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::keys;
-use super::super::ops::{Schedule, Scheduled};
+use super::super::ops::{Extras, Schedule, Scheduled};
 use crate::{MachineError, Overlay, View, codec};
 
 /// The maximum number of scheduled messages in a channel.
 pub const SCHEDULED_MAX: usize = 1_000;
 
 const SCHEDULED_VERSION: u8 = 1;
+/// Adds the data and the thread.
+const EXTENDED_VERSION: u8 = 2;
 /// The whole value of a due-time index row. The key holds the due time and the id.
 const DUE_INDEX_VERSION: u8 = 1;
 
 /// A stored scheduled message.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledRow {
     /// The due time, in Unix milliseconds by the channel's clock.
     pub due_ms: u64,
@@ -39,6 +41,38 @@ pub struct ScheduledRow {
     pub reply_to: Option<[u8; 16]>,
     /// The job to create on delivery, if the message is an agent command.
     pub call: Option<AgentCallRow>,
+    /// A JSON object on one line.
+    pub data: Option<String>,
+    /// The `seq` of the thread's root.
+    pub thread: Option<u64>,
+}
+
+impl ScheduledRow {
+    /// Returns the extras with which the message is delivered, if it has any.
+    #[must_use]
+    pub fn extras(&self) -> Option<Extras<'_>> {
+        let extras = Extras {
+            data: self.data.as_deref(),
+            thread: self.thread,
+            ..Extras::default()
+        };
+        (extras != Extras::default()).then_some(extras)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let plain = (
+            self.due_ms,
+            self.created_ms,
+            &self.username,
+            &self.body,
+            self.reply_to,
+            &self.call,
+        );
+        match self.extras() {
+            None => codec::encode_record(SCHEDULED_VERSION, &plain),
+            Some(_) => codec::encode_record(EXTENDED_VERSION, &(plain, &self.data, self.thread)),
+        }
+    }
 }
 
 /// The job parameters of a scheduled agent command.
@@ -95,6 +129,7 @@ impl Schedules {
         overlay: &mut Overlay<'_>,
         clock_ms: u64,
         schedule: &Schedule<'_>,
+        extras: &Extras<'_>,
     ) -> Result<Scheduled, MachineError> {
         let post = &schedule.post;
         let answer = |due_ms, repeated| Scheduled {
@@ -116,16 +151,14 @@ impl Schedules {
                 attempts_max: call.attempts_max,
                 is_external: call.is_external,
             }),
+            data: extras.data.map(str::to_owned),
+            thread: extras.thread,
         };
         self.due_index.insert((row.due_ms, post.id));
         self.revision += 1;
         let due_key = keys::due_key(row.due_ms, &post.id);
         overlay.put(Table::State, due_key, vec![DUE_INDEX_VERSION]);
-        overlay.put(
-            Table::State,
-            keys::scheduled(&post.id),
-            codec::encode_record(SCHEDULED_VERSION, &row),
-        );
+        overlay.put(Table::State, keys::scheduled(&post.id), row.encode());
         Ok(answer(row.due_ms, false))
     }
 
@@ -239,8 +272,22 @@ fn due_index(
 }
 
 fn decode(value: &[u8]) -> Result<ScheduledRow, MachineError> {
-    codec::decode_record(SCHEDULED_VERSION, value)
-        .map_err(|_| MachineError::Row("scheduled message"))
+    let fields = match value.first() {
+        Some(&EXTENDED_VERSION) => codec::decode_record(EXTENDED_VERSION, value),
+        _ => codec::decode_record(SCHEDULED_VERSION, value).map(|plain| (plain, None, None)),
+    };
+    let ((due_ms, created_ms, username, body, reply_to, call), data, thread) =
+        fields.map_err(|_| MachineError::Row("scheduled message"))?;
+    Ok(ScheduledRow {
+        due_ms,
+        created_ms,
+        username,
+        body,
+        reply_to,
+        call,
+        data,
+        thread,
+    })
 }
 
 #[cfg(test)]
@@ -257,6 +304,8 @@ mod tests {
             body: "hé".to_owned(),
             reply_to: Some([8; 16]),
             call,
+            data: None,
+            thread: None,
         }
     }
 
@@ -268,7 +317,7 @@ mod tests {
             &[8; 16],
         ]
         .concat();
-        let encode = |call| codec::encode_record(SCHEDULED_VERSION, &row(call));
+        let encode = |call| row(call).encode();
         assert_eq!(encode(None), [&common[..], &[0]].concat());
         let call = AgentCallRow {
             agent: "ask".to_owned(),
@@ -283,10 +332,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_round_trip(due_ms: u64, created_ms: u64, body in ".{0,9}", call in proptest::option::of((".{0,9}", any::<u32>(), any::<bool>()))) {
+        fn rows_round_trip(due_ms: u64, created_ms: u64, thread: Option<u64>, body in ".{0,9}", call in proptest::option::of((".{0,9}", any::<u32>(), any::<bool>()))) {
             let call = call.map(|(agent, attempts_max, is_external)| AgentCallRow { agent, attempts_max, is_external });
-            let row = ScheduledRow { due_ms, created_ms, body, ..row(call) };
-            let value = codec::encode_record(SCHEDULED_VERSION, &row);
+            let row = ScheduledRow { due_ms, created_ms, body, thread, ..row(call) };
+            let value = row.encode();
             prop_assert_eq!(decode(&value).unwrap(), row);
             prop_assert!(decode(&value[..value.len() - 1]).is_err());
         }

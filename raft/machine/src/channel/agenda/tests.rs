@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::batch::Batch;
 use crate::channel::ops::*;
-use crate::channel::{Committed, committed, index_from};
+use crate::channel::{Committed, index_from, messages_of};
 use crate::expect;
 use crate::testing::Replicas;
 use crate::{Kind, Response, SessionId, encode_part};
@@ -68,12 +68,13 @@ impl Sender {
 
     /// Everything that was committed is found again from the rows and the log.
     fn check_history(&self) {
-        let rows = index_from(self.replicas.rows(), 1, usize::MAX).unwrap();
+        let rows = index_from(self.replicas.rows(), crate::Pos::of(1), usize::MAX).unwrap();
         let found: Vec<_> = rows
             .iter()
-            .map(|(first, row)| committed(*first, row, &self.log[&row.log_index]).unwrap())
+            .map(|(first, row)| messages_of(*first, row, &self.log[&row.log_index]).unwrap())
             .collect();
-        assert_eq!(found, self.published);
+        let published = self.published.iter().map(|batch| batch.messages.clone());
+        assert_eq!(found, published.collect::<Vec<_>>());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Decode, Encode};
 
-use super::{ChannelOp, Content, Posted, State};
+use super::{ChannelOp, Content, Extras, Posted, State};
 use crate::channel::agenda::Stage;
 use crate::operation::ALWAYS;
 use crate::response::tag;
@@ -74,6 +74,8 @@ impl ChannelOp for Reply<'_> {
             body: self.body,
             reply_to: Some(self.job),
             agent: Some(self.agent),
+            extras: Extras::default(),
+            was_scheduled: false,
         })
     }
 }
@@ -175,7 +177,7 @@ impl Operation for Cancel {
 impl ChannelOp for Cancel {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         if state.agenda.jobs.is_live(&self.job) {
-            state.cancelled.push(self.job);
+            state.batch.cancelled.push(self.job);
         }
         Ok(state
             .agenda

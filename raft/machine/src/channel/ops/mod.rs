@@ -4,19 +4,36 @@
 //! [`ChannelOp::message`]. An index row and its log entry are then enough to read the message again.
 
 mod ban;
+mod change;
+mod edit;
+mod extended;
 mod job;
 mod post;
+mod react;
 mod schedule;
+mod stream;
+mod trim;
 
 pub use ban::*;
+pub(super) use change::Original;
+pub use change::{ChangeRejection, Changed};
+pub use edit::*;
+pub use extended::*;
 pub use job::*;
 pub use post::*;
+pub use react::*;
 pub use schedule::*;
+pub use stream::*;
+pub use trim::*;
+
+use bytes::Bytes;
 
 use super::Head;
 use super::agenda::Agenda;
+use super::applying::Applying;
+use super::message::{Details, Message};
 use crate::operation::commands;
-use crate::{ApplyResult, MachineError, Operation, Overlay, Response};
+use crate::{ApplyResult, MachineError, Operation, Overlay, Response, Text};
 
 commands! {
     /// A command in a channel's log. The position of a variant is its encoding, so add new ones at the end.
@@ -32,6 +49,17 @@ commands! {
         Fail(Fail<'a>),
         Cancel(Cancel),
         Ban(Ban<'a>),
+        ExtendedPost(Extended<'a, Post<'a>>),
+        ExtendedCall(Extended<'a, PostCall<'a>>),
+        ExtendedSchedule(Extended<'a, Schedule<'a>>),
+        ExtendedDeliver(Extended<'a, Deliver<'a>>),
+        Edit(Edit<'a>),
+        Delete(Delete<'a>),
+        React(React<'a>),
+        Append(Append<'a>),
+        Stop(Stop<'a>),
+        ExpireStream(ExpireStream),
+        Trim(Trim),
     }
 }
 
@@ -55,8 +83,7 @@ pub struct State<'s, 'v> {
     pub(super) rows: &'s mut Overlay<'v>,
     pub(super) head: &'s mut Head,
     pub(super) agenda: &'s mut Agenda,
-    /// The jobs that this batch has cancelled.
-    pub(super) cancelled: &'s mut Vec<[u8; 16]>,
+    pub(super) batch: &'s mut Applying,
 }
 
 /// The fields of a message, borrowed from the command that adds it.
@@ -67,6 +94,36 @@ pub struct Content<'a> {
     pub body: &'a str,
     pub reply_to: Option<[u8; 16]>,
     pub agent: Option<&'a str>,
+    pub extras: Extras<'a>,
+    pub was_scheduled: bool,
+}
+
+impl Content<'_> {
+    /// Builds the message. Its texts share the memory of `payload`.
+    pub(super) fn to_message(self, payload: &Bytes, seq: u64, clock_ms: u64) -> Message {
+        let Extras {
+            data,
+            thread,
+            is_streaming,
+            ..
+        } = self.extras;
+        let details = (data.is_some() || thread.is_some() || is_streaming).then(|| Details {
+            data: data.map(|data| Text::within(payload, data)),
+            thread,
+            is_streaming,
+            ..Details::default()
+        });
+        Message {
+            seq,
+            id: self.id,
+            timestamp_ms: self.extras.timestamp_ms.unwrap_or(clock_ms),
+            username: Text::within(payload, self.username),
+            body: Text::within(payload, self.body),
+            reply_to: self.reply_to,
+            agent: self.agent.map(|agent| Text::within(payload, agent)),
+            details: details.map(Box::new),
+        }
+    }
 }
 
 impl<'a> Command<'a> {
@@ -83,9 +140,28 @@ impl<'a> Command<'a> {
     /// Returns the post in a command that can have an idempotency key, and its due time if it is scheduled.
     pub(super) fn keyed_post(&self) -> Option<(&Post<'a>, Option<u64>)> {
         match self {
-            Command::Post(post) | Command::AgentCall(PostCall { post, .. }) => Some((post, None)),
-            Command::Schedule(schedule) => Some((&schedule.post, Some(schedule.due_ms))),
+            Command::Post(post)
+            | Command::AgentCall(PostCall { post, .. })
+            | Command::ExtendedPost(Extended { base: post, .. })
+            | Command::ExtendedCall(Extended {
+                base: PostCall { post, .. },
+                ..
+            }) => Some((post, None)),
+            Command::Schedule(schedule)
+            | Command::ExtendedSchedule(Extended { base: schedule, .. }) => {
+                Some((&schedule.post, Some(schedule.due_ms)))
+            }
             _ => None,
+        }
+    }
+
+    /// Returns the extras of a command that can have an idempotency key.
+    pub(super) fn extras(&self) -> Extras<'a> {
+        match self {
+            Command::ExtendedPost(Extended { extras, .. })
+            | Command::ExtendedCall(Extended { extras, .. })
+            | Command::ExtendedSchedule(Extended { extras, .. }) => *extras,
+            _ => Extras::default(),
         }
     }
 }
@@ -186,5 +262,60 @@ mod tests {
         });
         check(fail, &[&[8], &replied, b"\x01r"]);
         check(Command::Cancel(Cancel { job: id }), &[&[9], &id]);
+
+        let extras = Extras {
+            data: Some("{}"),
+            thread: Some(2),
+            is_streaming: true,
+            timestamp_ms: Some(3),
+            follows: Some("f"),
+        };
+        let extended = Command::ExtendedPost(Extended {
+            base: post(),
+            extras,
+        });
+        check(
+            extended,
+            &[&[11], &posted, b"\x01\x02{}\x01\x02\x01\x01\x03\x01\x01f"],
+        );
+        let (seq, author, key) = (7, "a", Some("k"));
+        let edit = Edit {
+            seq,
+            author,
+            text: Some("t"),
+            data: Some(None),
+            key,
+            bytes_max: 9,
+        };
+        check(
+            Command::Edit(edit),
+            &[b"\x0f\x07\x01a\x01\x01t\x01\x00\x01\x01k\x09"],
+        );
+        check(
+            Command::Delete(Delete {
+                seq,
+                author: Some(author),
+            }),
+            &[b"\x10\x07\x01\x01a"],
+        );
+        let react = React {
+            seq,
+            username: author,
+            reaction: "r",
+            is_on: true,
+            key,
+        };
+        check(Command::React(react), &[b"\x11\x07\x01a\x01r\x01\x01\x01k"]);
+        let append = Append {
+            seq,
+            author,
+            index: 2,
+            text: "t",
+            is_end: true,
+        };
+        check(Command::Append(append), &[b"\x12\x07\x01a\x02\x01t\x01"]);
+        check(Command::Stop(Stop { seq, author: None }), &[&[19, 7, 0]]);
+        check(Command::ExpireStream(ExpireStream { seq }), &[&[20, 7]]);
+        check(Command::Trim(Trim { through: seq }), &[&[21, 7]]);
     }
 }

@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Decode, Encode};
 
-use super::{ChannelOp, Content, State};
+use super::{ChannelOp, Content, Extras, ExtrasRejection, State};
 use crate::channel::window::{KeyLookup, Replay};
 use crate::operation::ALWAYS;
 use crate::response::tag;
@@ -64,6 +64,8 @@ pub enum PostRejection {
     TooManyJobs,
     #[error("the user is banned from the channel")]
     Banned,
+    #[error(transparent)]
+    Extras(ExtrasRejection),
 }
 
 impl Operation for Post<'_> {
@@ -81,7 +83,7 @@ impl Operation for Post<'_> {
 
 impl ChannelOp for Post<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        self.add(state, None)
+        self.add(state, None, &Extras::default())
     }
 
     fn message(&self) -> Option<Content<'_>> {
@@ -91,6 +93,8 @@ impl ChannelOp for Post<'_> {
             body: self.body,
             reply_to: self.reply_to,
             agent: None,
+            extras: Extras::default(),
+            was_scheduled: false,
         })
     }
 }
@@ -104,7 +108,7 @@ impl Operation for PostCall<'_> {
 
 impl ChannelOp for PostCall<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        self.post.add(state, Some(self.call))
+        self.post.add(state, Some(self.call), &Extras::default())
     }
 
     fn message(&self) -> Option<Content<'_>> {
@@ -113,9 +117,14 @@ impl ChannelOp for PostCall<'_> {
 }
 
 impl Post<'_> {
-    fn add(&self, state: &mut State<'_, '_>, call: Option<AgentCall<'_>>) -> ApplyResult<Self> {
+    pub(super) fn add(
+        &self,
+        state: &mut State<'_, '_>,
+        call: Option<AgentCall<'_>>,
+        extras: &Extras<'_>,
+    ) -> ApplyResult<Self> {
         // Check the key first: a retry must get the first result, although the head has moved since.
-        let slot = KeyLookup::of(state.rows, state.head, self, None)?;
+        let slot = KeyLookup::of(state.rows, state.head, self, None, extras)?;
         match slot.as_ref().and_then(KeyLookup::replay) {
             Some(Replay::Posted(first)) => return Ok(Ok(first)),
             Some(Replay::Scheduled(_) | Replay::Conflict) => {
@@ -133,7 +142,11 @@ impl Post<'_> {
         if call.is_some_and(|call| state.agenda.jobs.is_full(call.is_external)) {
             return Ok(Err(PostRejection::TooManyJobs));
         }
+        if let Err(rejection) = state.check_extras(self.username, extras)? {
+            return Ok(Err(PostRejection::Extras(rejection)));
+        }
         let posted = state.add_message(self.id);
+        state.add_extras(self.username, self.body, extras)?;
         if let Some(slot) = slot {
             slot.store(state.rows, state.head, self.id, None);
         }

@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Decode, Encode};
 
-use super::{AgentCall, ChannelOp, Content, Post, Posted, State};
+use super::{AgentCall, ChannelOp, Content, Extras, ExtrasRejection, Post, Posted, State};
 use crate::channel::window::{KeyLookup, Replay};
 use crate::operation::ALWAYS;
 use crate::response::tag;
@@ -38,6 +38,8 @@ pub enum ScheduleRejection {
     TooManyScheduled,
     #[error("the user is banned from the channel")]
     Banned,
+    #[error(transparent)]
+    Extras(ExtrasRejection),
 }
 
 impl Operation for Schedule<'_> {
@@ -54,7 +56,19 @@ impl Operation for Schedule<'_> {
 
 impl ChannelOp for Schedule<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        let slot = KeyLookup::of(state.rows, state.head, &self.post, Some(self.due_ms))?;
+        self.add(state, &Extras::default())
+    }
+}
+
+impl Schedule<'_> {
+    pub(super) fn add(&self, state: &mut State<'_, '_>, extras: &Extras<'_>) -> ApplyResult<Self> {
+        let slot = KeyLookup::of(
+            state.rows,
+            state.head,
+            &self.post,
+            Some(self.due_ms),
+            extras,
+        )?;
         match slot.as_ref().and_then(KeyLookup::replay) {
             Some(Replay::Scheduled(first)) => return Ok(Ok(first)),
             Some(Replay::Posted(_) | Replay::Conflict) => {
@@ -68,10 +82,14 @@ impl ChannelOp for Schedule<'_> {
         if state.agenda.scheduled.is_full() {
             return Ok(Err(ScheduleRejection::TooManyScheduled));
         }
-        let scheduled = state
-            .agenda
-            .scheduled
-            .add(state.rows, state.head.clock_ms, self)?;
+        if let Err(rejection) = state.check_extras(self.post.username, extras)? {
+            return Ok(Err(ScheduleRejection::Extras(rejection)));
+        }
+        let scheduled =
+            state
+                .agenda
+                .scheduled
+                .add(state.rows, state.head.clock_ms, self, extras)?;
         if let Some(slot) = slot {
             slot.store(state.rows, state.head, self.post.id, Some(self.due_ms));
         }
@@ -148,6 +166,8 @@ impl ChannelOp for Deliver<'_> {
             body: self.body,
             reply_to: self.reply_to,
             agent: None,
+            extras: Extras::default(),
+            was_scheduled: true,
         })
     }
 }

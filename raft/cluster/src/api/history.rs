@@ -1,0 +1,110 @@
+//! Queries about a channel's messages, and their results. Nodes exchange them, so add variants at the end.
+
+use accord_machine::Committed;
+use accord_machine::Extent;
+use accord_machine::Message;
+use accord_machine::Pos;
+use accord_machine::channel::Change;
+use accord_machine::channel::Included;
+use bincode::Decode;
+use bincode::Encode;
+
+/// A range of messages to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Range {
+    /// The newest messages, newest first.
+    Latest { limit: usize },
+    /// The messages below `seq`, newest first.
+    Before { seq: u64, limit: usize },
+    /// The messages above `seq`, oldest first.
+    After { seq: u64, limit: usize },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Query {
+    /// No messages, only [`Messages::extent`].
+    Extent,
+    Range(Range),
+    /// The replies above `after` in the thread of `root`, oldest first.
+    Replies {
+        root: u64,
+        after: u64,
+        limit: usize,
+    },
+    /// The messages below `before` that contain all the words, newest first.
+    Search {
+        words: String,
+        before: u64,
+        limit: usize,
+    },
+    Replay(Replay),
+}
+
+/// A request for the page that follows a subscriber's cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Replay {
+    pub after: Pos,
+    /// Whether the subscriber gets changes as well as messages.
+    pub has_changes: bool,
+    pub included: Option<Included>,
+    /// The maximum number of messages and changes.
+    pub limit: usize,
+    /// The page ends with the event that brings its texts to this size.
+    pub bytes_max: usize,
+}
+
+impl Query {
+    /// Returns the position after which the query must find every message.
+    pub(crate) fn cursor(&self) -> Option<Pos> {
+        match self {
+            Query::Range(Range::After { seq, .. }) => Some(Pos::of(*seq)),
+            Query::Replay(replay) => Some(replay.after),
+            Query::Extent | Query::Range(_) | Query::Replies { .. } | Query::Search { .. } => None,
+        }
+    }
+}
+
+/// The result of a query.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Messages {
+    /// The messages in their current form, in the order that the query specifies.
+    pub messages: Vec<Message>,
+    /// The changes in a replay.
+    pub changes: Vec<Change>,
+    /// The `seq` of the last message on the replica that served the read.
+    pub head: u64,
+    /// The bounds of that replica's history.
+    pub extent: Extent,
+    /// The position that a replay has reached, or at which a search or a thread continues.
+    pub next: Option<Pos>,
+}
+
+impl Messages {
+    pub(crate) fn empty(extent: Extent) -> Messages {
+        Messages {
+            messages: Vec::new(),
+            changes: Vec::new(),
+            head: extent.pos.seq,
+            extent,
+            next: None,
+        }
+    }
+
+    /// Returns the result from a replica whose version has no changes.
+    pub(crate) fn of_posts(messages: Vec<Message>, head: u64) -> Messages {
+        Messages {
+            messages,
+            ..Messages::empty(Extent::of_posts(head))
+        }
+    }
+
+    /// Converts the result of a replay that started at `after`.
+    pub fn into_replayed(self, after: Pos) -> Committed {
+        Committed {
+            after,
+            through: self.next.unwrap_or(after),
+            messages: self.messages,
+            changes: self.changes,
+        }
+    }
+}

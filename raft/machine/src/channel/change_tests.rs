@@ -1,0 +1,653 @@
+//! Changes of messages: their rules, and the convergence of clients that replay them.
+
+use std::collections::BTreeMap;
+
+use accord_types::Order;
+use proptest::prelude::*;
+
+use super::*;
+use crate::testing::{Replicas, encode_part};
+use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, Text};
+
+const ALL: PageLimit = PageLimit {
+    items: usize::MAX,
+    bytes: usize::MAX,
+};
+const USERS: [&str; 2] = ["ada", "bob"];
+
+struct Channel {
+    replicas: Replicas,
+    next_command: u64,
+    clock_ms: u64,
+    published: Vec<Committed>,
+}
+
+impl Channel {
+    fn new() -> Channel {
+        Channel {
+            replicas: Replicas::new(Kind::Channel),
+            next_command: 1,
+            clock_ms: 1_000,
+            published: Vec::new(),
+        }
+    }
+
+    fn apply(&mut self, commands: &[Command<'_>]) -> Vec<Response> {
+        let session = SessionId {
+            node: 1,
+            sequence: 1,
+        };
+        let part = encode_part(session, self.next_command, commands).unwrap();
+        self.next_command += commands.len() as u64;
+        let applied = self
+            .replicas
+            .apply(&Batch::concat(self.clock_ms, &[part]).unwrap());
+        self.published.extend(applied.committed);
+        applied.responses
+    }
+
+    fn run<O: Operation>(&mut self, command: Command<'_>) -> OpResult<O> {
+        match &self.apply(&[command])[0] {
+            Response::Applied(result) => result.decode::<O>().unwrap(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn change(&mut self, command: Command<'_>) -> Result<Pos, ChangeRejection> {
+        self.run::<Edit<'_>>(command).map(|changed| changed.pos)
+    }
+
+    fn post(&mut self, body: &str, extras: Extras<'_>) -> Result<u64, PostRejection> {
+        self.run::<Post<'_>>(post("ada", body, None, extras))
+            .map(|posted| posted.seq)
+    }
+
+    fn history(&self) -> History<'_> {
+        History::new(self.replicas.rows()).unwrap()
+    }
+
+    fn message(&self, seq: u64) -> Message {
+        self.history().message(seq).unwrap().unwrap()
+    }
+
+    fn read(&self, reader: &str) -> Vec<Message> {
+        let mut messages = self.history().page(0, Order::Ascending, ALL).unwrap();
+        self.history()
+            .mark_own_reactions(&mut messages, reader)
+            .unwrap();
+        messages
+    }
+
+    fn rows_with(&self, tag: u8) -> usize {
+        self.replicas
+            .rows()
+            .state
+            .keys()
+            .filter(|key| key[0] == tag)
+            .count()
+    }
+}
+
+fn post<'a>(
+    username: &'a str,
+    body: &'a str,
+    key: Option<&'a str>,
+    extras: Extras<'a>,
+) -> Command<'a> {
+    let base = Post {
+        id: [1; 16],
+        username,
+        body,
+        key,
+        expected_head: None,
+        reply_to: None,
+    };
+    match extras == Extras::default() {
+        true => Command::Post(base),
+        false => Command::ExtendedPost(Extended { base, extras }),
+    }
+}
+
+fn plain() -> Extras<'static> {
+    Extras::default()
+}
+
+fn streaming() -> Extras<'static> {
+    Extras {
+        is_streaming: true,
+        ..plain()
+    }
+}
+
+fn in_thread(root: u64) -> Extras<'static> {
+    Extras {
+        thread: Some(root),
+        ..plain()
+    }
+}
+
+fn edit<'a>(seq: u64, author: &'a str, text: &'a str, key: Option<&'a str>) -> Command<'a> {
+    Command::Edit(Edit {
+        seq,
+        author,
+        text: Some(text),
+        data: None,
+        key,
+        bytes_max: 2_000,
+    })
+}
+
+fn delete(seq: u64, author: Option<&str>) -> Command<'_> {
+    Command::Delete(Delete { seq, author })
+}
+
+fn react<'a>(seq: u64, username: &'a str, reaction: &'a str, is_on: bool) -> Command<'a> {
+    Command::React(React {
+        seq,
+        username,
+        reaction,
+        is_on,
+        key: None,
+    })
+}
+
+fn append(seq: u64, index: u64, text: &str, is_end: bool) -> Command<'_> {
+    Command::Append(Append {
+        seq,
+        author: "ada",
+        index,
+        text,
+        is_end,
+    })
+}
+
+fn at(text: &str) -> Pos {
+    text.parse().unwrap()
+}
+
+#[test]
+fn a_message_that_never_changes_has_no_row_and_keeps_the_released_head() {
+    let mut channel = Channel::new();
+    channel
+        .post(
+            "",
+            Extras {
+                data: Some("{}"),
+                ..plain()
+            },
+        )
+        .unwrap();
+    assert_eq!(channel.message(1).data().unwrap(), "{}");
+    let state = &channel.replicas.rows().state;
+    assert_eq!(state.keys().map(|key| key[0]).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(state[&head_key()][0], 1);
+}
+
+#[test]
+fn rows_have_stable_bytes() {
+    let mut channel = Channel::new();
+    channel.clock_ms = 5;
+    channel.post("a", plain()).unwrap();
+    channel.change(edit(1, "ada", "b", None)).unwrap();
+    channel.change(react(1, "bob", "r", true)).unwrap();
+    let state = &channel.replicas.rows().state;
+    let row = b"\x01\x01\x01\x02\x01\x01\x01\x01\x03ada\x01\x01b\x00\x01\x01\x01\x05\x00\x00\x01\x01r\x01\x00";
+    assert_eq!(state[&keys::message(1)], row);
+    assert_eq!(state[&keys::user_reactions(1, "bob")], b"\x01\x01\x01r");
+    assert!(state[&head_key()].starts_with(&[4, 1, 5, 0, 0, 0, 0, 1, 2, 1]));
+}
+
+#[test]
+fn a_rejected_change_changes_nothing() {
+    let mut channel = Channel::new();
+    channel.post("one", plain()).unwrap();
+    channel.post("", streaming()).unwrap();
+    channel.post("three", in_thread(1)).unwrap();
+    channel.post("four", plain()).unwrap();
+    assert_eq!(channel.change(delete(4, None)), Ok(at("4.1")));
+    let before = channel.read("ada");
+    let long = "x".repeat(2_001);
+    for (command, rejection) in [
+        (edit(0, "ada", "x", None), ChangeRejection::NoSuchMessage),
+        (edit(5, "ada", "x", None), ChangeRejection::NoSuchMessage),
+        (edit(1, "bob", "x", None), ChangeRejection::NotAuthor),
+        (edit(1, "ada", " ", None), ChangeRejection::Empty),
+        (
+            edit(1, "ada", &long, None),
+            ChangeRejection::TooLarge { bytes_max: 2_000 },
+        ),
+        (edit(2, "ada", "x", None), ChangeRejection::StillStreaming),
+        (edit(4, "ada", "x", None), ChangeRejection::Deleted),
+        (delete(1, Some("bob")), ChangeRejection::NotAuthor),
+        (react(4, "bob", "r", true), ChangeRejection::Deleted),
+        (append(1, 0, "x", false), ChangeRejection::NotStreaming),
+        (
+            append(2, 1, "x", false),
+            ChangeRejection::Skipped { expected: 0 },
+        ),
+    ] {
+        assert_eq!(channel.change(command), Err(rejection));
+    }
+    for (extras, rejection) in [
+        (in_thread(3), ExtrasRejection::RootIsReply),
+        (
+            in_thread(4),
+            ExtrasRejection::Root(ChangeRejection::Deleted),
+        ),
+        (
+            in_thread(5),
+            ExtrasRejection::Root(ChangeRejection::NoSuchMessage),
+        ),
+        (
+            Extras {
+                follows: Some("k"),
+                ..plain()
+            },
+            ExtrasRejection::NotStored,
+        ),
+        (
+            Extras {
+                timestamp_ms: Some(999),
+                ..plain()
+            },
+            ExtrasRejection::Timestamp {
+                earliest_ms: 1_000,
+                latest_ms: 1_000,
+            },
+        ),
+    ] {
+        assert_eq!(
+            channel.post("x", extras),
+            Err(PostRejection::Extras(rejection))
+        );
+    }
+    assert_eq!(channel.read("ada"), before);
+    assert_eq!(channel.history().head().pos(), at("4.1"));
+}
+
+#[test]
+fn a_retried_edit_does_not_undo_a_later_one() {
+    let mut channel = Channel::new();
+    channel.post("one", plain()).unwrap();
+    assert_eq!(
+        channel.change(edit(1, "ada", "two", Some("k"))),
+        Ok(at("1.1"))
+    );
+    assert_eq!(
+        channel.change(edit(1, "ada", "other", Some("k"))),
+        Err(ChangeRejection::KeyReused)
+    );
+    assert_eq!(
+        channel.change(edit(1, "ada", "three", Some("l"))),
+        Ok(at("1.2"))
+    );
+    assert_eq!(
+        channel.change(edit(1, "ada", "two", Some("k"))),
+        Ok(at("1.1"))
+    );
+    assert_eq!(channel.message(1).body, "three");
+
+    channel.clock_ms += KEY_AGE_MS_MAX;
+    assert_eq!(
+        channel.change(edit(1, "ada", "two", Some("k"))),
+        Ok(at("1.3"))
+    );
+    assert_eq!((channel.rows_with(0x0e), channel.rows_with(0x0f)), (1, 1));
+}
+
+#[test]
+fn a_deleted_post_keeps_its_key_but_not_its_fingerprint() {
+    let mut channel = Channel::new();
+    channel.apply(&[post("ada", "secret", Some("k"), plain())]);
+    channel.change(delete(1, None)).unwrap();
+    let record = channel
+        .replicas
+        .rows()
+        .state
+        .iter()
+        .find(|(key, _)| key[0] == 0x03)
+        .unwrap();
+    assert_eq!(
+        window::KeyRecord::decode(record.1).unwrap().fingerprint,
+        [0; 16]
+    );
+    let retry = channel
+        .run::<Post<'_>>(post("ada", "secret", Some("k"), plain()))
+        .unwrap();
+    assert_eq!((retry.seq, retry.repeated), (1, true));
+    assert_eq!(channel.message(1).body, "");
+}
+
+#[test]
+fn a_message_has_at_most_twenty_reaction_keys() {
+    let mut channel = Channel::new();
+    channel.post("one", plain()).unwrap();
+    for key in 0..REACTION_KEYS_MAX {
+        channel
+            .change(react(1, "ada", &key.to_string(), true))
+            .unwrap();
+    }
+    assert_eq!(
+        channel.change(react(1, "ada", "more", true)),
+        Err(ChangeRejection::TooManyReactions)
+    );
+    channel.change(react(1, "bob", "0", true)).unwrap();
+    channel.change(react(1, "ada", "1", false)).unwrap();
+    channel.change(react(1, "ada", "more", true)).unwrap();
+    channel.change(delete(1, None)).unwrap();
+    assert_eq!(channel.rows_with(keys::USER_REACTIONS_TAG), 0);
+}
+
+#[test]
+fn a_stream_holds_each_append_once_and_ends_in_one_row() {
+    let mut channel = Channel::new();
+    channel.post("> ", streaming()).unwrap();
+    let mut text = "> ".to_owned();
+    for index in 0..30 {
+        let token = format!("{index:é<60}");
+        channel.apply(&[
+            append(1, index, &token, false),
+            append(1, index, "again", false),
+        ]);
+        text += &token;
+        assert_eq!(channel.message(1).body, *text);
+    }
+    assert!(channel.rows_with(0x0a) > 1);
+    assert_eq!(channel.change(append(1, 30, "", true)), Ok(at("1.31")));
+    assert_eq!(channel.message(1).body, *text);
+    assert_eq!((channel.rows_with(0x0a), channel.rows_with(0x0d)), (1, 0));
+    assert_eq!(channel.change(append(1, 30, "", true)), Ok(at("1.31")));
+    assert_eq!(
+        channel.change(append(1, 31, "x", false)),
+        Err(ChangeRejection::NotStreaming)
+    );
+}
+
+#[test]
+fn a_stream_is_limited_in_size_and_idle_time() {
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    let half = "x".repeat(usize::try_from(STREAM_BYTES_MAX).unwrap() / 2);
+    channel.change(append(1, 0, &half, false)).unwrap();
+    channel.clock_ms += STREAM_IDLE_MS_MAX;
+    channel.change(append(1, 1, &half, false)).unwrap();
+    assert_eq!(
+        channel.change(append(1, 2, "x", false)),
+        Err(ChangeRejection::StreamFull)
+    );
+
+    let due_ms = channel.replicas.agenda_summary().due_ms.unwrap();
+    assert!(due_ms >= channel.clock_ms + STREAM_IDLE_MS_MAX);
+    for (clock_ms, is_interrupted) in [(due_ms - 1, false), (due_ms, true)] {
+        channel.clock_ms = clock_ms;
+        channel.apply(&[Command::ExpireStream(ExpireStream { seq: 1 })]);
+        assert_eq!(
+            channel.message(1).details.unwrap().is_interrupted,
+            is_interrupted
+        );
+    }
+    assert_eq!(channel.message(1).body.len() as u64, STREAM_BYTES_MAX);
+    assert_eq!(channel.replicas.agenda_summary().due_ms, None);
+}
+
+#[test]
+fn a_search_continues_until_it_has_seen_every_message() {
+    let mut channel = Channel::new();
+    for body in ["Red Fox", "red hen", "a fox, RED", "fox", "red fox", "old"] {
+        channel.post(body, plain()).unwrap();
+    }
+    channel.change(delete(5, None)).unwrap();
+    channel.change(edit(6, "ada", "foxy reds", None)).unwrap();
+    let (mut found, mut before) = (Vec::new(), Some(u64::MAX));
+    while let Some(seq) = before {
+        let work = PageLimit { items: 2, ..ALL };
+        let (page, next) = channel
+            .history()
+            .search("fox  red", seq, ALL, work)
+            .unwrap();
+        found.extend(page.iter().map(|message| message.seq));
+        before = next;
+    }
+    assert_eq!(found, [6, 3, 1]);
+}
+
+/// A client's copy of a channel, updated by the rules of docs/protocol.md.
+#[derive(Default)]
+struct Client {
+    messages: BTreeMap<u64, Message>,
+    cursor: Pos,
+}
+
+impl Client {
+    fn of(channel: &Channel) -> Client {
+        Client {
+            messages: channel
+                .read(USERS[0])
+                .into_iter()
+                .map(|it| (it.seq, it))
+                .collect(),
+            cursor: channel.history().head().pos(),
+        }
+    }
+
+    fn apply(&mut self, page: &Committed) {
+        for event in page.events() {
+            assert!(event.pos() > self.cursor);
+            self.cursor = event.pos();
+            match event {
+                Event::Message(message) => self.add(message),
+                Event::Change(change) if change.kind == ChangeKind::Trimmed => {
+                    self.messages.retain(|seq, _| *seq >= change.seq);
+                }
+                Event::Change(change) => self.change(change),
+            }
+        }
+    }
+
+    fn add(&mut self, message: &Message) {
+        if let Some(root) = message
+            .thread()
+            .and_then(|root| self.messages.get_mut(&root))
+        {
+            let replies = &mut root.details.get_or_insert_default().replies;
+            if replies.is_none_or(|replies| replies.last_seq < message.seq) {
+                let count = replies.map_or(0, |replies| replies.count) + 1;
+                *replies = Some(Replies {
+                    count,
+                    last_seq: message.seq,
+                });
+            }
+        }
+        self.messages.insert(message.seq, message.clone());
+    }
+
+    fn change(&mut self, change: &Change) {
+        let Some(message) = self.messages.get_mut(&change.seq) else {
+            return;
+        };
+        let details = message.details.get_or_insert_default();
+        if details.updated >= Some(change.pos) {
+            return;
+        }
+        details.updated = Some(change.pos);
+        if !matches!(change.kind, ChangeKind::Reaction { .. }) {
+            details.text_updated = Some(change.pos);
+        }
+        match change.kind.clone() {
+            ChangeKind::Edited {
+                text,
+                data,
+                edited_ms,
+            } => {
+                (message.body, details.data, details.edited_ms) = (text, data, Some(edited_ms));
+            }
+            ChangeKind::Deleted => {
+                message.body = Text::default();
+                let Details {
+                    thread,
+                    replies,
+                    updated,
+                    text_updated,
+                    ..
+                } = **details;
+                **details = Details {
+                    thread,
+                    replies,
+                    updated,
+                    text_updated,
+                    is_deleted: true,
+                    ..Details::default()
+                };
+            }
+            ChangeKind::Reaction {
+                key,
+                username,
+                is_on,
+                count,
+            } => {
+                let reactions = &mut details.reactions;
+                if !reactions.iter().any(|it| key == *it.key) {
+                    reactions.push(Reaction {
+                        key: key.to_string(),
+                        count,
+                        is_own: false,
+                    });
+                }
+                let reaction = reactions.iter_mut().find(|it| key == *it.key).unwrap();
+                reaction.count = count;
+                if username == USERS[0] {
+                    reaction.is_own = is_on;
+                }
+                reactions.retain(|it| it.count > 0);
+            }
+            ChangeKind::Appended { text, is_end, .. } => {
+                message.body = format!("{}{text}", message.body).into();
+                details.is_streaming = !is_end;
+            }
+            ChangeKind::Interrupted { .. } => {
+                (details.is_streaming, details.is_interrupted) = (false, true)
+            }
+            ChangeKind::Trimmed => unreachable!(),
+        }
+    }
+
+    /// Replays up to `pages` pages, as one connection does. Reloads the channel if retention overtook the client.
+    fn resume(&mut self, channel: &Channel, pages: usize, items: usize) {
+        let history = channel.history();
+        if history.head().extent().has_gap_after(self.cursor) {
+            *self = Client::of(channel);
+        }
+        let included = Included {
+            after_seq: self.cursor.seq,
+            through: history.head().pos(),
+        };
+        let mut cursor = self.cursor;
+        for _ in 0..pages {
+            let mut page = history
+                .replay(cursor, Some(included), PageLimit { items, ..ALL })
+                .unwrap();
+            if page.through == cursor {
+                assert_eq!(cursor, history.head().pos());
+                return;
+            }
+            history
+                .mark_own_reactions(&mut page.messages, USERS[0])
+                .unwrap();
+            for change in &page.changes {
+                let is_hidden = history
+                    .message(change.seq)
+                    .unwrap()
+                    .is_none_or(|it| it.is_deleted());
+                assert!(!is_hidden || change.text_bytes() == 0, "{change:?}");
+            }
+            cursor = page.through;
+            self.apply(&page);
+        }
+    }
+}
+
+/// A command whose numbers are fitted to the channel when it runs.
+#[derive(Debug, Clone, Copy)]
+struct Step {
+    kind: u8,
+    /// The distance of the target from the head.
+    back: u64,
+    choice: usize,
+}
+
+fn command<'a>(step: Step, channel: &Channel, texts: &'a [String]) -> Command<'a> {
+    let seq = channel.history().head().seq.saturating_sub(step.back);
+    let (text, user) = (&*texts[step.choice % texts.len()], USERS[step.choice % 2]);
+    let row = message_row::MessageRow::find(channel.replicas.rows(), seq).unwrap();
+    let index = row
+        .and_then(|row| row.stream)
+        .map_or(0, |stream| stream.next_index);
+    match step.kind {
+        0 | 1 => post("ada", text, None, plain()),
+        2 | 3 => post(
+            "ada",
+            text,
+            None,
+            Extras {
+                data: Some("{}"),
+                ..streaming()
+            },
+        ),
+        4 => post(user, text, None, in_thread(seq)),
+        5 | 6 => edit(seq, "ada", text, None),
+        7 => delete(seq, None),
+        8..=11 => react(seq, user, ["a", "b"][step.choice / 2 % 2], step.kind < 11),
+        12..=16 => append(seq, index, text, step.kind == 16),
+        17 => Command::Stop(Stop { seq, author: None }),
+        _ => Command::Trim(Trim {
+            through: seq.saturating_sub(step.choice as u64),
+        }),
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    (0..19_u8, 0..3_u64, 0..12_usize).prop_map(|(kind, back, choice)| Step { kind, back, choice })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    /// One client gets every batch. Another resumes now and then, and is often cut off in mid-replay.
+    #[test]
+    fn live_and_resuming_clients_converge(
+        batches in prop::collection::vec((prop::collection::vec(step(), 1..4), 0..8_usize, 1..4_usize), 1..40),
+    ) {
+        let texts = ["a".to_owned(), "b c".to_owned(), "é".repeat(600)];
+        let mut channel = Channel::new();
+        let (mut live, mut resuming) = (Client::default(), Client::default());
+        for (steps, pages, items) in batches {
+            let commands: Vec<_> = steps.iter().map(|step| command(*step, &channel, &texts)).collect();
+            channel.clock_ms += 1;
+            channel.apply(&commands);
+            if let Some(batch) = channel.published.pop() {
+                prop_assert_eq!(batch.after, live.cursor);
+                live.apply(&batch);
+            }
+            prop_assert_eq!(&live.messages, &Client::of(&channel).messages);
+            resuming.resume(&channel, pages.saturating_sub(5), items);
+        }
+        channel.replicas.catch_up();
+        resuming.resume(&channel, usize::MAX, 3);
+        prop_assert_eq!(&resuming.messages, &live.messages);
+
+        let mut newest_first = channel.history().page(u64::MAX, Order::Descending, ALL).unwrap();
+        newest_first.reverse();
+        prop_assert_eq!(&newest_first, &channel.read("another reader"));
+
+        // Nothing before the floor is needed.
+        let mut rows = channel.replicas.rows().clone();
+        if let Some((first, row)) = index_at(&rows, channel.history().head().floor()).unwrap() {
+            rows.index.retain(|key, _| *key >= index_key(first));
+            rows.log.retain(|index, _| *index >= row.log_index);
+        }
+        let history = History::new(&rows).unwrap();
+        prop_assert_eq!(history.page(0, Order::Ascending, ALL).unwrap(), newest_first);
+        let replayed = |history: &History<'_>| history.replay(Pos::default(), None, ALL).unwrap();
+        prop_assert_eq!(replayed(&history), replayed(&channel.history()));
+    }
+}

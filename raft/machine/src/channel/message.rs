@@ -1,0 +1,237 @@
+//! Messages and changes, as readers and subscribers get them.
+//!
+//! Nodes exchange these types, so their fields and variants are encoded by position.
+
+use bincode::{Decode, Encode};
+
+use crate::{Pos, Text};
+
+/// A committed message.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Message {
+    /// The number of the message in its channel, from 1.
+    pub seq: u64,
+    pub id: [u8; 16],
+    /// Unix milliseconds by the channel's clock.
+    pub timestamp_ms: u64,
+    pub username: Text,
+    pub body: Text,
+    /// The id of the message that this one replies to.
+    pub reply_to: Option<[u8; 16]>,
+    /// The agent that wrote the message, if any.
+    pub agent: Option<Text>,
+    /// `None` for plain text that has not changed.
+    pub details: Option<Box<Details>>,
+}
+
+/// The fields that most messages lack.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Details {
+    /// A JSON object on one line.
+    pub data: Option<Text>,
+    /// The `seq` of the thread's root, if the message is a reply in a thread.
+    pub thread: Option<u64>,
+    pub replies: Option<Replies>,
+    /// In order of first use.
+    pub reactions: Vec<Reaction>,
+    pub edited_ms: Option<u64>,
+    pub is_deleted: bool,
+    pub is_streaming: bool,
+    pub is_interrupted: bool,
+    /// The position of the last change that this form of the message includes.
+    pub updated: Option<Pos>,
+    /// The position of the last edit, append or deletion.
+    pub text_updated: Option<Pos>,
+}
+
+/// The size of a thread. Deleted replies count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Replies {
+    pub count: u64,
+    pub last_seq: u64,
+}
+
+/// The users who reacted to a message with one key.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Reaction {
+    pub key: String,
+    pub count: u32,
+    /// Whether the reader is one of them.
+    pub is_own: bool,
+}
+
+impl Message {
+    #[must_use]
+    pub fn data(&self) -> Option<&Text> {
+        self.details.as_ref()?.data.as_ref()
+    }
+
+    #[must_use]
+    pub fn thread(&self) -> Option<u64> {
+        self.details.as_ref()?.thread
+    }
+
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.details
+            .as_ref()
+            .is_some_and(|details| details.is_deleted)
+    }
+
+    #[must_use]
+    pub fn reactions(&self) -> &[Reaction] {
+        self.details
+            .as_ref()
+            .map_or(&[], |details| &details.reactions)
+    }
+
+    /// Returns the total size of the texts that users supplied.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        let keys: usize = self
+            .reactions()
+            .iter()
+            .map(|reaction| reaction.key.len())
+            .sum();
+        let data = self.data().map_or(0, |data| data.as_bytes().len());
+        self.username.as_bytes().len() + self.body.as_bytes().len() + data + keys
+    }
+}
+
+/// A committed change.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Change {
+    pub pos: Pos,
+    /// The message that changed. For [`ChangeKind::Trimmed`], the oldest message that remains.
+    pub seq: u64,
+    pub kind: ChangeKind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum ChangeKind {
+    /// Holds the whole new text and data.
+    Edited {
+        text: Text,
+        data: Option<Text>,
+        edited_ms: u64,
+    },
+    Deleted,
+    Reaction {
+        key: Text,
+        username: Text,
+        is_on: bool,
+        /// The number of users with this key after the change.
+        count: u32,
+    },
+    Appended {
+        index: u64,
+        text: Text,
+        is_end: bool,
+    },
+    /// A stream was stopped or timed out. `index` is that of the append that did not come.
+    Interrupted {
+        index: u64,
+    },
+    Trimmed,
+}
+
+impl Change {
+    /// Returns the total size of the texts that users supplied.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        let size = |text: &Text| text.as_bytes().len();
+        match &self.kind {
+            ChangeKind::Edited { text, data, .. } => size(text) + data.as_ref().map_or(0, size),
+            ChangeKind::Reaction { key, username, .. } => size(key) + size(username),
+            ChangeKind::Appended { text, .. } => size(text),
+            ChangeKind::Deleted | ChangeKind::Interrupted { .. } | ChangeKind::Trimmed => 0,
+        }
+    }
+}
+
+/// The messages and changes at the positions above `after`, up to and including `through`. Changes that a
+/// later one supersedes may be missing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Committed {
+    pub after: Pos,
+    pub through: Pos,
+    /// In order of `seq`.
+    pub messages: Vec<Message>,
+    /// In order of position.
+    pub changes: Vec<Change>,
+}
+
+/// A message or a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Event<'a> {
+    Message(&'a Message),
+    Change(&'a Change),
+}
+
+impl Event<'_> {
+    #[must_use]
+    pub fn pos(&self) -> Pos {
+        match self {
+            Event::Message(message) => Pos::of(message.seq),
+            Event::Change(change) => change.pos,
+        }
+    }
+
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Event::Message(message) => message.text_bytes(),
+            Event::Change(change) => change.text_bytes(),
+        }
+    }
+}
+
+impl Committed {
+    /// Returns a range without events that starts and ends at `pos`.
+    #[must_use]
+    pub fn empty(pos: Pos) -> Committed {
+        Committed {
+            after: pos,
+            through: pos,
+            ..Committed::default()
+        }
+    }
+
+    /// Returns the range of consecutive messages that follow `after`.
+    #[must_use]
+    pub fn of_messages(after: Pos, messages: Vec<Message>) -> Committed {
+        Committed {
+            after,
+            through: messages.last().map_or(after, |last| Pos::of(last.seq)),
+            messages,
+            changes: Vec::new(),
+        }
+    }
+
+    /// Returns the messages and changes in order of position.
+    pub fn events(&self) -> impl Iterator<Item = Event<'_>> {
+        let mut messages = self.messages.iter().peekable();
+        let mut changes = self.changes.iter().peekable();
+        std::iter::from_fn(move || {
+            let is_next =
+                |change: &&Change| messages.peek().is_none_or(|next| change.pos.seq < next.seq);
+            let change = changes.next_if(is_next).map(Event::Change);
+            change.or_else(|| messages.next().map(Event::Message))
+        })
+    }
+
+    /// Returns the number of messages and changes.
+    #[must_use]
+    pub fn event_count(&self) -> usize {
+        self.messages.len() + self.changes.len()
+    }
+
+    /// Extends the range by a copy of `event`, which must be the next one.
+    pub fn push(&mut self, event: Event<'_>) {
+        self.through = event.pos();
+        match event {
+            Event::Message(message) => self.messages.push(message.clone()),
+            Event::Change(change) => self.changes.push(change.clone()),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Edits and deletes messages.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::change::or_reject;
+use super::{ChangeRejection, Changed, ChannelOp, State};
+use crate::channel::change_keys::{ChangeKey, Stored};
+use crate::channel::message::ChangeKind;
+use crate::channel::message_row::{Body, MessageRow};
+use crate::channel::{keys, window};
+use crate::directory::CHANGES_LEVEL;
+use crate::{ApplyResult, MachineError, Operation, Text};
+
+/// Replaces the text or the data of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Edit<'a> {
+    pub seq: u64,
+    pub author: &'a str,
+    /// The new text, or `None` to keep it.
+    pub text: Option<&'a str>,
+    /// The new data, `Some(None)` to remove it, or `None` to keep it.
+    pub data: Option<Option<&'a str>>,
+    pub key: Option<&'a str>,
+    /// The proposer's limit on the size of the text and the data. Streamed text that is kept does not count.
+    pub bytes_max: u64,
+}
+
+impl Operation for Edit<'_> {
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Output = Changed;
+    type Rejection = ChangeRejection;
+}
+
+impl ChannelOp for Edit<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let request = ("edit", self.seq, self.text.is_some(), self.data.is_some());
+        let key = ChangeKey::find(state.rows, self.author, self.key, &request)?;
+        match key.as_ref().and_then(|key| key.stored(state.head)) {
+            Some(Stored::Same(first)) if self.may_equal(state, first)? => return Ok(Ok(first)),
+            Some(_) => return Ok(Err(ChangeRejection::KeyReused)),
+            None => {}
+        }
+        if state.is_banned(self.author)? {
+            return Ok(Err(ChangeRejection::Banned));
+        }
+        let mut row = or_reject!(state.target_of(self.seq, Some(self.author))?);
+        if row.is_deleted {
+            return Ok(Err(ChangeRejection::Deleted));
+        }
+        if row.open_stream().is_some() {
+            return Ok(Err(ChangeRejection::StillStreaming));
+        }
+        let current = match row.stored_body(state.rows, self.seq)? {
+            Some(body) => body,
+            None => Body::of(&state.original(self.seq)?.message),
+        };
+        let body = self.replace(current);
+        if body.text.trim().is_empty() && body.data.is_none() {
+            return Ok(Err(ChangeRejection::Empty));
+        }
+        let is_streamed = self.text.is_none() && row.stream.is_some();
+        let exempt = if is_streamed { body.text.len() } else { 0 };
+        if (body.bytes() - exempt) as u64 > self.bytes_max {
+            let bytes_max = self.bytes_max;
+            return Ok(Err(ChangeRejection::TooLarge { bytes_max }));
+        }
+
+        state.forget_fingerprint(self.seq, &row)?;
+        let edited_ms = state.head.clock_ms;
+        row.edited = Some((state.head.pos().next_change(), edited_ms));
+        row.set_body(state.rows, self.seq, body.clone());
+        let Body { text, data } = body;
+        let changed = state.change(
+            self.seq,
+            row,
+            ChangeKind::Edited {
+                text,
+                data,
+                edited_ms,
+            },
+        );
+        if let Some(key) = key {
+            key.store(state.rows, state.head, changed);
+        }
+        Ok(Ok(changed))
+    }
+}
+
+impl Edit<'_> {
+    fn replace(&self, body: Body) -> Body {
+        Body {
+            text: self.text.map_or(body.text, Text::from),
+            data: self.data.map_or(body.data, |data| data.map(Text::from)),
+        }
+    }
+
+    /// Returns false if this edit differs from the one that had the result `first`. The two can be compared only
+    /// while that edit is the message's last.
+    fn may_equal(&self, state: &State<'_, '_>, first: Changed) -> Result<bool, MachineError> {
+        let is_last = |row: &MessageRow| row.edited.is_some_and(|(pos, _)| pos == first.pos);
+        let Some(row) = state.target(self.seq)?.ok().filter(is_last) else {
+            return Ok(true);
+        };
+        let body = row.stored_body(state.rows, self.seq)?;
+        Ok(body.is_none_or(|body| self.replace(body.clone()) == body))
+    }
+}
+
+/// Removes a message's text, data and reactions. Deleting a deleted message succeeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Delete<'a> {
+    pub seq: u64,
+    /// The user who must be the author, or `None` for a manager.
+    pub author: Option<&'a str>,
+}
+
+impl Operation for Delete<'_> {
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Output = Changed;
+    type Rejection = ChangeRejection;
+}
+
+impl ChannelOp for Delete<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let mut row = or_reject!(state.target_of(self.seq, self.author)?);
+        if row.is_deleted {
+            return Ok(Ok(state.unchanged()));
+        }
+        state.forget_fingerprint(self.seq, &row)?;
+        if !std::mem::take(&mut row.reactions).is_empty() {
+            state.delete_rows(keys::USER_REACTIONS_TAG, self.seq..self.seq + 1, usize::MAX)?;
+        }
+        row.set_body(state.rows, self.seq, Body::default());
+        (row.is_deleted, row.edited, row.stream) = (true, None, None);
+        state.agenda.streams.close(state.rows, self.seq);
+        Ok(Ok(state.change(self.seq, row, ChangeKind::Deleted)))
+    }
+}
+
+impl State<'_, '_> {
+    /// Clears the hash of the posted text from the message's idempotency key, unless that is already done.
+    fn forget_fingerprint(&mut self, seq: u64, row: &MessageRow) -> Result<(), MachineError> {
+        if row.edited.is_some() || self.head.oldest_key.is_none() {
+            return Ok(());
+        }
+        let original = self.original(seq)?;
+        window::clear_fingerprint(self.rows, seq, &original.message.id, original.was_scheduled)
+    }
+}

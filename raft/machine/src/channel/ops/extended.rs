@@ -1,0 +1,194 @@
+//! Messages with more than text: data, a thread, a stream, an earlier timestamp, or a predecessor.
+//!
+//! A released operation cannot gain fields, so [`Extended`] wraps it. A message without extras uses the released
+//! operation, which every feature level supports.
+
+use accord_types::Table;
+use bincode::{BorrowDecode, Decode, Encode};
+
+use super::change::or_reject;
+use super::{ChangeRejection, ChannelOp, Content, Deliver, Post, PostCall, Schedule, State};
+use crate::channel::message::Replies;
+use crate::channel::message_row::{MessageRow, Stream};
+use crate::channel::{keys, window};
+use crate::directory::CHANGES_LEVEL;
+use crate::{ApplyResult, MachineError, Operation, ToCommand};
+
+/// The whole value of a thread row. The key holds the root and the reply.
+const REPLY_VERSION: u8 = 1;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Extras<'a> {
+    /// A JSON object on one line.
+    pub data: Option<&'a str>,
+    /// The `seq` of the thread's root.
+    pub thread: Option<u64>,
+    pub is_streaming: bool,
+    /// Replaces the channel's clock as the message's timestamp.
+    pub timestamp_ms: Option<u64>,
+    /// Rejects the message unless the same user's post with this idempotency key is stored.
+    pub follows: Option<&'a str>,
+}
+
+/// An operation that adds or schedules a message, with the message's extras.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Extended<'a, O> {
+    pub base: O,
+    pub extras: Extras<'a>,
+}
+
+/// The reason why a message's extras were rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+pub enum ExtrasRejection {
+    #[error("the root of the thread: {0}")]
+    Root(ChangeRejection),
+    #[error("the root of the thread is itself a reply")]
+    RootIsReply,
+    #[error("the preceding message is not stored")]
+    NotStored,
+    #[error("the channel has too many open streams")]
+    TooManyStreams,
+    #[error("the timestamp must be between {earliest_ms} and {latest_ms}")]
+    Timestamp { earliest_ms: u64, latest_ms: u64 },
+}
+
+impl<O: Operation> Operation for Extended<'_, O>
+where
+    Self: ToCommand,
+{
+    const LEVEL: u32 = CHANGES_LEVEL;
+    // The results equal those of the base operation, so that one decoder serves both.
+    const RELEASED_TAGS: &'static [u8] = O::RELEASED_TAGS;
+    const RUNS_WHILE_DRAINING: bool = O::RUNS_WHILE_DRAINING;
+    type Output = O::Output;
+    type Rejection = O::Rejection;
+}
+
+impl<O: ChannelOp> Extended<'_, O> {
+    /// Returns the base operation's message with the extras.
+    pub(super) fn content(&self) -> Option<Content<'_>> {
+        let extras = self.extras;
+        self.base
+            .message()
+            .map(|content| Content { extras, ..content })
+    }
+}
+
+impl<'a> ChannelOp for Extended<'a, Post<'a>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        self.base.add(state, None, &self.extras)
+    }
+
+    fn message(&self) -> Option<Content<'_>> {
+        self.content()
+    }
+}
+
+impl<'a> ChannelOp for Extended<'a, PostCall<'a>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        self.base
+            .post
+            .add(state, Some(self.base.call), &self.extras)
+    }
+
+    fn message(&self) -> Option<Content<'_>> {
+        self.content()
+    }
+}
+
+impl<'a> ChannelOp for Extended<'a, Schedule<'a>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        self.base.add(state, &self.extras)
+    }
+}
+
+/// The extras were checked when the message was scheduled. It is delivered even if its root has gone since.
+impl<'a> ChannelOp for Extended<'a, Deliver<'a>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let posted = or_reject!(self.base.apply(state)?);
+        state.add_extras(self.base.username, self.base.body, &self.extras)?;
+        Ok(Ok(posted))
+    }
+
+    fn message(&self) -> Option<Content<'_>> {
+        self.content()
+    }
+}
+
+impl State<'_, '_> {
+    pub(super) fn check_extras(
+        &mut self,
+        username: &str,
+        extras: &Extras<'_>,
+    ) -> Result<Result<(), ExtrasRejection>, MachineError> {
+        if let Some(key) = extras.follows
+            && !window::is_stored(self.rows, self.head, username, key)?
+        {
+            return Ok(Err(ExtrasRejection::NotStored));
+        }
+        if let Some(root) = extras.thread {
+            let row = or_reject!(self.target(root)?.map_err(ExtrasRejection::Root));
+            if row.replies.is_none() && self.original(root)?.message.thread().is_some() {
+                return Ok(Err(ExtrasRejection::RootIsReply));
+            }
+            if row.is_deleted {
+                return Ok(Err(ExtrasRejection::Root(ChangeRejection::Deleted)));
+            }
+        }
+        if extras.is_streaming && self.agenda.streams.is_full() {
+            return Ok(Err(ExtrasRejection::TooManyStreams));
+        }
+        if let Some(timestamp_ms) = extras.timestamp_ms {
+            let (earliest_ms, latest_ms) = (self.last_timestamp_ms()?, self.head.clock_ms);
+            if !(earliest_ms..=latest_ms).contains(&timestamp_ms) {
+                return Ok(Err(ExtrasRejection::Timestamp {
+                    earliest_ms,
+                    latest_ms,
+                }));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Writes the rows for the extras of the message that was just added.
+    pub(super) fn add_extras(
+        &mut self,
+        username: &str,
+        body: &str,
+        extras: &Extras<'_>,
+    ) -> Result<(), MachineError> {
+        let seq = self.head.seq;
+        if let Some(root) = extras.thread
+            && let Ok(mut row) = self.target(root)?
+        {
+            let count = row.replies.map_or(1, |replies| replies.count + 1);
+            row.replies = Some(Replies {
+                count,
+                last_seq: seq,
+            });
+            self.store_row(root, &row);
+            self.rows
+                .put(Table::State, keys::reply(root, seq), vec![REPLY_VERSION]);
+        }
+        if extras.is_streaming {
+            let row = MessageRow {
+                author: Some(username.to_owned()),
+                stream: Some(Stream::new(body.len())),
+                ..MessageRow::default()
+            };
+            self.store_row(seq, &row);
+            self.agenda
+                .streams
+                .touch(self.rows, seq, self.head.clock_ms);
+        }
+        Ok(())
+    }
+
+    /// Returns the timestamp of the last message, or an upper bound if that message is trimmed.
+    fn last_timestamp_ms(&mut self) -> Result<u64, MachineError> {
+        match self.head.seq >= self.head.oldest() {
+            true => Ok(self.original(self.head.seq)?.message.timestamp_ms),
+            false => Ok(self.head.extension.trimmed_ms),
+        }
+    }
+}

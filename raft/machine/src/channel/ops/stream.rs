@@ -1,0 +1,175 @@
+//! Appends to streamed messages, and ends them. A post with [`Extras::is_streaming`](super::Extras) opens one.
+//!
+//! Invariant: the text of a stream is its first text followed by the appends 0, 1, 2 …, each exactly once.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::change::or_reject;
+use super::{ChangeRejection, Changed, ChannelOp, State};
+use crate::channel::message::ChangeKind;
+use crate::channel::message_row::{MessageRow, StreamStage};
+use crate::directory::CHANGES_LEVEL;
+use crate::{ApplyResult, MachineError, NoRejection, Operation, Text};
+
+/// The maximum size of a streamed text.
+pub const STREAM_BYTES_MAX: u64 = 1 << 20;
+
+/// Appends text to an open stream. Repeating an index succeeds and changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Append<'a> {
+    pub seq: u64,
+    pub author: &'a str,
+    /// The number of the append, from 0.
+    pub index: u64,
+    pub text: &'a str,
+    pub is_end: bool,
+}
+
+impl Operation for Append<'_> {
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Output = Changed;
+    type Rejection = ChangeRejection;
+}
+
+impl ChannelOp for Append<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let mut row = or_reject!(state.target_of(self.seq, Some(self.author))?);
+        if row.is_deleted {
+            return Ok(Err(ChangeRejection::Deleted));
+        }
+        let Some(stream) = &mut row.stream else {
+            return Ok(Err(ChangeRejection::NotStreaming));
+        };
+        let expected = stream.next_index;
+        let is_repeated = self.index < expected;
+        #[cfg(feature = "planted-bugs")]
+        if is_repeated && stream.stage == StreamStage::Open && planted::is_doubling() {
+            stream.append(state.rows, self.seq, self.text);
+            stream.next_index = expected;
+            state.store_row(self.seq, &row);
+            return Ok(Ok(state.unchanged()));
+        }
+        if is_repeated {
+            return Ok(Ok(state.unchanged()));
+        }
+        if stream.stage != StreamStage::Open {
+            return Ok(Err(ChangeRejection::NotStreaming));
+        }
+        if state.is_banned(self.author)? {
+            return Ok(Err(ChangeRejection::Banned));
+        }
+        if self.index > expected {
+            return Ok(Err(ChangeRejection::Skipped { expected }));
+        }
+        if stream.bytes + self.text.len() as u64 > STREAM_BYTES_MAX {
+            return Ok(Err(ChangeRejection::StreamFull));
+        }
+
+        stream.append(state.rows, self.seq, self.text);
+        match self.is_end {
+            true => state.end_stream(self.seq, &mut row, StreamStage::Ended)?,
+            false => state
+                .agenda
+                .streams
+                .touch(state.rows, self.seq, state.head.clock_ms),
+        }
+        let kind = ChangeKind::Appended {
+            index: self.index,
+            text: Text::within(&state.batch.payload, self.text),
+            is_end: self.is_end,
+        };
+        Ok(Ok(state.change(self.seq, row, kind)))
+    }
+}
+
+/// Interrupts a stream, which keeps its text. Stopping a stream that has ended succeeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Stop<'a> {
+    pub seq: u64,
+    /// The user who must be the author, or `None` if the proposer has checked another right.
+    pub author: Option<&'a str>,
+}
+
+impl Operation for Stop<'_> {
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Output = Changed;
+    type Rejection = ChangeRejection;
+}
+
+impl ChannelOp for Stop<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let row = or_reject!(state.target_of(self.seq, self.author)?);
+        Ok(match row.stream {
+            _ if row.is_deleted => Err(ChangeRejection::Deleted),
+            None => Err(ChangeRejection::NotStreaming),
+            Some(_) => Ok(state.interrupt(self.seq, row)?),
+        })
+    }
+}
+
+/// Interrupts a stream if it has reached its deadline. Otherwise it does nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct ExpireStream {
+    pub seq: u64,
+}
+
+impl Operation for ExpireStream {
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Output = ();
+    type Rejection = NoRejection;
+}
+
+impl ChannelOp for ExpireStream {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        if state.agenda.streams.is_due(self.seq, state.head.clock_ms)
+            && let Ok(row) = state.target(self.seq)?
+        {
+            state.interrupt(self.seq, row)?;
+        }
+        Ok(Ok(()))
+    }
+}
+
+impl State<'_, '_> {
+    fn interrupt(&mut self, seq: u64, mut row: MessageRow) -> Result<Changed, MachineError> {
+        let Some(index) = row.open_stream().map(|stream| stream.next_index) else {
+            return Ok(self.unchanged());
+        };
+        self.end_stream(seq, &mut row, StreamStage::Interrupted)?;
+        Ok(self.change(seq, row, ChangeKind::Interrupted { index }))
+    }
+
+    /// Joins the pieces of an open stream into one body, so that a read costs as much as that of a post.
+    fn end_stream(
+        &mut self,
+        seq: u64,
+        row: &mut MessageRow,
+        stage: StreamStage,
+    ) -> Result<(), MachineError> {
+        let original = self.original(seq)?.message;
+        let body = row.body(self.rows, &original)?;
+        row.set_body(self.rows, seq, body);
+        if let Some(stream) = &mut row.stream {
+            stream.stage = stage;
+        }
+        self.agenda.streams.close(self.rows, seq);
+        Ok(())
+    }
+}
+
+/// The planted bug `append_doubled`.
+#[cfg(feature = "planted-bugs")]
+pub mod planted {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    static IS_DOUBLING: AtomicBool = AtomicBool::new(false);
+
+    /// Makes a repeated append add its text again.
+    pub fn double_appends() {
+        IS_DOUBLING.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_doubling() -> bool {
+        IS_DOUBLING.load(Ordering::Relaxed)
+    }
+}

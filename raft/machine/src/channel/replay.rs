@@ -1,0 +1,259 @@
+//! Replays the messages and changes after a position, for a subscriber that resumes or falls behind.
+//!
+//! A replay sends messages in their current form, and skips the changes that are superseded:
+//! - every change of a deleted message, except its deletion;
+//! - every edit and every appended text of an edited message, except its last edit;
+//! - every change of a trimmed message, and every trim except the last.
+//!
+//! Invariants:
+//! - A replay contains no text that has been deleted, replaced or trimmed.
+//! - A client that applies the replay, and ignores the changes at or below a message's `updated`, ends with what
+//!   a fresh read returns.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use accord_types::Order;
+use bincode::{Decode, Encode};
+
+use super::history::{History, PageLimit};
+use super::index::{ChangeRecord, IndexRow, RecordKind, index_from, visit_commands};
+use super::message::{Change, ChangeKind, Committed};
+use super::message_row::MessageRow;
+use super::ops::Command;
+use crate::{MachineError, Pos, Text};
+
+/// The maximum number of index rows that one page examines. It bounds the work for a page whose changes are all
+/// skipped.
+const INDEX_ROWS_MAX: usize = 1_024;
+/// The number of index rows fetched at a time.
+const ROWS_PER_SCAN: usize = 64;
+
+/// The changes that a client has already received as part of replayed messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Included {
+    /// The messages above this `seq` were replayed,
+    pub after_seq: u64,
+    /// with at least the changes up to this position.
+    pub through: Pos,
+}
+
+impl Included {
+    fn has(&self, record: &ChangeRecord) -> bool {
+        record.kind != RecordKind::Trimmed
+            && record.seq > self.after_seq
+            && record.pos <= self.through
+    }
+}
+
+/// The rows of the messages that a page's changes refer to.
+type Targets = BTreeMap<u64, MessageRow>;
+
+impl History<'_> {
+    /// Returns one page of the messages after `after`, without changes.
+    ///
+    /// # Errors
+    /// If the rows or the log cannot be read.
+    pub fn replay_messages(&self, after: Pos, limit: PageLimit) -> Result<Committed, MachineError> {
+        let messages = self.page(after.seq.saturating_add(1), Order::Ascending, limit)?;
+        let mut page = Committed::of_messages(after, messages);
+        if page.messages.is_empty() {
+            page.through = after.max(Pos::of(self.head.seq));
+        }
+        Ok(page)
+    }
+
+    /// Returns one page of the messages and changes after `after`. A page may advance without any event.
+    /// `included` describes the earlier pages of the same replay.
+    ///
+    /// # Errors
+    /// If the rows or the log cannot be read.
+    pub fn replay(
+        &self,
+        after: Pos,
+        included: Option<Included>,
+        mut limit: PageLimit,
+    ) -> Result<Committed, MachineError> {
+        let in_this_page = Included {
+            after_seq: after.seq,
+            through: self.head.pos(),
+        };
+        let is_included = |record: &ChangeRecord| {
+            in_this_page.has(record) || included.is_some_and(|it| it.has(record))
+        };
+        let first_seq = after.seq.saturating_add(1).max(self.head.oldest());
+        // Collect the changes first. They and the messages are then cut to one page together.
+        let (mut all, mut changes_limit) = (Committed::empty(after), limit);
+        let mut targets = Targets::new();
+        let mut examined = 0;
+        'rows: while all.through < self.head.pos() && examined < INDEX_ROWS_MAX {
+            let from = all.through.next_change().max(self.head.floor());
+            let rows = index_from(self.view, from, ROWS_PER_SCAN)?;
+            if rows.is_empty() {
+                return Err(MachineError::Row("message index"));
+            }
+            examined += rows.len();
+            for (first, row) in rows {
+                let mut texts = None;
+                for record in row
+                    .changes
+                    .iter()
+                    .filter(|it| it.pos > after && !is_included(it))
+                {
+                    let Some(change) = self.change(&row, record, &mut targets, &mut texts)? else {
+                        continue;
+                    };
+                    let flow = changes_limit.take(change.text_bytes());
+                    all.changes.push(change);
+                    if flow.is_break() {
+                        all.through = record.pos;
+                        break 'rows;
+                    }
+                }
+                all.through = row.last(first);
+                if all.through.seq >= first_seq.saturating_add(limit.items as u64) {
+                    break 'rows;
+                }
+            }
+        }
+        if let Some(count) = all.through.seq.checked_sub(first_seq) {
+            let items = usize::try_from(count + 1)
+                .unwrap_or(usize::MAX)
+                .min(limit.items);
+            all.messages = self.page(first_seq, Order::Ascending, PageLimit { items, ..limit })?;
+        }
+        let mut page = Committed::empty(after);
+        for event in all.events() {
+            page.push(event);
+            if limit.take(event.text_bytes()).is_break() {
+                return Ok(page);
+            }
+        }
+        page.through = all.through;
+        Ok(page)
+    }
+
+    /// Rebuilds a change, or returns `None` if it is superseded. `texts` caches the row's decoded commands.
+    fn change(
+        &self,
+        row: &IndexRow,
+        record: &ChangeRecord,
+        targets: &mut Targets,
+        texts: &mut Option<BTreeMap<usize, CommandTexts>>,
+    ) -> Result<Option<Change>, MachineError> {
+        let ChangeRecord {
+            slot,
+            pos,
+            seq,
+            kind,
+        } = *record;
+        let change = |kind| Some(Change { pos, seq, kind });
+        if kind == RecordKind::Trimmed {
+            return Ok(
+                change(ChangeKind::Trimmed).filter(|_| pos == self.head.extension.trimmed_at)
+            );
+        }
+        if seq < self.head.oldest() {
+            return Ok(None);
+        }
+        let target = match targets.entry(seq) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown
+                .insert(MessageRow::find(self.view, seq)?.ok_or(MachineError::Row("message"))?),
+        };
+        let mut command = || {
+            let texts = match texts {
+                Some(texts) => texts,
+                None => texts.insert(self.command_texts(row)?),
+            };
+            texts.remove(&slot).ok_or(row.damaged_entry())
+        };
+        Ok(match (kind, target.edited) {
+            (RecordKind::Deleted, _) => change(ChangeKind::Deleted),
+            _ if target.is_deleted => None,
+            (RecordKind::Edited, Some((edited_at, edited_ms))) if edited_at == pos => {
+                let body = target
+                    .stored_body(self.view, seq)?
+                    .ok_or(MachineError::Row("message"))?;
+                change(ChangeKind::Edited {
+                    text: body.text,
+                    data: body.data,
+                    edited_ms,
+                })
+            }
+            (RecordKind::Edited | RecordKind::Trimmed, _) => None,
+            (RecordKind::Reaction { count }, _) => {
+                let CommandTexts {
+                    text,
+                    username,
+                    is_on,
+                } = command()?;
+                change(ChangeKind::Reaction {
+                    key: text,
+                    username,
+                    is_on,
+                    count,
+                })
+            }
+            (RecordKind::Appended { index, is_end }, None) => {
+                let text = command()?.text;
+                change(ChangeKind::Appended {
+                    index,
+                    text,
+                    is_end,
+                })
+            }
+            // The edit replaces the text, but the client still has to learn that the stream ended.
+            (RecordKind::Appended { index, is_end }, Some(_)) => {
+                let text = Text::default();
+                change(ChangeKind::Appended {
+                    index,
+                    text,
+                    is_end,
+                })
+                .filter(|_| is_end)
+            }
+            (RecordKind::Interrupted { index }, _) => change(ChangeKind::Interrupted { index }),
+        })
+    }
+
+    /// Returns the texts of a row's accepted appends and reactions, by slot.
+    fn command_texts(&self, row: &IndexRow) -> Result<BTreeMap<usize, CommandTexts>, MachineError> {
+        let payload = row.payload(self.view)?;
+        let is_change = |slot| {
+            row.changes
+                .binary_search_by_key(&slot, |record| record.slot)
+                .is_ok()
+        };
+        let mut texts = BTreeMap::new();
+        let read = visit_commands(&payload, is_change, |slot, command| {
+            let (text, username, is_on) = match command {
+                Command::Append(append) => (append.text, append.author, false),
+                Command::React(react) => (react.reaction, react.username, react.is_on),
+                _ => return Some(()),
+            };
+            let (text, username) = (
+                Text::within(&payload, text),
+                Text::within(&payload, username),
+            );
+            texts.insert(
+                slot,
+                CommandTexts {
+                    text,
+                    username,
+                    is_on,
+                },
+            );
+            Some(())
+        });
+        read.map(|()| texts).ok_or(row.damaged_entry())
+    }
+}
+
+/// The fields of an append or a reaction that only its log entry holds.
+struct CommandTexts {
+    /// The appended text, or the reaction's key.
+    text: Text,
+    username: Text,
+    is_on: bool,
+}

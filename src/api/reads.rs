@@ -1,0 +1,233 @@
+//! The routes that read one message, a thread, or the results of a search.
+
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use accord_raft::ChannelEra;
+use accord_raft::Consistency;
+use accord_raft::Messages;
+use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
+use axum::extract::FromRequestParts;
+use axum::extract::State;
+use axum::http::HeaderValue;
+use axum::http::header;
+use axum::http::request::Parts;
+use axum::response::Response;
+use percent_encoding::NON_ALPHANUMERIC;
+use percent_encoding::utf8_percent_encode;
+
+use super::add_position;
+use super::json;
+use super::link_next;
+use crate::access::Caller;
+use crate::delivery::encode;
+use crate::delivery::encode::MessageView;
+use crate::ops;
+use crate::ops::app::App;
+use crate::parse::query::Query;
+use crate::parse::query::QueryError;
+use crate::protocol::era;
+use crate::protocol::path::ChannelIds;
+use crate::protocol::path::Seq;
+use crate::protocol::problem::Problem;
+
+/// The default page size.
+const LIMIT_DEFAULT: usize = 50;
+/// The maximum page size.
+const LIMIT_MAX: usize = 1_000;
+/// The limits of a search's `q`. Every word is compared with every message.
+const SEARCH_CHARS_MAX: usize = 256;
+const SEARCH_WORDS_MAX: usize = 16;
+/// The size above which a `username` parameter cannot be a name, and selects no reactions.
+const READER_BYTES_MAX: usize = 1_024;
+
+/// The channel and the parameters that all reads of messages share.
+pub struct Reading {
+    pub(super) ids: ChannelIds,
+    pub(super) query: Query,
+    channel: Arc<Channel>,
+    pub(super) era: ChannelEra,
+    consistency: Consistency,
+    /// The user whose reactions are marked with `me`.
+    reader: Option<String>,
+}
+
+impl FromRequestParts<Arc<App>> for Reading {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Reading, Problem> {
+        let ids = ChannelIds::from_request_parts(parts, app).await?;
+        let query = Query::parse(parts.uri.query())?;
+        let consistency = query.consistency()?;
+        let channel = ops::channel(app, ids.server, ids.channel).await?;
+        Ok(Reading {
+            era: era::check(&app.node, &channel, query.text("era")?)?,
+            reader: reader(&query, parts.extensions.get()),
+            ids,
+            query,
+            channel,
+            consistency,
+        })
+    }
+}
+
+/// Returns the `username` parameter, or else the caller's name. Reactions are public, so any name is allowed.
+pub(super) fn reader(query: &Query, caller: Option<&Caller>) -> Option<String> {
+    let named = query
+        .text("username")
+        .ok()
+        .flatten()
+        .filter(|name| name.len() <= READER_BYTES_MAX);
+    named
+        .or_else(|| Some(caller?.name()?.as_str()))
+        .map(str::to_owned)
+}
+
+pub(super) fn limit(query: &Query) -> Result<usize, QueryError> {
+    Ok(query
+        .number("limit", 1..=LIMIT_MAX)?
+        .unwrap_or(LIMIT_DEFAULT))
+}
+
+impl Reading {
+    pub(super) async fn run(
+        &self,
+        app: &App,
+        query: accord_raft::Query,
+    ) -> Result<Messages, Problem> {
+        let found = ops::read::query(
+            app,
+            &self.channel,
+            query,
+            self.reader.as_deref(),
+            self.consistency,
+        )
+        .await?;
+        self.era_now(app)?;
+        Ok(found)
+    }
+
+    /// Checks the era again, because a repair may have started during the read. The response reports the earlier
+    /// era, which is the safe choice.
+    pub(super) fn era_now(&self, app: &App) -> Result<ChannelEra, Problem> {
+        era::check(&app.node, &self.channel, self.query.text("era")?)
+    }
+
+    pub(super) fn add_headers(&self, response: &mut Response, pos: Pos) {
+        add_position(response, self.era, pos);
+        // Clients may cache the response but must revalidate it each time.
+        let no_cache = HeaderValue::from_static("no-cache");
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, no_cache);
+    }
+
+    /// Links to the next page of the channel's `route`, which `cursor` selects. The other parameters are kept.
+    pub(super) fn link(&self, response: &mut Response, route: &str, mut cursor: String) {
+        if self.consistency == Consistency::Stale {
+            cursor += "&consistency=stale";
+        }
+        for name in ["era", "changes", "username", "q"] {
+            if let Ok(Some(value)) = self.query.text(name) {
+                // The era was checked to equal the channel's, so it needs no percent-encoding.
+                cursor += &match name {
+                    "era" => format!("&era={value}"),
+                    _ => format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)),
+                };
+            }
+        }
+        let ChannelIds { server, channel } = self.ids;
+        link_next(
+            response,
+            &format!("/api/servers/{server}/channels/{channel}/{route}"),
+            &cursor,
+        );
+    }
+
+    fn respond(
+        &self,
+        found: &Messages,
+        route: &str,
+        cursor: impl FnOnce(u64) -> String,
+    ) -> Response {
+        let mut response = json(encode::array(&found.messages));
+        self.add_headers(&mut response, found.extent.pos);
+        if let Some(next) = found.next {
+            self.link(&mut response, route, cursor(next.seq));
+        }
+        response
+    }
+}
+
+pub async fn message(
+    State(app): State<Arc<App>>,
+    Seq(seq): Seq,
+    reading: Reading,
+) -> Result<Response, Problem> {
+    let reader = reading.reader.as_deref();
+    let (message, extent) =
+        ops::read::message(&app, &reading.channel, seq, reader, reading.consistency).await?;
+    reading.era_now(&app)?;
+    let mut response = json_of_message(&message);
+    reading.add_headers(&mut response, extent.pos);
+    Ok(response)
+}
+
+pub async fn replies(
+    State(app): State<Arc<App>>,
+    Seq(root): Seq,
+    reading: Reading,
+) -> Result<Response, Problem> {
+    let (after, limit) = (
+        reading.query.seq("after")?.unwrap_or(0),
+        limit(&reading.query)?,
+    );
+    ops::change::require_level(&app).await?;
+    let found = reading
+        .run(&app, accord_raft::Query::Replies { root, after, limit })
+        .await?;
+    ops::read::check_retained(&found.extent, root)?;
+    let route = format!("messages/{root}/replies");
+    Ok(reading.respond(&found, &route, |next| format!("after={next}&limit={limit}")))
+}
+
+pub async fn search(State(app): State<Arc<App>>, reading: Reading) -> Result<Response, Problem> {
+    let words = reading.query.required("q")?.to_owned();
+    if !(1..=SEARCH_WORDS_MAX).contains(&words.split_whitespace().count())
+        || words.chars().count() > SEARCH_CHARS_MAX
+    {
+        let expected = format!(
+            "1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"
+        );
+        return Err(QueryError::Invalid {
+            name: "q",
+            expected,
+        }
+        .into());
+    }
+    let (before, limit) = (
+        reading.query.seq("before")?.unwrap_or(u64::MAX),
+        limit(&reading.query)?,
+    );
+    ops::change::require_level(&app).await?;
+    let found = reading
+        .run(
+            &app,
+            accord_raft::Query::Search {
+                words,
+                before,
+                limit,
+            },
+        )
+        .await?;
+    Ok(reading.respond(&found, "search", |next| {
+        format!("before={next}&limit={limit}")
+    }))
+}
+
+pub(super) fn json_of_message(message: &Message) -> Response {
+    let mut out = Vec::new();
+    MessageView::of(message).write_object(&mut out);
+    json(out)
+}

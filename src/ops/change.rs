@@ -1,0 +1,272 @@
+//! Changes a message: edits, deletions, reactions, appends and stops.
+
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use accord_raft::Consistency;
+use accord_raft::ExecuteError;
+use accord_raft::PendingChange;
+use accord_raft::Range;
+use accord_raft::machine::channel;
+use accord_raft::machine::channel::ChangeRejection;
+use accord_raft::machine::channel::Changed;
+use accord_raft::machine::directory::CHANGES_LEVEL;
+use accord_raft::names::IdempotencyKey;
+use accord_raft::names::MessageBody;
+use accord_raft::names::ReactionKey;
+use accord_raft::names::Username;
+use axum::http::StatusCode;
+
+use super::app::App;
+use super::post;
+use super::read;
+use crate::access::Caller;
+use crate::access::Refusal;
+use crate::access::rights::Scope;
+use crate::protocol::fields::Action;
+use crate::protocol::fields::ChangeRequest;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Number;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::RetryAdvice;
+use crate::protocol::problem::Subject;
+
+/// The sizes of the pages in which a stop looks for the message that the stream replies to.
+const QUESTION_PAGES: [usize; 5] = [16, 1_000, 1_000, 1_000, 1_000];
+
+const NOT_AUTHOR: Kind = Kind::new("not-author", StatusCode::FORBIDDEN, "Not the author");
+const MESSAGE_DELETED: Kind = Kind::new(
+    "message-deleted",
+    StatusCode::CONFLICT,
+    "The message is deleted",
+);
+const STILL_STREAMING: Kind = Kind::new(
+    "still-streaming",
+    StatusCode::CONFLICT,
+    "The message is still streaming",
+);
+const NOT_STREAMING: Kind = Kind::new(
+    "not-streaming",
+    StatusCode::CONFLICT,
+    "The message is not streaming",
+);
+const APPEND_SKIPPED: Kind = Kind::new(
+    "append-skipped",
+    StatusCode::CONFLICT,
+    "An append is missing",
+);
+const TOO_MANY_REACTIONS: Kind = Kind::new(
+    "too-many-reactions",
+    StatusCode::CONFLICT,
+    "Too many reactions",
+);
+
+/// The client that changes a message.
+#[derive(Clone, Copy)]
+pub struct Actor<'a> {
+    pub caller: &'a Caller,
+    pub scope: Scope,
+    /// The name under which the caller acts. The caller's right to use it is already checked.
+    pub username: Option<&'a Username>,
+}
+
+impl Actor<'_> {
+    fn name(&self) -> Result<&str, Problem> {
+        let missing = || Problem::bad_request("The query parameter \"username\" is missing.");
+        self.username.map(Username::as_str).ok_or_else(missing)
+    }
+
+    /// Returns the user who must be a message's author, or `None` for a manager. An anonymous caller that
+    /// names a user has only that user's rights.
+    fn required_author(&self, app: &App) -> Result<Option<&str>, Problem> {
+        let is_plain_user = self.caller.name().is_none() && self.username.is_some();
+        match !is_plain_user && self.caller.manages(&app.access, self.scope) {
+            true => Ok(None),
+            false => self.name().map(Some),
+        }
+    }
+}
+
+/// Checks that the cluster supports changes. Without this, a node that has not yet applied the upgrade's
+/// finalization would reject one.
+pub async fn require_level(app: &App) -> Result<(), Problem> {
+    let checked = app.node.require_level(CHANGES_LEVEL).await;
+    checked.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
+}
+
+/// Validates a change and submits it. The caller has charged the rate limit.
+pub fn submit(
+    app: &App,
+    channel: &Arc<Channel>,
+    actor: Actor<'_>,
+    key: Option<&str>,
+    request: &ChangeRequest,
+) -> Result<PendingChange, Problem> {
+    key.map(IdempotencyKey::parse).transpose()?;
+    let (node, seq, bytes_max) = (&app.node, request.seq, app.limits.message_bytes_max);
+    Ok(match &request.action {
+        Action::Edit { text, data } => {
+            actor.caller.require_identified(&app.access)?;
+            if text.is_none() && data.is_none() {
+                return Err(Problem::bad_request(
+                    "An edit needs the field \"message\" or \"data\".",
+                ));
+            }
+            post::check_size(app, request.action.text_bytes())?;
+            let edit = channel::Edit {
+                seq,
+                author: actor.name()?,
+                text: text.as_deref(),
+                data: data.as_ref().map(Option::as_deref),
+                key,
+                bytes_max: bytes_max as u64,
+            };
+            node.submit_change(channel, &edit, key.is_some())
+        }
+        Action::Delete => {
+            actor.caller.require_identified(&app.access)?;
+            let author = actor.required_author(app)?;
+            node.submit_change(channel, &channel::Delete { seq, author }, true)
+        }
+        Action::React {
+            key: reaction,
+            is_on,
+        } => {
+            let reaction = ReactionKey::parse(reaction)?;
+            let react = channel::React {
+                seq,
+                username: actor.name()?,
+                reaction: reaction.as_str(),
+                is_on: *is_on,
+                key,
+            };
+            node.submit_change(channel, &react, key.is_some())
+        }
+        Action::Append {
+            index,
+            text,
+            is_end,
+        } => {
+            let text = MessageBody::parse_optional(text, bytes_max)?;
+            let append = channel::Append {
+                seq,
+                author: actor.name()?,
+                index: *index,
+                text: text.as_str(),
+                is_end: *is_end,
+            };
+            node.submit_change(channel, &append, true)
+        }
+    })
+}
+
+/// Converts the error of a change. Repeating any change is harmless, unless it undoes a later one.
+pub fn problem_of(error: ExecuteError<ChangeRejection>) -> Problem {
+    Problem::of_execute(error, RetryAdvice::Idempotent)
+}
+
+/// Interrupts a stream on behalf of its author, the author of the message that it replies to, or a manager.
+pub async fn stop(
+    app: &App,
+    channel: &Arc<Channel>,
+    actor: Actor<'_>,
+    seq: u64,
+) -> Result<Changed, Problem> {
+    let stop = |author| {
+        app.node
+            .submit_change(channel, &channel::Stop { seq, author }, true)
+    };
+    let author = actor.required_author(app)?;
+    let result = match (stop(author).await, author) {
+        (Err(ExecuteError::Rejected(ChangeRejection::NotAuthor)), Some(user))
+            if is_reply_to_user(app, channel, seq, user).await? =>
+        {
+            stop(None).await
+        }
+        (result, _) => result,
+    };
+    result.map_err(problem_of)
+}
+
+/// Whether the message `seq` replies to a recent message of `user`. No index maps ids to messages, so this scans.
+async fn is_reply_to_user(
+    app: &App,
+    channel: &Arc<Channel>,
+    mut seq: u64,
+    user: &str,
+) -> Result<bool, Problem> {
+    let (reply, _) = read::message(app, channel, seq, None, Consistency::Linearizable).await?;
+    let Some(id) = reply.reply_to else {
+        return Ok(false);
+    };
+    for limit in QUESTION_PAGES {
+        let page = app
+            .node
+            .messages(channel, Range::Before { seq, limit }, Consistency::Stale)
+            .await;
+        let page = page
+            .map_err(|error| Problem::of_read(error, Subject::Channel))?
+            .messages;
+        if let Some(question) = page.iter().find(|message| message.id == id) {
+            return Ok(question.username == user);
+        }
+        match page.last() {
+            Some(last) => seq = last.seq,
+            None => break,
+        }
+    }
+    Ok(false)
+}
+
+impl From<ChangeRejection> for Problem {
+    fn from(rejection: ChangeRejection) -> Problem {
+        match rejection {
+            ChangeRejection::NoSuchMessage => read::unknown_message(),
+            ChangeRejection::Trimmed { oldest } => Problem::trimmed(oldest),
+            ChangeRejection::Deleted => Problem::new(
+                MESSAGE_DELETED,
+                "The message is deleted; nothing was written.",
+            ),
+            ChangeRejection::NotAuthor => Problem::new(
+                NOT_AUTHOR,
+                "Another user wrote this message; nothing was written.",
+            ),
+            ChangeRejection::Banned => Refusal::Banned.into(),
+            ChangeRejection::KeyReused => post::key_reused(),
+            ChangeRejection::StillStreaming => Problem::new(
+                STILL_STREAMING,
+                "The message is still streaming. End or stop it before you edit it.",
+            ),
+            ChangeRejection::Empty => Problem::bad_request(
+                "The edit would leave neither text nor data. Delete the message instead.",
+            ),
+            ChangeRejection::TooLarge { bytes_max } => Problem::bad_request(format!(
+                "After the edit, the text and data would exceed {bytes_max} bytes."
+            )),
+            ChangeRejection::TooManyReactions => Problem::new(
+                TOO_MANY_REACTIONS,
+                format!(
+                    "A message can have {} reactions with {} different keys.",
+                    channel::REACTIONS_MAX,
+                    channel::REACTION_KEYS_MAX
+                ),
+            ),
+            ChangeRejection::NotStreaming => Problem::new(
+                NOT_STREAMING,
+                "The message is not streaming: it has ended, was interrupted, or was not posted as a stream.",
+            ),
+            ChangeRejection::Skipped { expected } => {
+                let detail =
+                    format!("The next append must have the index {expected}; nothing was written.");
+                Problem::new(APPEND_SKIPPED, detail).with_number(Number::Expected(expected))
+            }
+            ChangeRejection::StreamFull => Problem::new(
+                Kind::TOO_LARGE,
+                format!(
+                    "A streamed message holds at most {} bytes; nothing was written.",
+                    channel::STREAM_BYTES_MAX
+                ),
+            ),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The fields of writes that REST bodies and socket frames share.
+
+use serde::Deserialize;
+use serde::Deserializer;
+use serde_json::value::RawValue;
+
+use crate::parse::data::DataError;
+use crate::parse::data::parse_data;
+
+/// The optional fields of a post.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PostExtras {
+    pub data: Option<String>,
+    pub thread: Option<u64>,
+    pub is_streaming: bool,
+    pub timestamp_ms: Option<u64>,
+    pub follows: Option<String>,
+}
+
+impl PostExtras {
+    /// Returns `None` if no field is set, so that a plain post needs no allocation and no feature level.
+    pub fn boxed(self) -> Option<Box<PostExtras>> {
+        (self != PostExtras::default()).then(|| Box::new(self))
+    }
+
+    pub fn allows_no_text(&self) -> bool {
+        self.data.is_some() || self.is_streaming
+    }
+}
+
+/// A change of the message `seq`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeRequest {
+    pub seq: u64,
+    pub action: Action,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// `None` keeps a field, and `Some(None)` removes the data.
+    Edit {
+        text: Option<String>,
+        data: Option<Option<String>>,
+    },
+    Delete,
+    React {
+        key: String,
+        is_on: bool,
+    },
+    Append {
+        index: u64,
+        text: String,
+        is_end: bool,
+    },
+}
+
+impl Action {
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Action::Edit { text, data } => text
+                .iter()
+                .chain(data.iter().flatten())
+                .map(String::len)
+                .sum(),
+            Action::Delete => 0,
+            Action::React { key: text, .. } | Action::Append { text, .. } => text.len(),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub struct EditFields {
+    message: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    data: Option<Option<Box<RawValue>>>,
+}
+
+impl EditFields {
+    pub fn into_action(self) -> Result<Action, DataError> {
+        Ok(Action::Edit {
+            text: self.message,
+            data: self
+                .data
+                .map(|data| optional_data(data.as_deref()))
+                .transpose()?,
+        })
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub struct AppendFields {
+    index: u64,
+    /// May be missing from the append that ends a stream.
+    text: Option<String>,
+    end: Option<bool>,
+}
+
+impl AppendFields {
+    /// Returns `None` if the text is missing.
+    pub fn into_action(self) -> Option<Action> {
+        let is_end = self.end.unwrap_or(false);
+        Some(Action::Append {
+            index: self.index,
+            text: self.text.or_else(|| is_end.then(String::new))?,
+            is_end,
+        })
+    }
+}
+
+pub fn optional_data(raw: Option<&RawValue>) -> Result<Option<String>, DataError> {
+    raw.map(parse_data).transpose()
+}
+
+/// Distinguishes a field that is `null` from one that is missing. Use it with `#[serde(default)]`.
+pub fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
+}

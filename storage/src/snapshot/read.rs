@@ -1,0 +1,76 @@
+//! Reads single rows, row ranges and log entries from a snapshot.
+
+use std::ops::Bound;
+
+use super::{Inner, Snapshot};
+use crate::engine::Family;
+use crate::error::Error;
+use crate::read::{self, Row};
+use crate::types::{Entry, Order, Table};
+use crate::{inline_rows, keys, records};
+
+impl Snapshot {
+    /// Returns the value of a row.
+    pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let inner = &*self.inner;
+        let generation = match table {
+            Table::State if inline_rows::is_inline(key) => {
+                return Ok(inner.inline_rows.get(key).map(<[u8]>::to_vec));
+            }
+            Table::State => inner.layout.state_generation,
+            Table::Index => inner.layout.index_generation(key),
+        };
+        inner.get(Family::Rows, &keys::row(inner.id, table, generation, key))
+    }
+
+    /// Returns up to `limit` rows between `from` and `to`, in the given key order.
+    pub fn scan(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        order: Order,
+        limit: usize,
+    ) -> Result<Vec<Row>, Error> {
+        let inner = &*self.inner;
+        let inline = match table {
+            Table::State => inner.inline_rows.range(from, to),
+            Table::Index => &[],
+        };
+        let inline = inline.iter().map(|row| (**row).clone()).collect();
+        let (core, view) = (inner.held.borrow_owner(), inner.held.borrow_dependent());
+        let parts = read::key_ranges(inner.id, &inner.layout, table, from, to)
+            .into_iter()
+            .map(|(lower, upper)| core.engine.scan_at(view, Family::Rows, lower, upper));
+        read::collect_rows(inline, parts.collect(), order, limit)
+    }
+
+    /// Returns the applied entry at `index`, even if it is purged. Returns `None` if it is not stored.
+    pub fn entry(&self, index: u64) -> Result<Option<Entry>, Error> {
+        let inner = &*self.inner;
+        let is_applied = inner.applied.is_some_and(|applied| index <= applied.index);
+        let Some(generation) = inner.layout.log_generation(index).filter(|_| is_applied) else {
+            return Ok(None);
+        };
+        let Some(record) = inner.get(Family::Log, &keys::entry(inner.id, generation, index))?
+        else {
+            return Ok(None);
+        };
+        let entry = records::decode_entry(index, record.into()).map_err(|detail| Error::Corrupt {
+            group: inner.id,
+            index,
+            detail,
+        });
+        entry
+            .map(Some)
+            .inspect_err(|error| inner.held.borrow_owner().alarm.check(error))
+    }
+}
+
+impl Inner {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let core = self.held.borrow_owner();
+        core.engine
+            .get_at(self.held.borrow_dependent(), family, key)
+    }
+}
