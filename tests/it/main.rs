@@ -19,6 +19,7 @@ mod bad_requests;
 mod bench;
 mod between;
 mod bodies;
+mod changes;
 mod client_commands;
 mod command_line;
 mod configuration;
