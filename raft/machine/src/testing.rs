@@ -19,12 +19,19 @@ use super::{
 const DIGEST_PAGE_ROWS: usize = 1024;
 
 /// The two tables of a group, in memory.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct Rows {
     pub state: BTreeMap<Vec<u8>, Vec<u8>>,
     pub index: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The payloads of the log entries, by index.
     pub log: BTreeMap<u64, Bytes>,
+}
+
+/// Compares only the rows, because a command without an effect still extends the log.
+impl PartialEq for Rows {
+    fn eq(&self, other: &Self) -> bool {
+        self.state == other.state && self.index == other.index
+    }
 }
 
 impl Rows {
