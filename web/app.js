@@ -46,21 +46,34 @@ export class App {
   /** Makes the state follow the address. What the address leaves out stays as it is, or is the first of its list. */
   navigate() {
     const { directory, room: before } = this;
-    const [server = directory.server ?? directory.servers?.[0]?.id, named] = location.hash.match(ID) ?? [];
+    const selected = directory.isServerGone ? undefined : directory.server;
+    const [server = selected ?? directory.servers?.[0]?.id, named] = location.hash.match(ID) ?? [];
     directory.select(server);
     if (this.isClusterShown) {
       this.monitor.start();
     } else {
-      const current = this.room?.channel.server === server ? this.room?.channel : undefined;
+      const current = before?.channel.server === server && !before?.isGone ? before?.channel : undefined;
       const channel = named ?? current?.id ?? directory.channels?.[0]?.id;
       this.room = server && channel ? this.#enter(server, channel) : undefined;
       if (this.room && !named) history.replaceState(null, "", `#/chat/${server}/${channel}`);
     }
-    for (const room of this.rooms.values()) room.show(room === this.room && !this.isClusterShown);
-    const place = this.isClusterShown ? "Cluster" : this.room && `#${directory.nameOf(this.room.channel.id)}`;
+    directory.channel = this.room?.channel.id;
+    for (const room of this.rooms.values()) {
+      room.describe(directory.find(room.channel.id));
+      room.show(room === this.room && !this.isClusterShown);
+    }
+    const place = this.isClusterShown ? "Cluster" : this.room && `#${this.room.name}`;
     document.title = place ? `${place} · Accord` : "Accord";
     redraw();
     if (this.room !== before) requestAnimationFrame(offerFocus);
+  }
+
+  /** Goes from a deleted channel or server to the first one that is left. */
+  async leaveDeleted() {
+    await this.directory.refresh("linearizable");
+    this.room = undefined;
+    history.replaceState(null, "", this.isClusterShown ? "#/cluster" : "#/chat");
+    this.navigate();
   }
 
   close() {
@@ -77,7 +90,7 @@ export class App {
     const isDue = room !== this.room && room?.channel.state.status === "closed";
     if (isDue || room?.channel.server !== server) {
       room?.channel.leave();
-      const unsent = this.unsent.get(id) ?? { draft: "", refused: [] };
+      const unsent = this.unsent.get(id) ?? { drafts: new Map(), refused: [] };
       this.unsent.set(id, unsent);
       room = new Room(this.session, server, id, unsent, (ms) => this.monitor.history.acknowledged(ms));
     }

@@ -1,6 +1,8 @@
 // What surrounds the chat and the cluster view: navigation, the user, and the state of the connection.
 
-import { directoryView, welcomeView } from "./chat/directory-view.js";
+import { directoryView, goneView, welcomeView } from "./chat/directory-view.js";
+import { openSearch } from "./chat/navigation.js";
+import { openChannelSettings } from "./chat/settings.js";
 import { chatView } from "./chat/view.js";
 import { clusterView } from "./cluster/view.js";
 import { accountView } from "./sign-in.js";
@@ -34,6 +36,7 @@ export function appView(app) {
 function content(app) {
   if (app.isClusterShown) return clusterView(app);
   if (!app.room) return welcomeView(app);
+  if (app.room.isGone) return goneView(app, app.room);
   // Keyed, so that no field or scroll position passes from one channel to the next.
   return repeat(
     [app.room],
@@ -43,16 +46,21 @@ function content(app) {
 }
 
 /** @param {App} app */
-function top({ session, room, directory, isClusterShown }) {
+function top(app) {
+  const { session, room, directory, isClusterShown } = app;
   const { node } = session.client.state;
   const connection = node
-    ? html`<span class="badge dot good">Connected to node ${node.id}</span>`
+    ? html`<span class="badge dot good connected"><span>Connected to node ${node.id}</span></span>`
     : html`<span class="badge warn">Connecting…</span>`;
-  if (isClusterShown || !room) return bar(isClusterShown ? "Cluster" : "Chat", connection);
+  if (isClusterShown || !room || room.isGone) return bar(isClusterShown ? "Cluster" : "Chat", connection);
   const details = html`
     <button class="quiet square opens-details" popovertarget="details" aria-label="Details">${icon("panel")}</button>`;
-  const title = html`# <bdi>${directory.nameOf(room.channel.id)}</bdi> <small>${directory.serverName}</small>`;
-  return bar(title, [connection, details]);
+  const { info } = room;
+  const search = iconButton("search", "Search messages", () => openSearch(room));
+  const settings =
+    info && room.mayWrite && iconButton("settings", "Channel settings", () => openChannelSettings(app, info));
+  const title = html`# <bdi>${room.name}</bdi> <small><bdi>${info?.topic ?? directory.serverInfo?.name}</bdi></small>`;
+  return bar(title, [connection, search, settings || nothing, details]);
 }
 
 /** @param {App} app */

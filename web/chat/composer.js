@@ -1,11 +1,13 @@
-// Writing: Enter sends, Shift+Enter breaks the line, a slash offers the agents' commands.
+// Writing: Enter sends, Shift+Enter breaks the line, Up edits the last message, a slash offers the agents' commands.
 
-import { drawNow, html, nothing, submitted, typed } from "../ui/draw.js";
+import { drawNow, html, isEnter, nothing, submitted, typed } from "../ui/draw.js";
 import { minute } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
-import { failure } from "../ui/parts.js";
+import { failure, isTouch } from "../ui/parts.js";
 import { prompt } from "../ui/prompt.js";
-import { scrollToEnd } from "./scroll.js";
+import { isEditable, startEdit } from "./edit.js";
+import { showNewest } from "./navigation.js";
+import { findIn, scrollToEnd } from "./scroll.js";
 
 /** @import { Room } from "./room.js" */
 
@@ -18,72 +20,102 @@ const TYPISTS_NAMED_MAX = 3;
  */
 export function composerView({ directory, monitor }, room) {
   const { status, typing, error } = room.channel.state;
-  const toNewest = html`<button class="small to-newest" @click=${scrollToEnd}>Jump to newest</button>`;
+  const toNewest = html`<button class="small to-newest" @click=${() => showNewest(room)}>Jump to newest</button>`;
   const obstacle = monitor.lacksMajority
     ? "No majority of the nodes is up. Your messages wait here, and are sent when it is back."
     : error && `Still trying. ${error.message}`;
   const stalled = html`<p class="notice warn commands" role="status">${icon("clock")}${obstacle}</p>`;
   /** @type {unknown} */
-  let body = [
-    obstacle && stalled,
-    suggestions(room, directory.commands ?? []),
-    editor(room, directory.nameOf(room.channel.id)),
-  ];
+  let body = [obstacle && stalled, suggestions(room, directory.commands ?? []), editor(room, `Message #${room.name}`)];
   if (room.session.isReadOnly) body = html`<p class="notice info">Guests can read here, but not write.</p>`;
   if (status === "closed") body = failure(error?.message ?? "");
   return html`
     <div class="composer">
-      ${room.isScrolledUp ? toNewest : nothing}
+      ${room.isScrolledUp || room.excerpt ? toNewest : nothing}
       <small class="typing clip">${typists(typing)}</small>
       ${body}
     </div>`;
 }
 
-/** Not on a touch screen, where the keyboard would cover the channel, and not out of another control. */
+/**
+ * @param {Room} room
+ * @param {number} thread
+ * @param {boolean} isRootDeleted
+ */
+export function replyView(room, thread, isRootDeleted) {
+  if (!room.mayWrite) return nothing;
+  // A draft stays visible, so that the user can copy it.
+  const isClosed = isRootDeleted && !room.draft(thread);
+  const closed = html`<p class="notice info">The thread of a deleted message takes no new replies.</p>`;
+  return html`<div class="composer">${isClosed ? closed : editor(room, "Reply…", thread)}</div>`;
+}
+
+/** Focuses the channel's field, unless another control has the focus. */
 export function offerFocus() {
-  const isFree = document.activeElement?.matches("body, main");
-  if (isFree && !matchMedia("(pointer: coarse)").matches) document.querySelector("textarea")?.focus();
+  if (document.activeElement?.matches("body, main") && !isTouch()) focusComposer();
+}
+
+/** @param {number} [thread] */
+export function focusComposer(thread) {
+  findIn(thread, ".composer textarea")?.focus();
 }
 
 /**
  * Draws at once, so that the field never lags behind the draft.
  * @param {Room} room
  * @param {string} text
+ * @param {number} [thread]
  */
-export function setDraft(room, text) {
-  room.unsent.draft = text;
+export function setDraft(room, text, thread) {
+  if (text) room.unsent.drafts.set(thread, text);
+  else room.unsent.drafts.delete(thread);
   drawNow();
-  document.querySelector("textarea")?.focus();
+  focusComposer(thread);
 }
 
 /**
  * @param {Room} room
- * @param {string} name
+ * @param {string} placeholder
+ * @param {number} [thread]
  */
-function editor(room, name) {
-  const isBlank = !room.unsent.draft.trim();
+function editor(room, placeholder, thread) {
+  const draft = room.draft(thread);
+  const isBlank = !draft.trim();
   /** @param {Event} event */
   const onInput = (event) => {
     // The field may have grown already, which must not count as scrolling away from the end.
-    if (!room.isScrolledUp) scrollToEnd();
-    setDraft(room, typed(event));
-    if (room.unsent.draft) room.channel.sendTyping();
+    if (!thread && !room.isScrolledUp) scrollToEnd();
+    setDraft(room, typed(event), thread);
+    if (room.draft(thread)) room.channel.sendTyping();
   };
   /** @param {KeyboardEvent} event */
   const onKey = (event) => {
-    // An input method confirms a word with Enter; Safari reports that only by the key code 229.
-    if (event.key !== "Enter" || event.shiftKey || event.isComposing || event.keyCode === 229) return;
+    const own = event.key === "ArrowUp" && !draft && lastEditable(room, thread);
+    if (!own && !isEnter(event)) return;
     event.preventDefault();
-    send(room);
+    if (own) startEdit(room, own, thread);
+    else send(room, thread);
   };
+  const later = html`
+    <button type="button" class="quiet square" aria-label="Send later" title="Send later"
+      ?disabled=${isBlank} @click=${() => sendLater(room)}>${icon("clock")}</button>`;
+  const verb = thread ? "Send reply" : "Send";
   return html`
-    <form class="editor" @submit=${submitted(() => send(room))}>
-      <textarea rows="1" dir="auto" aria-label="Message" placeholder="Message #${name}" enterkeyhint="send"
-        .value=${room.unsent.draft} @input=${onInput} @keydown=${onKey}></textarea>
-      <button type="button" class="quiet square" aria-label="Send later" title="Send later"
-        ?disabled=${isBlank} @click=${() => sendLater(room)}>${icon("clock")}</button>
-      <button class="primary square" aria-label="Send" title="Send" ?disabled=${isBlank}>${icon("send")}</button>
+    <form class="editor" @submit=${submitted(() => send(room, thread))}>
+      <textarea rows="1" dir="auto" aria-label=${thread ? "Reply" : "Message"} placeholder=${placeholder}
+        enterkeyhint="send" .value=${draft} @input=${onInput} @keydown=${onKey}></textarea>
+      ${thread ? nothing : later}
+      <button class="primary square" aria-label=${verb} title=${verb} ?disabled=${isBlank}>${icon("send")}</button>
     </form>`;
+}
+
+/**
+ * @param {Room} room
+ * @param {number | undefined} thread
+ */
+function lastEditable(room, thread) {
+  const shown = thread ? room.thread?.view.state.replies : (room.excerpt?.messages ?? room.timeline);
+  return shown?.findLast((message) => isEditable(room, message));
 }
 
 /**
@@ -92,7 +124,7 @@ function editor(room, name) {
  */
 function suggestions(room, commands) {
   const buttons = commands
-    .filter((command) => room.unsent.draft && command.startsWith(room.unsent.draft))
+    .filter((command) => room.draft() && command.startsWith(room.draft()))
     .map((command) => html`<button class="small" @click=${() => setDraft(room, `${command} `)}>${command}</button>`);
   if (buttons.length === 0) return nothing;
   return html`<div class="commands row wrap" role="group" aria-label="Commands">${buttons}</div>`;
@@ -105,12 +137,17 @@ function typists(users) {
   return `${new Intl.ListFormat("en").format(users)} ${users.length === 1 ? "is" : "are"} typing…`;
 }
 
-/** @param {Room} room */
-function send(room) {
-  if (!room.unsent.draft.trim()) return;
-  room.send(room.unsent.draft.trimEnd());
-  scrollToEnd();
-  setDraft(room, "");
+/**
+ * @param {Room} room
+ * @param {number | undefined} thread
+ */
+function send(room, thread) {
+  const text = room.draft(thread).trimEnd();
+  if (!text) return;
+  room.send(text, thread);
+  if (thread) scrollToEnd(thread);
+  else showNewest(room);
+  setDraft(room, "", thread);
 }
 
 /** @param {Room} room */
@@ -123,11 +160,11 @@ function sendLater(room) {
   prompt(question, async (when, signal) => {
     const at = new Date(when);
     if (!(Number(at) > Date.now())) throw new Error("Choose a time in the future.");
-    const text = room.unsent.draft;
+    const text = room.draft();
     const made = await room.schedule(text.trimEnd(), at, signal);
     const done = `Scheduled for ${minute(made.deliver_at ?? at)}.`;
     room.note("clock", done);
     room.session.announce(done);
-    if (room.unsent.draft === text) setDraft(room, "");
+    if (room.draft() === text) setDraft(room, "");
   });
 }

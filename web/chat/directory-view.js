@@ -6,12 +6,14 @@ import { icon } from "../ui/icons.js";
 import { avatar, failure, focusMain, iconButton, navLink } from "../ui/parts.js";
 import { prompt } from "../ui/prompt.js";
 import { LISTED_MAX } from "./directory.js";
+import { openServerSettings } from "./settings.js";
 
 /** @import { App } from "../app.js" */
 
 /** @param {App} app */
 export function directoryView(app) {
-  const { servers = [], channels = [], server } = app.directory;
+  const { servers = [], channels = [], server, serverInfo, isServerGone } = app.directory;
+  const settings = serverInfo && iconButton("settings", "Server settings", () => openServerSettings(app, serverInfo));
   const serverLinks = servers.map(
     ({ id, name }) => html`
     <li><a class="server" href="#/chat/${id}" aria-current=${id === server ? "true" : nothing}>
@@ -25,19 +27,15 @@ export function directoryView(app) {
     return navLink(`#/chat/${server}/${id}`, room?.isShown ?? false, label);
   });
   return [
-    list(
-      app,
-      "Servers",
-      serverLinks,
-      iconButton("plus", "New server", () => newServer(app)),
-    ),
-    server &&
-      list(
-        app,
-        "Channels",
-        channelLinks,
-        iconButton("plus", "New channel", () => newChannel(app, server)),
-      ),
+    list(app, "Servers", serverLinks, [settings, iconButton("plus", "New server", () => newServer(app))]),
+    server && !isServerGone
+      ? list(
+          app,
+          "Channels",
+          channelLinks,
+          iconButton("plus", "New channel", () => newChannel(app, server)),
+        )
+      : nothing,
   ];
 }
 
@@ -46,10 +44,39 @@ export function welcomeView(app) {
   return html`<div class="scroll"><div class="welcome stack">${firstStep(app)}</div></div>`;
 }
 
+/**
+ * Replaces a deleted channel. It shows the user's unsent text, which is stored nowhere else.
+ * @param {App} app
+ * @param {import("./room.js").Room} room
+ */
+export function goneView(app, { info, unsent }) {
+  const texts = [...unsent.refused.map(({ pending }) => pending.message), ...unsent.drafts.values()];
+  const title = info ? html`#<bdi>${info.name}</bdi> was deleted` : "No such channel";
+  const kept = html`<div class="unsent stack"><h3 class="caption">You had not sent</h3>${texts.map((text) => html`<pre>${text}</pre>`)}</div>`;
+  return html`
+    <div class="scroll"><div class="welcome stack">
+      ${gone(app, title, info ? "Its messages were deleted with it." : "It was deleted, or the link is wrong.")}
+      ${texts.length > 0 ? kept : nothing}
+    </div></div>`;
+}
+
+/**
+ * @param {App} app
+ * @param {unknown} title
+ * @param {string} detail
+ */
+function gone(app, title, detail) {
+  return html`
+    <div role="alert"><h2 class="title">${title}</h2></div>
+    <p class="muted">${detail}</p>
+    <button class="primary" @click=${() => app.leaveDeleted().then(focusMain)}>Continue</button>`;
+}
+
 /** @param {App} app */
 function firstStep(app) {
   const { session, directory } = app;
   const { servers, server, channels, error } = directory;
+  if (directory.isServerGone) return gone(app, "No such server", "It was deleted, or the link is wrong.");
   if (error) return failure(error);
   if (!servers || (server && !channels)) return html`<p class="muted">Loading…</p>`;
   if (session.isReadOnly) return html`<h2 class="title">Nothing to read yet</h2>`;
@@ -82,12 +109,12 @@ function firstStep(app) {
  * @param {App} app
  * @param {string} title
  * @param {unknown[]} links
- * @param {unknown} add
+ * @param {unknown} tools
  */
-function list({ session }, title, links, add) {
+function list({ session }, title, links, tools) {
   return html`
     <section>
-      <div class="row"><h2 class="caption grow">${title}</h2>${session.isReadOnly ? nothing : add}</div>
+      <div class="row"><h2 class="caption grow">${title}</h2>${session.isReadOnly ? nothing : tools}</div>
       <ul class=${title.toLowerCase()}>${links}</ul>
       ${links.length < LISTED_MAX ? nothing : html`<p class="caption">The first ${number(LISTED_MAX)}</p>`}
     </section>`;
@@ -108,7 +135,7 @@ function newServer({ session, directory }) {
  * @param {string} server
  */
 function newChannel({ session, directory }, server) {
-  const hint = `In ${directory.serverName ?? "this server"}.`;
+  const hint = `In ${directory.serverInfo?.name ?? "this server"}.`;
   prompt({ title: "New channel", hint, label: "Name", verb: "Create" }, async (name) => {
     const { id } = await session.client.createChannel(server, name);
     await directory.refresh("linearizable");

@@ -1,4 +1,4 @@
-// The servers, the channels of the selected one, and the agents. No frame announces new ones, so they are polled.
+// The servers, the channels of the selected one, and the agents. No frame announces changes, so they are polled.
 
 import { AccordError } from "../../accord.js";
 import { reason } from "../ui/format.js";
@@ -19,7 +19,13 @@ export class Directory {
   channels;
   /** @type {string[] | undefined} */
   commands;
+  /** @type {string | undefined} The id of the open channel. */
+  channel;
+  /** Whether the selected server was deleted, or never existed. */
+  isServerGone = false;
   error = "";
+  /** @type {ChannelInfo | undefined} The open channel, if it is beyond the end of the list. */
+  #unlisted;
   #client;
   #onChange;
   #latest = 0;
@@ -36,13 +42,13 @@ export class Directory {
     this.refresh();
   }
 
-  get serverName() {
-    return this.servers?.find(({ id }) => id === this.server)?.name;
+  get serverInfo() {
+    return this.servers?.find(({ id }) => id === this.server);
   }
 
   /** @param {string} channel */
-  nameOf(channel) {
-    return this.channels?.find(({ id }) => id === channel)?.name ?? "channel";
+  find(channel) {
+    return [...(this.channels ?? []), this.#unlisted].find((info) => info?.id === channel);
   }
 
   /** @param {string | undefined} server */
@@ -50,6 +56,7 @@ export class Directory {
     if (server === this.server) return;
     this.server = server;
     this.channels = undefined;
+    this.isServerGone = false;
     this.refresh();
   }
 
@@ -57,15 +64,19 @@ export class Directory {
   async refresh(consistency = "stale") {
     const turn = ++this.#latest;
     this.#mayPoll = false;
-    const [servers, channels, commands] = await Promise.allSettled([
+    const [servers, channels, commands, unlisted] = await Promise.allSettled([
       this.#list("/api/servers", consistency),
       this.server ? this.#list(`/api/servers/${this.server}/channels`, consistency) : undefined,
       this.commands ?? this.#commands(),
+      this.#readUnlisted(consistency),
     ]);
     if (turn !== this.#latest || this.#client.state.status === "closed") return;
     if (servers.status === "fulfilled") this.servers = servers.value;
     if (channels.status === "fulfilled") this.channels = channels.value;
     if (commands.status === "fulfilled") this.commands = commands.value;
+    this.#unlisted = unlisted.status === "fulfilled" ? unlisted.value : undefined;
+    this.isServerGone = channels.status === "rejected" && channels.reason.status === 404;
+    if (this.isServerGone) this.channels = [];
     const error = [servers, channels].find((result) => result.status === "rejected")?.reason;
     this.error = reason(error ?? "");
     // Each refusal is a line in the audit log.
@@ -96,6 +107,16 @@ export class Directory {
    */
   #list(path, consistency) {
     return this.#client.request(`${path}?limit=${LISTED_MAX}&consistency=${consistency}`);
+  }
+
+  /**
+   * @param {string} consistency
+   * @returns {Promise<ChannelInfo> | undefined}
+   */
+  #readUnlisted(consistency) {
+    const { server, channel, channels = [] } = this;
+    if (!channel || channels.length < LISTED_MAX || channels.some(({ id }) => id === channel)) return undefined;
+    return this.#client.request(`/api/servers/${server}/channels/${channel}?consistency=${consistency}`);
   }
 
   async #commands() {

@@ -1,61 +1,93 @@
-// The entries of a channel: committed messages, then growing answers, then what is not committed.
+// The entries of a channel or a thread: committed messages, then growing answers, then what is not committed.
 
 import { html, nothing, repeat } from "../ui/draw.js";
-import { day, duration, isSameDay, time } from "../ui/format.js";
+import { day, isSameDay } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
-import { fenced } from "../ui/markup.js";
-import { avatar } from "../ui/parts.js";
 import { setDraft } from "./composer.js";
+import { entryView, messageView, threadLink } from "./message.js";
+import { openThread } from "./navigation.js";
 
 /** @import { Answer, Message } from "../../accord.js" */
+/** @import { Entry } from "./message.js" */
 /** @import { Refused, Room } from "./room.js" */
-/** @typedef {{username: string, message: string, timestamp: number, agent?: string, seq?: number}} Entry */
 
 /** Messages of one user within this time stand under one name. */
 const GROUP_MS = 5 * 60_000;
-/** @type {WeakMap<Entry, unknown>} Each keystroke draws all messages, but need not parse them. */
-const parsed = new WeakMap();
 
 /** @param {Room} room */
 export function messagesView(room) {
-  const { messages, answers } = room.channel.state;
-  const byId = new Map(messages.map((message) => [message.id, message]));
-  const pending = room.pending.map((entry) => ({ ...entry, username: room.session.username }));
-  const onItsWay = html`<span class="state warn">${icon("clock")}On its way</span>`;
+  const { answers } = room.channel.state;
+  const { timeline, excerpt } = room;
   return [
-    notesAfter(room, 0),
-    repeat(
-      messages,
-      ({ id }) => id,
-      (message, index) => committed(room, message, messages[index - 1], byId),
-    ),
-    answers.map((answer) => growing(room, answer)),
-    pending.map((entry, index) => {
-      const before = pending[index - 1] ?? (answers.length > 0 ? undefined : messages.at(-1));
-      return entryView(entry, beginsGroup(room, entry, before), onItsWay);
-    }),
-    room.unsent.refused.map((entry) => refused(room, entry)),
+    notesBetween(room, -1, excerpt ? 0 : (timeline[0]?.seq ?? Infinity)),
+    committed(room, excerpt?.messages ?? timeline),
+    excerpt ? nothing : answers.map((answer) => growing(room, answer)),
+    excerpt ? nothing : uncommitted(room, answers.length > 0 ? undefined : timeline.at(-1)),
   ];
 }
 
 /**
  * @param {Room} room
- * @param {Message} message
- * @param {Message | undefined} before
- * @param {Map<string, Message>} byId
+ * @param {number} thread
+ * @param {{root?: Message, replies: readonly Message[]}} loaded
+ * @param {unknown} divider Shown between the root and the replies.
  */
-function committed(room, message, before, byId) {
-  const isNewDay = !before || !isSameDay(before.timestamp, message.timestamp);
-  const ms = room.timings.get(message.id);
-  const state =
-    ms === undefined
-      ? nothing
-      : html`<span class="state" title="Acknowledged in ${duration(ms)}">${icon("check")}On a majority</span>`;
-  const quoted = message.reply_to === before?.id ? undefined : byId.get(message.reply_to ?? "");
+export function threadMessagesView(room, thread, { root, replies }, divider) {
   return [
-    isNewDay ? html`<p class="day caption">${day(message.timestamp)}</p>` : nothing,
-    entryView(message, isNewDay || beginsGroup(room, message, before), state, quoted),
-    notesAfter(room, message.seq),
+    root && [messageView(room, root, { isFirst: true, thread }), divider],
+    committed(room, replies, thread, root),
+    uncommitted(room, replies.at(-1), thread),
+  ];
+}
+
+/**
+ * @param {Room} room
+ * @param {readonly Message[]} messages
+ * @param {number} [thread]
+ * @param {Message} [root]
+ */
+function committed(room, messages, thread, root) {
+  const byId = new Map([...room.channel.state.messages, ...messages].map((message) => [message.id, message]));
+  const hasNotes = !thread && !room.excerpt;
+  /**
+   * @param {Message} message
+   * @param {number} index
+   */
+  const row = (message, index) => {
+    /** @type {Message | undefined} */
+    const before = messages[index - 1];
+    const isNewDay = !isSameDay((before ?? root)?.timestamp ?? 0, message.timestamp);
+    const notes = hasNotes && before ? notesBetween(room, before.seq, message.seq) : [];
+    const isFirst = isNewDay || notes.length > 0 || beginsGroup(message, before);
+    const quoted = message.reply_to === before?.id ? undefined : byId.get(message.reply_to ?? "");
+    return [
+      notes,
+      isNewDay ? html`<p class="day caption">${day(message.timestamp)}</p>` : nothing,
+      messageView(room, message, { isFirst, thread, quoted }),
+    ];
+  };
+  const last = messages.at(-1);
+  return [repeat(messages, ({ id }) => id, row), hasNotes && last ? notesBetween(room, last.seq, Infinity) : nothing];
+}
+
+/**
+ * Renders the pending and the refused messages of a pane. The channel's pane also has those of closed threads.
+ * @param {Room} room
+ * @param {Message | undefined} last The committed message above them.
+ * @param {number} [thread]
+ */
+function uncommitted(room, last, thread) {
+  /** @param {{thread?: number}} entry */
+  const isHere = (entry) => (entry.thread === room.thread?.seq ? entry.thread : undefined) === thread;
+  const pending = room.pending.filter(isHere).map((entry) => ({ ...entry, username: room.session.username }));
+  const state = html`<span class="state warn">${icon("clock")}On its way</span>`;
+  const isAfterNote = !thread && last && notesBetween(room, last.seq, Infinity).length > 0;
+  return [
+    pending.map((entry, index) => {
+      const isFirst = beginsGroup(entry, pending[index - 1] ?? (isAfterNote ? undefined : last));
+      return entryView(entry, { isFirst, state, above: [!thread && threadLink(room, entry.thread)] });
+    }),
+    room.unsent.refused.filter((entry) => isHere(entry.pending)).map((entry) => refused(room, entry, thread)),
   ];
 }
 
@@ -68,67 +100,50 @@ function growing({ session, channel }, { job, agent, text, ended }) {
   const state = html`
     <span class="state info">${ended === "retry" ? "Trying again…" : "Answering…"}</span>
     <button class="small" @click=${stop}>Stop</button>`;
-  return entryView({ username: agent, agent, message: text, timestamp: Date.now() }, true, state);
+  return entryView({ username: agent, agent, message: text, timestamp: Date.now() }, { isFirst: true, state });
 }
 
 /**
  * @param {Room} room
  * @param {Refused} entry
+ * @param {number | undefined} pane
  */
-function refused(room, entry) {
+function refused(room, entry, pane) {
+  const { message, thread } = entry.pending;
   const edit = () => {
     room.discard(entry);
-    setDraft(room, [room.unsent.draft, entry.pending.message].filter(Boolean).join("\n"));
+    if (thread) openThread(room, thread);
+    setDraft(room, [room.draft(thread), message].filter(Boolean).join("\n"), thread);
   };
   const state = html`
     <span class="state bad">${icon("alert")}${entry.verdict}</span>
     <button class="small" @click=${edit}>Edit</button>
     <button class="small" @click=${() => room.discard(entry)}>Discard</button>`;
-  return entryView({ ...entry.pending, username: entry.username }, true, state);
+  const above = [!pane && threadLink(room, thread)];
+  return entryView({ ...entry.pending, username: entry.username }, { isFirst: true, state, above });
 }
 
 /**
- * @param {Entry} entry
- * @param {boolean} isFirst
- * @param {unknown} state
- * @param {Message} [quoted]
- */
-function entryView(entry, isFirst, state, quoted) {
-  const { username, message, timestamp, agent, seq } = entry;
-  if (!parsed.has(entry)) parsed.set(entry, fenced(message));
-  return html`
-    <article class="message ${isFirst ? "first" : ""}" data-seq=${seq ?? nothing}>
-      ${isFirst ? avatar(username) : nothing}
-      <div class=${isFirst ? "row" : "unseen"}>
-        <strong class="clip">${username}</strong>
-        ${agent ? html`<span class="badge info">agent</span>` : nothing}
-        <time>${time(timestamp)}</time>
-      </div>
-      ${quoted && html`<small class="quote clip"><bdi>${quoted.username}</bdi>: ${quoted.message}</small>`}
-      <div class="row wrap"><div class="text" dir="auto">${parsed.get(entry)}</div>${state}</div>
-    </article>`;
-}
-
-/**
- * @param {Room} room
  * @param {Entry} entry
  * @param {Entry} [before]
  */
-function beginsGroup(room, entry, before) {
+function beginsGroup(entry, before) {
   return (
     before?.username !== entry.username ||
+    before.thread !== entry.thread ||
     before.agent !== entry.agent ||
-    entry.timestamp - before.timestamp > GROUP_MS ||
-    room.notes.some(({ after }) => after === before.seq)
+    entry.timestamp - before.timestamp > GROUP_MS
   );
 }
 
 /**
+ * Renders the notes that were made from message `first` on, and before message `next`.
  * @param {Room} room
- * @param {number} seq
+ * @param {number} first
+ * @param {number} next
  */
-function notesAfter(room, seq) {
+function notesBetween(room, first, next) {
   return room.notes
-    .filter(({ after }) => after === seq)
+    .filter(({ after }) => first <= after && after < next)
     .map((note) => html`<p class="notice good">${icon(note.icon)}<span class="grow">${note.text}</span></p>`);
 }

@@ -1,15 +1,18 @@
-// A joined channel, with what only this window knows of it: the draft, refused messages, notes, timings.
+// A joined channel, with what only this window knows of it: drafts, refused messages, notes, the open panel.
 
 import { redraw } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
 import { forgetPending } from "../ui/storage.js";
+import { Copies, findLoaded } from "./copies.js";
+import { Search } from "./search.js";
 
-/** @import { Message, Pending, Scheduled } from "../../accord.js" */
+/** @import { Channel, ChannelInfo, Message, Pending, Scheduled } from "../../accord.js" */
 /** @typedef {{after: number, icon: import("../ui/icons.js").IconName, text: string}} Note */
 /** @typedef {{pending: Pending, error: Error, username: string, verdict: string}} Refused */
+/** @typedef {{seq: number, view: ReturnType<Channel["thread"]>}} OpenThread */
 /**
  * @typedef {object} Unsent What the user wrote in a channel. It outlives the session.
- * @property {string} draft
+ * @property {Map<number | undefined, string>} drafts By the root of the thread. The channel's own has no root.
  * @property {Refused[]} refused
  * @property {{text: string, key: string}} [scheduling] An attempt that may have taken effect.
  */
@@ -17,6 +20,11 @@ import { forgetPending } from "../ui/storage.js";
 const HISTORY = 50;
 /** Of notes, of refused messages, and of timings. */
 const KEPT_MAX = 200;
+/** Replies are not in the timeline. While it is shorter than this, more history is loaded, up to `FILL_MAX`. */
+const TIMELINE_MIN = 20;
+const FILL_MAX = 500;
+/** An excerpt has this many messages on each side of its target. */
+export const EXCERPT_RADIUS = 50;
 
 export class Room {
   unread = 0;
@@ -32,6 +40,22 @@ export class Room {
   scheduled = [];
   /** @type {Map<string, number>} Milliseconds from sending to the acknowledgement, by the message's id. */
   timings = new Map();
+  /** @type {ChannelInfo | undefined} The directory's latest entry, which is kept after a deletion. */
+  info;
+  /** @type {Map<number, import("./edit.js").Edit>} The open edit fields, by the message's `seq`. */
+  edits = new Map();
+  /** @type {OpenThread | undefined} */
+  thread;
+  isSearchOpen = false;
+  /** @type {Search | undefined} */
+  search;
+  /** @type {number | undefined} The highlighted message, which the user jumped to. */
+  target;
+  /** @type {Copies | undefined} The history around `target`. It is shown instead of the timeline. */
+  excerpt;
+  /** @type {number | undefined} The message whose text was last put into the live region. */
+  #announced;
+  #isLoadingOlder = false;
   #onAcknowledged;
 
   /**
@@ -49,16 +73,45 @@ export class Room {
     this.channel.on("state", ({ pending }) => {
       // The client has taken up again what an earlier session of this user left.
       unsent.refused = unsent.refused.filter((entry) => !pending.some(({ nonce }) => nonce === entry.pending.nonce));
+      if (this.isGone) this.#forgetHistory();
+      this.#fillTimeline();
       redraw();
     });
+    this.channel.on("change", (change) => this.#changed(change));
     this.channel.on("message", (message) => this.#received(message));
     this.channel.on("gap", (error) => this.#restarted(error));
     this.channel.on("failed", ({ pending, error }) => {
-      const cause = error.problem === "/problems/closed" ? "The session ended." : error.message;
+      const cause = error.problem === "/problems/closed" ? "The session ended." : reason(error);
       const verdict = `${error.key ? "May have been sent" : "Not sent"}: ${cause}`;
       unsent.refused = [...unsent.refused, { pending, error, verdict, username: session.username }].slice(-KEPT_MAX);
       session.announce(verdict);
     });
+  }
+
+  get name() {
+    return this.info?.name ?? "channel";
+  }
+
+  /** Whether the channel was deleted, or never existed. */
+  get isGone() {
+    const { status, error } = this.channel.state;
+    return status === "closed" && error?.status === 404;
+  }
+
+  get mayWrite() {
+    return !this.session.isReadOnly && this.channel.state.status !== "closed";
+  }
+
+  /** The `seq` of the newest message, also if that is trimmed. */
+  get head() {
+    const { messages, pos = "0" } = this.channel.state;
+    return messages.at(-1)?.seq ?? Number.parseInt(pos, 10);
+  }
+
+  /** The loaded messages without replies. A reply whose root is trimmed is included: no thread leads to it. */
+  get timeline() {
+    const { messages, hasOlder } = this.channel.state;
+    return messages.filter(({ thread }) => !thread || (!hasOlder && thread < messages[0].seq));
   }
 
   /** Without the message that has been delivered ahead of its acknowledgement, which would show twice. */
@@ -76,17 +129,41 @@ export class Room {
     if (isShown && !this.isShown) {
       this.unread = 0;
       this.isScrolledUp = false;
+      this.closeExcerpt();
       // Not polled: the read would keep the channel awake. If it fails, so does the join, which says why.
       this.#loadScheduled().catch(() => {});
     }
     this.isShown = isShown;
   }
 
-  /** @param {string} text */
-  async send(text) {
+  /** @param {ChannelInfo | undefined} info */
+  describe(info) {
+    if (this.info && info && info.name !== this.info.name) {
+      const text = `This channel was renamed from #${this.info.name} to #${info.name}.`;
+      this.note("edit", text);
+      this.session.announce(text);
+    }
+    this.info = info ?? this.info;
+  }
+
+  /** @param {number} [thread] */
+  draft(thread) {
+    return this.unsent.drafts.get(thread) ?? "";
+  }
+
+  /** @param {Message} message */
+  isOwn({ username, agent }) {
+    return username === this.session.username && !agent;
+  }
+
+  /**
+   * @param {string} text
+   * @param {number | undefined} thread
+   */
+  async send(text, thread) {
     const began = performance.now();
     try {
-      const { id, hint } = await this.channel.send(text);
+      const { id, hint } = await this.channel.send(text, { thread });
       const ms = performance.now() - began;
       this.timings = new Map([...this.timings.set(id, ms)].slice(-KEPT_MAX));
       this.#onAcknowledged(ms);
@@ -101,6 +178,71 @@ export class Room {
     redraw();
   }
 
+  /**
+   * A guest acts as a manager only in a request without a name, so another user's message is deleted over REST.
+   * @param {Message} message
+   */
+  delete(message) {
+    const { seq } = message;
+    return this.isOwn(message)
+      ? this.channel.delete(seq)
+      : this.channel.request(`/messages/${seq}`, { method: "DELETE" });
+  }
+
+  /**
+   * Stops a streamed message. A guest who may not do that by name tries as a manager.
+   * @param {number} seq
+   */
+  stop(seq) {
+    return this.channel.stop(seq).catch((error) => {
+      if (error.status !== 403 || !this.session.identity.username) throw error;
+      return this.channel.request(`/messages/${seq}/stop`, { method: "POST" }).catch(() => Promise.reject(error));
+    });
+  }
+
+  /** @param {number} seq */
+  openThread(seq) {
+    if (this.thread?.seq === seq && this.thread.view.state.status !== "closed") return;
+    this.closeThread();
+    this.thread = { seq, view: this.channel.thread(seq) };
+    this.thread.view.on("state", redraw);
+  }
+
+  closeThread() {
+    this.thread?.view.close();
+    this.thread = undefined;
+  }
+
+  /** @param {string} query An empty one clears the results. */
+  find(query) {
+    this.search?.close();
+    this.search = query ? new Search(this.channel, query) : undefined;
+    redraw();
+  }
+
+  /**
+   * Makes a message the target, and loads an excerpt around it unless it is in the timeline.
+   * @param {number} seq
+   */
+  async locate(seq) {
+    const excerpt = this.timeline.some((message) => message.seq === seq) ? undefined : new Copies(this.channel);
+    this.target = seq;
+    try {
+      await excerpt?.add(this.#readAround(seq));
+      if (this.target !== seq) return;
+      this.excerpt?.close();
+      this.excerpt = excerpt;
+    } finally {
+      if (this.excerpt !== excerpt) excerpt?.close();
+    }
+  }
+
+  closeExcerpt() {
+    this.excerpt?.close();
+    this.excerpt = undefined;
+    this.target = undefined;
+  }
+
   /** @param {Refused} refused */
   discard(refused) {
     forgetPending(refused.pending.nonce);
@@ -113,14 +255,18 @@ export class Room {
    * @param {string} text
    */
   note(icon, text) {
-    const after = this.channel.state.messages.at(-1)?.seq ?? 0;
+    const after = this.head;
     // The newer of two alike replaces the older, so a quiet channel does not fill with notes.
     const others = this.notes.filter((note) => note.after !== after || note.icon !== icon);
     this.notes = [...others, { after, icon, text }].slice(-KEPT_MAX);
   }
 
   async loadOlder() {
+    if (this.#isLoadingOlder) return;
+    this.#isLoadingOlder = true;
     this.historyError = await this.channel.loadOlder(HISTORY).then(() => "", reason);
+    this.#isLoadingOlder = false;
+    this.#fillTimeline();
     redraw();
   }
 
@@ -157,6 +303,34 @@ export class Room {
     }
   }
 
+  /** @param {number} seq */
+  async #readAround(seq) {
+    const query = new URLSearchParams({ before: `${seq + EXCERPT_RADIUS + 1}`, limit: `${2 * EXCERPT_RADIUS + 1}` });
+    if (this.session.identity.username) query.set("username", this.session.username);
+    /** @type {Message[]} */
+    const messages = await this.channel.request(`/messages?${query}`);
+    if (!messages.some((message) => message.seq === seq)) throw new Error("This message is no longer kept.");
+    return { messages: messages.reverse() };
+  }
+
+  #fillTimeline() {
+    const { status, hasOlder, messages } = this.channel.state;
+    const isShort = messages.length < FILL_MAX && this.timeline.length < TIMELINE_MIN;
+    if (status === "joined" && hasOlder && isShort && !this.historyError) this.loadOlder();
+  }
+
+  /** Drops everything that refers to a message by its `seq`. An unsaved edit is added to the draft. */
+  #forgetHistory() {
+    const texts = [this.draft(), ...[...this.edits.values()].map(({ text }) => text)].filter(Boolean);
+    if (this.edits.size > 0) this.unsent.drafts.set(undefined, texts.join("\n"));
+    this.edits.clear();
+    this.notes = [];
+    this.closeThread();
+    this.closeExcerpt();
+    this.find("");
+    this.#retract();
+  }
+
   async #loadScheduled() {
     this.#setScheduled(await this.channel.request("/scheduled"));
   }
@@ -174,19 +348,45 @@ export class Room {
       problem === "/problems/era-changed"
         ? "This channel was recovered from an older copy. Recent messages may be lost."
         : "Some messages of this channel are no longer kept.";
-    // They are placed by `seq`, which may now belong to other messages.
-    this.notes = [];
+    this.#forgetHistory();
     this.historyError = "";
     this.session.announce(this.warning);
     this.#loadScheduled().catch(() => {});
   }
 
   /** @param {Message} message */
-  #received({ id, username, message }) {
-    this.scheduled = this.scheduled.filter((scheduled) => scheduled.id !== id);
+  #received(message) {
+    this.scheduled = this.scheduled.filter((scheduled) => scheduled.id !== message.id);
     const isHistory = this.channel.state.status !== "joined";
-    if (isHistory || username === this.session.username) return;
-    if (this.isShown) this.session.announce(`${username}: ${message}`);
-    else this.unread++;
+    if (isHistory || message.username === this.session.username) return;
+    if (!this.isShown) this.unread++;
+    else if (!message.streaming) this.#announce(message);
+  }
+
+  /** @param {import("../../accord.js").Change} change */
+  #changed(change) {
+    if (change.type === "trimmed") {
+      this.notes = this.notes.filter(({ after }) => after >= change.oldest - 1);
+      if (Number(this.#announced) < change.oldest) this.#retract();
+      if (Number(this.target) < change.oldest) this.closeExcerpt();
+    } else if (change.type === "appended") {
+      const message = change.end && findLoaded(this.channel, change.seq);
+      if (message && this.isShown && !this.isOwn(message)) this.#announce(message);
+    } else if (change.type !== "reaction" && change.seq === this.#announced) {
+      this.#retract();
+    }
+  }
+
+  /** @param {Message} message */
+  #announce({ seq, username, message, thread, deleted }) {
+    if (deleted) return;
+    this.#announced = seq;
+    this.session.announce(`${username}${thread ? ", in a thread" : ""}: ${message}`);
+  }
+
+  /** Clears the live region, which would otherwise keep the text of a deleted message. */
+  #retract() {
+    if (this.#announced) this.session.announce("");
+    this.#announced = undefined;
   }
 }

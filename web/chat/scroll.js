@@ -1,41 +1,83 @@
-// The list of messages stays at its end, or else on the message that the user reads.
+// Each list of messages stays at its end, or else on the message that the user reads.
 
 /** Closer to the end than this counts as at the end. */
 const END_PX = 40;
 
-const findLog = () => document.querySelector(".log");
-
-/** Whether the list was at its end before its size changed, as it does under a phone's keyboard. */
-let wasAtEnd = true;
-const resizes = new ResizeObserver(() => wasAtEnd && scrollToEnd());
+/** @type {WeakSet<Element>} The lists that stay at their end when their size changes, as under a phone's keyboard. */
+const following = new WeakSet();
+const resizes = new ResizeObserver((entries) => {
+  for (const { target } of entries) if (following.has(target)) follow(target);
+});
 
 /** @param {() => void} update Changes the document. */
 export function keepScroll(update) {
-  const log = findLog();
-  wasAtEnd = !log || isAtEnd(log);
-  const messages = wasAtEnd || !log ? [] : [...log.querySelectorAll(".text")];
-  const anchor = messages.find((text) => top(text) > 0) ?? messages.at(-1);
-  const before = anchor ? top(anchor) : 0;
+  const anchors = new Map([...document.querySelectorAll(".log")].map((log) => [log, findAnchor(log)]));
   update();
-  const current = findLog();
-  if (current !== log) {
-    resizes.disconnect();
-    if (current) resizes.observe(current);
+  for (const log of anchors.keys()) if (!log.isConnected) resizes.unobserve(log);
+  for (const log of document.querySelectorAll(".log")) {
+    if (!anchors.has(log)) resizes.observe(log);
+    const anchor = anchors.get(log);
+    if (!anchor) {
+      follow(log);
+      continue;
+    }
+    following.delete(log);
+    const moved = anchor.text?.isConnected ? top(anchor.text) - anchor.top : 0;
+    // Setting the position without need would stop a smooth scroll.
+    if (moved) log.scrollTop += moved;
   }
-  if (wasAtEnd || current !== log) scrollToEnd();
-  // Setting the position without need would stop a smooth scroll.
-  else if (log && anchor?.isConnected && top(anchor) !== before) log.scrollTop += top(anchor) - before;
 }
 
-export function scrollToEnd() {
-  const log = findLog();
-  wasAtEnd = true;
-  if (log) log.scrollTop = log.scrollHeight;
+/**
+ * Finds an element in the channel's pane, or in the pane of the open thread.
+ * @param {number | undefined} thread
+ * @param {string} selector
+ * @returns {HTMLElement | null}
+ */
+export function findIn(thread, selector) {
+  return document.querySelector(`${thread ? ".panel" : ".conversation"} ${selector}`);
+}
+
+/** @param {number} [thread] */
+export function scrollToEnd(thread) {
+  const log = findIn(thread, ".log");
+  if (log) follow(log);
+}
+
+/**
+ * Scrolls to a message and focuses it.
+ * @param {number} seq
+ * @param {number} [thread]
+ */
+export function reveal(seq, thread) {
+  const log = findIn(thread, ".log");
+  const message = findIn(thread, `[data-seq="${seq}"]`);
+  if (!log || !message) return;
+  following.delete(log);
+  log.scrollTop += top(message) - top(log) - Math.max(log.clientHeight - message.offsetHeight, 0) / 2;
+  message.focus({ preventScroll: true });
 }
 
 /** @param {Element} log */
 export function isAtEnd(log) {
   return log.scrollHeight - log.scrollTop - log.clientHeight < END_PX;
+}
+
+/** @param {Element} log */
+function follow(log) {
+  following.add(log);
+  log.scrollTop = log.scrollHeight;
+}
+
+/**
+ * Returns the text that the user reads, or nothing if the list is at its end.
+ * @param {Element} log
+ */
+function findAnchor(log) {
+  if (isAtEnd(log)) return undefined;
+  const texts = [...log.querySelectorAll(".text")];
+  const text = texts.find((candidate) => top(candidate) > 0) ?? texts.at(-1);
+  return { text, top: text ? top(text) : 0 };
 }
 
 /** @param {Element} element */

@@ -1,4 +1,4 @@
-// A channel: the conversation, and beside it the nodes, who is here, and what is scheduled.
+// A channel: the conversation, and beside it the side panel or the details: nodes, who is here, what is scheduled.
 
 import { mapView } from "../cluster/map.js";
 import { nodeList } from "../cluster/nodes.js";
@@ -6,8 +6,12 @@ import { html, nothing, redraw, repeat } from "../ui/draw.js";
 import { minute, number } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { avatar, closeDrawer, failure, iconButton } from "../ui/parts.js";
-import { composerView } from "./composer.js";
+import { composerView, focusComposer } from "./composer.js";
 import { messagesView } from "./messages.js";
+import { showInChannel } from "./navigation.js";
+import { panelView } from "./panel.js";
+import { describe } from "./retention.js";
+import { EXCERPT_RADIUS } from "./room.js";
 import { isAtEnd } from "./scroll.js";
 
 /** @import { App } from "../app.js" */
@@ -21,27 +25,32 @@ const AHEAD_PX = 300;
  * @param {Room} room
  */
 export function chatView(app, room) {
-  const name = app.directory.nameOf(room.channel.id);
   /** @param {Event} event */
   const onScroll = (event) => {
     const log = /** @type {Element} */ (event.target);
     const wasScrolledUp = room.isScrolledUp;
     room.isScrolledUp = !isAtEnd(log);
     if (room.isScrolledUp !== wasScrolledUp) redraw();
-    if (log.scrollTop < AHEAD_PX && room.channel.state.hasOlder && !room.historyError) room.loadOlder();
+    const mayLoad = room.channel.state.hasOlder && !room.historyError && !room.excerpt;
+    if (log.scrollTop < AHEAD_PX && mayLoad) room.loadOlder();
   };
+  const skip = html`<button class="skip" @click=${() => focusComposer()}>Skip to writing</button>`;
+  const [older, newer] = excerptButtons(room);
   // The log is no live region: it would read out each page of history. The session announces new messages.
   return html`
     <div class="chat">
       <div class="conversation grow">
+        ${room.mayWrite ? skip : nothing}
         <div class="log scroll" role="log" aria-label="Messages" aria-live="off" tabindex="0" @scroll=${onScroll}>
-          <div class="log-start stack">${start(app, room, name)}</div>
+          <div class="log-start stack">${room.excerpt ? older : start(app, room)}</div>
           <div>${messagesView(room)}</div>
+          ${newer}
         </div>
         ${warning(room)}${composerView(app, room)}
       </div>
+      ${panelView(room)}
       <section id="details" class="details drawer" popover aria-label="About this channel" tabindex="0">
-        ${closeDrawer("details")}${nodes(app)}${presence(room)}${scheduled(room)}
+        ${closeDrawer("details")}${about(room)}${nodes(app)}${presence(room)}${scheduled(room)}
       </section>
     </div>`;
 }
@@ -49,9 +58,8 @@ export function chatView(app, room) {
 /**
  * @param {App} app
  * @param {Room} room
- * @param {string} name
  */
-function start({ session, directory, monitor }, room, name) {
+function start({ session, directory, monitor }, room) {
   const { hasOlder, status, messages } = room.channel.state;
   if (hasOlder) {
     return html`
@@ -60,16 +68,53 @@ function start({ session, directory, monitor }, room, name) {
   }
   if (status === "closed") return nothing;
   if (status === "joining" && messages.length === 0) return html`<p class="muted">Loading…</p>`;
+  if ((messages[0]?.seq ?? room.head + 1) > 1) {
+    const policy = room.info?.effective_retention;
+    return html`
+      <h2 class="title">#${room.name}</h2>
+      <p class="muted">Older messages have expired. ${policy && describe(policy)}</p>`;
+  }
   const other = monitor.urlBeside(session.client.state.node?.id) ?? session.url;
   const tour = html`
     Open a <a href="${other}/${location.hash}" target="_blank" rel="noopener">second window</a> and talk to
     yourself. Then kill a node, and keep talking.`;
   return html`
-    <h2 class="title">Welcome to #${name}</h2>
+    <h2 class="title">Welcome to #${room.name}</h2>
     <p class="muted">
       ${session.site.settings.dev ? tour : "This is the beginning of the channel."}
       ${directory.commands?.length ? html`Type <code>/</code> to ask an agent.` : nothing}
     </p>`;
+}
+
+/**
+ * Returns the buttons above and below an excerpt, which move it through the history.
+ * @param {Room} room
+ */
+function excerptButtons(room) {
+  const messages = room.excerpt?.messages ?? [];
+  const [first, last] = [messages[0]?.seq, messages[messages.length - 1]?.seq];
+  /**
+   * @param {number} seq
+   * @param {string} label
+   */
+  const button = (seq, label) => html`<button class="small" @click=${() => showInChannel(room, seq)}>${label}</button>`;
+  // The excerpt starts at the oldest retained message if it has fewer messages before its target than were requested.
+  const hasOlder = first > 1 && first <= Number(room.target) - EXCERPT_RADIUS;
+  return [
+    hasOlder ? button(first, "Show older messages") : nothing,
+    last < room.head ? html`<p class="log-end">${button(last + 1, "Show newer messages")}</p>` : nothing,
+  ];
+}
+
+/** @param {Room} room */
+function about({ info }) {
+  if (!info?.topic && !info?.effective_retention) return nothing;
+  return html`
+    <div class="stack">
+      <h2 class="caption">About</h2>
+      ${info.topic && html`<p class="topic" dir="auto">${info.topic}</p>`}
+      ${info.effective_retention && html`<small>${describe(info.effective_retention)}</small>`}
+    </div>`;
 }
 
 /** @param {Room} room */

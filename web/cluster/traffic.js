@@ -1,7 +1,7 @@
 // Numbered messages in a channel of their own, so that a failover can be watched in the charts.
 
 const PAUSE_MS = 150;
-/** Nothing is ever deleted, so a forgotten tab must not write for ever. */
+/** Messages are kept forever by default, so a forgotten tab must not write for ever. */
 const MESSAGES_MAX = 2_000;
 
 export class Traffic {

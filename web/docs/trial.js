@@ -6,12 +6,13 @@ import { recall } from "../ui/storage.js";
 
 /** Of a stream or a long list, the end is kept. */
 const OUTPUT_CHARS_MAX = 200_000;
-/** The path parameter that the ids in an answer fit, by the last segment of the request's path. */
+/** The path parameter that an answer fills, and the field that has its value, by the request path's last segment. */
 const ID_OF = new Map([
-  ["servers", "server"],
-  ["channels", "channel"],
-  ["jobs", "job"],
-  ["scheduled", "scheduled"],
+  ["servers", ["server", "id"]],
+  ["channels", ["channel", "id"]],
+  ["messages", ["seq", "seq"]],
+  ["jobs", ["job", "id"]],
+  ["scheduled", ["scheduled", "id"]],
 ]);
 
 /** @type {Map<string, string>} Path parameters carry over from one operation to the next. */
@@ -78,6 +79,10 @@ export class Trial {
     Object.assign(this, { running, status: "", took: "", headers: "", output: "", error: "" });
     for (const [name, value] of this.#given("path")) pathValues.set(name, value);
     try {
+      // The browser would resolve such a segment, and send the request to another route.
+      if (this.#given("path").some(([, value]) => /^\.\.?$/.test(value))) {
+        throw new Error('a browser cannot send "." or ".." as a path parameter.');
+      }
       await (this.isSocket ? this.#connect(running.signal) : this.#request(running.signal));
     } catch (error) {
       if (!running.signal.aborted) this.error = `The request failed: ${reason(error)}`;
@@ -130,9 +135,9 @@ export class Trial {
     if (!isWhole || !response.headers.get("Content-Type")?.includes("json")) return;
     const answer = JSON.parse(this.output);
     this.output = JSON.stringify(answer, null, 2);
-    const name = ID_OF.get(this.operation.path.replace(/.*\//, ""));
-    const id = [answer].flat().at(-1)?.id;
-    if (name && id) pathValues.set(name, id);
+    const [name, field] = ID_OF.get(this.operation.path.replace(/.*\//, "")) ?? [];
+    const id = [answer].flat().at(-1)?.[field];
+    if (name && id) pathValues.set(name, String(id));
   }
 
   /** @param {AbortSignal} signal */

@@ -5,6 +5,8 @@ const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
 const MINUTE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+const NOT_FINALIZED =
+  "This is not available until the cluster's upgrade is finalized. An operator can do that with POST /api/cluster/upgrade.";
 
 export const time = TIME.format;
 export const minute = MINUTE.format;
@@ -43,11 +45,13 @@ export function duration(ms) {
  * @param {number} count
  * @param {string} noun
  */
-export function counted(count, noun) {
-  return `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+export function counted(count, noun, plural = `${noun}s`) {
+  return `${number(count)} ${count === 1 ? noun : plural}`;
 }
 
 /** @param {unknown} error */
 export function reason(error) {
-  return error instanceof Error ? error.message : String(error);
+  if (!(error instanceof Error)) return String(error);
+  // The node's own text is for developers: it names a feature level.
+  return "problem" in error && error.problem === "/problems/not-finalized" ? NOT_FINALIZED : error.message;
 }

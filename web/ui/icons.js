@@ -15,10 +15,15 @@ const PATHS = {
   hash: "M10 4L8 20M16 4l-2 16M5 9h15M4 15h15",
   leave: "M10 4H5v16h5M10 12h10M16 8l4 4-4 4",
   menu: "M4 7h16M4 12h16M4 17h16",
+  more: "M4.4 12a.8 .8 0 1 0 0-.1M11.2 12a.8 .8 0 1 0 0-.1M18 12a.8 .8 0 1 0 0-.1",
   panel: "M4 5h16v14H4zM14 5v14",
   plus: "M12 5v14M5 12h14",
+  search: "M4 10.5a6.5 6.5 0 1 0 13 0a6.5 6.5 0 1 0-13 0M15.3 15.3L20 20",
   send: "M12 19V5M6 11l6-6 6 6",
+  settings: "M4 8h8M17 8h3M4 16h3M12 16h8M12 8a2.5 2.5 0 1 0 0-.1M7 16a2.5 2.5 0 1 0 0-.1",
+  smile: `${CIRCLE}M8.5 14.5a4.5 4.5 0 0 0 7 0M9 9.5v.5M15 9.5v.5`,
   swap: "M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4",
+  trash: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5",
 };
 
 /** @typedef {keyof typeof PATHS} IconName */

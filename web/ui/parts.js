@@ -84,6 +84,11 @@ export function closeDrawer(id) {
   return html`<button class="quiet square closes-drawer" popovertarget=${id} aria-label="Close">${icon("close")}</button>`;
 }
 
+/** On a touch screen, focusing a field opens a keyboard that covers the messages. */
+export function isTouch() {
+  return matchMedia("(pointer: coarse)").matches;
+}
+
 export function focusMain() {
   document.getElementById("sidebar")?.togglePopover(false);
   document.querySelector("main")?.focus();

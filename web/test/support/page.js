@@ -47,6 +47,8 @@ export const click = (page, name) => page.getByRole("button", { name, exact: tru
 export const follow = (page, name) => page.getByRole("link", { name }).first().click();
 export const see = (page, text) => page.getByText(text).first().waitFor();
 export const editor = (page) => page.getByRole("textbox", { name: "Message" });
+export const gone = (page, text) => page.getByText(text).first().waitFor({ state: "detached" });
+export const message = (page, seq) => page.getByRole("log", { name: "Messages" }).locator(`[data-seq="${seq}"]`);
 export const committed = (page) => page.locator("[data-seq] .text");
 
 export async function write(page, text) {
@@ -57,6 +59,12 @@ export async function write(page, text) {
 export async function say(page, text) {
   await write(page, text);
   await see(committed(page), text);
+}
+
+/** Chooses from the menu of a message. */
+export async function act(message, name) {
+  await click(message, "Message actions");
+  await click(message.page().getByRole("dialog"), name);
 }
 
 export async function answerDialog(page, value) {

@@ -1,0 +1,117 @@
+// The menu of a message: react, reply in a thread, edit, delete.
+//
+// The page does not know the user's rights. It offers an action, and shows the node's reason if that refuses it.
+
+import { html, nothing } from "../ui/draw.js";
+import { icon } from "../ui/icons.js";
+import { openMenu } from "../ui/menu.js";
+import { confirmDeletion, prompt } from "../ui/prompt.js";
+import { isEditable, startEdit } from "./edit.js";
+import { openThread } from "./navigation.js";
+import { findIn } from "./scroll.js";
+
+/** @import { Message } from "../../accord.js" */
+/** @import { Room } from "./room.js" */
+
+const REACTIONS = ["👍", "❤️", "🤣", "🎉", "👀", "✅"];
+const PREVIEW_CHARS = 200;
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ * @param {number | undefined} thread The pane that shows the message.
+ */
+export function actionsButton(room, message, thread) {
+  if (!room.mayWrite || message.deleted) return nothing;
+  /** @param {Event} event */
+  const open = ({ currentTarget }) =>
+    openMenu(/** @type {Element} */ (currentTarget), "Message actions", items(room, message, thread));
+  return html`
+    <button class="quiet square actions" aria-label="Message actions" title="React, reply, edit or delete"
+      aria-haspopup="dialog" @click=${open}>${icon("more")}</button>`;
+}
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ * @param {string} key
+ */
+export function toggleReaction(room, message, key) {
+  return room.session.attempt(() => room.channel.react(message.seq, key, !hasReacted(message, key)));
+}
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ * @param {number | undefined} thread
+ */
+function items(room, message, thread) {
+  const reactions = REACTIONS.map(
+    (key) => html`
+    <button class="quiet" aria-label="React with ${key}" aria-pressed=${hasReacted(message, key)}
+      @click=${() => toggleReaction(room, message, key)}>${key}</button>`,
+  );
+  return html`
+    <div class="quick row">${reactions}</div>
+    ${item("smile", "Other reaction…", () => askForReaction(room, message))}
+    ${thread ? nothing : item("chat", "Reply in thread", () => openThread(room, message.thread ?? message.seq))}
+    ${isEditable(room, message) ? item("edit", "Edit", () => startEdit(room, message, thread)) : nothing}
+    ${item("trash", "Delete…", () => askToDelete(room, message, thread), "bad")}`;
+}
+
+/**
+ * @param {import("../ui/icons.js").IconName} name
+ * @param {string} label
+ * @param {() => unknown} action
+ */
+function item(name, label, action, tone = "") {
+  return html`<button class="quiet item ${tone}" @click=${action}>${icon(name)}${label}</button>`;
+}
+
+/**
+ * @param {Message} message
+ * @param {string} key
+ */
+function hasReacted({ reactions = [] }, key) {
+  return reactions.some((reaction) => reaction.key === key && reaction.me);
+}
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ */
+function askForReaction(room, { seq }) {
+  const question = { title: "Add a reaction", hint: "An emoji or a short word.", label: "Reaction", verb: "React" };
+  prompt(question, (key, signal) => reportIfClosed(room, signal, room.channel.react(seq, key)));
+}
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ * @param {number | undefined} thread
+ */
+function askToDelete(room, message, thread) {
+  const consequence = html`
+    <p class="quote clip"><bdi>${message.username}</bdi>: ${message.message.slice(0, PREVIEW_CHARS)}</p>
+    <p class="muted">
+      The message is deleted for everyone. You cannot undo this.
+      ${message.replies ? "Its replies are kept." : nothing}
+      ${room.isOwn(message) ? nothing : "Only a manager can delete another user's message."}
+    </p>`;
+  // The dialog returns the focus to the message, because a deleted message has no menu button.
+  findIn(thread, `[data-seq="${message.seq}"]`)?.focus();
+  confirmDeletion("Delete this message?", consequence, (signal) => reportIfClosed(room, signal, room.delete(message)));
+}
+
+/**
+ * A write stays queued when its dialog closes. The page's alert then shows a failure.
+ * @param {Room} room
+ * @param {AbortSignal} closing
+ * @param {Promise<unknown>} write
+ */
+function reportIfClosed(room, closing, write) {
+  return write.catch((error) => {
+    if (!closing.aborted) throw error;
+    room.session.showError(error);
+  });
+}

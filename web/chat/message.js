@@ -1,0 +1,136 @@
+// One entry of a list of messages, with its data, reactions and link to a thread.
+
+import { html, nothing, repeat } from "../ui/draw.js";
+import { counted, duration, moment, number, time } from "../ui/format.js";
+import { icon } from "../ui/icons.js";
+import { fenced } from "../ui/markup.js";
+import { avatar } from "../ui/parts.js";
+import { actionsButton, toggleReaction } from "./actions.js";
+import { editView } from "./edit.js";
+import { openThread } from "./navigation.js";
+
+/** @import { Message } from "../../accord.js" */
+/** @import { Room } from "./room.js" */
+/** @typedef {Pick<Message, "username" | "message" | "timestamp"> & Partial<Message>} Entry */
+
+/** Of a quotation, and of `data` while it is folded. */
+const LINE_CHARS_MAX = 200;
+/** @type {WeakMap<Entry, {text: unknown, data: unknown}>} Each keystroke draws all messages, but need not parse them. */
+const parsed = new WeakMap();
+
+/**
+ * Renders a committed message.
+ * @param {Room} room
+ * @param {Message} message
+ * @param {{isFirst: boolean, thread?: number, quoted?: Message}} context `thread` is set in the thread's pane.
+ */
+export function messageView(room, message, { isFirst, thread, quoted }) {
+  const edit = room.edits.get(message.seq);
+  return entryView(message, {
+    isFirst,
+    isTarget: room.target === message.seq,
+    above: [!thread && threadLink(room, message.thread), quoted && quote(quoted)],
+    state: stateView(room, message),
+    editor: edit && edit.thread === thread ? editView(room, message, edit) : undefined,
+    below: [footer(room, message, thread), actionsButton(room, message, thread)],
+  });
+}
+
+/**
+ * @param {Entry} entry
+ * @param {{isFirst: boolean, state: unknown, isTarget?: boolean, above?: unknown[], editor?: unknown, below?: unknown}} parts
+ */
+export function entryView(entry, { isFirst, state, isTarget, above = [], editor, below }) {
+  const { username, timestamp, agent, seq, streaming, edited_at } = entry;
+  const { text, data } = parse(entry);
+  const edited = edited_at && html`<small class="edited" title="Edited ${moment(edited_at)}"> (edited)</small>`;
+  const body = html`
+    <div class="row wrap"><div class="text ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
+  return html`
+    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""}" data-seq=${seq ?? nothing}
+      tabindex=${seq ? -1 : nothing}>
+      ${isFirst ? avatar(username) : nothing}
+      <div class=${isFirst ? "row" : "unseen"}>
+        <strong class="clip">${username}</strong>
+        ${agent ? html`<span class="badge info">agent</span>` : nothing}
+        <time>${time(timestamp)}</time>
+      </div>
+      ${above.filter(Boolean)}${editor ?? body}${data}${below}
+    </article>`;
+}
+
+/**
+ * Marks a reply that is shown outside its thread.
+ * @param {Room} room
+ * @param {number | undefined} root
+ */
+export function threadLink(room, root) {
+  if (!root) return nothing;
+  return html`
+    <button class="quiet small thread-link" @click=${() => openThread(room, root)}>${icon("chat")}In a thread</button>`;
+}
+
+/** @param {Entry} entry */
+function parse(entry) {
+  const { message, data, deleted } = entry;
+  const parts = parsed.get(entry) ?? {
+    text: deleted ? html`<em class="muted">Message deleted</em>` : fenced(message),
+    data: data && dataView(data),
+  };
+  parsed.set(entry, parts);
+  return parts;
+}
+
+/** @param {object} data */
+function dataView(data) {
+  /** @param {Event} event */
+  const onToggle = ({ target }) => /** @type {Element} */ (target).scrollIntoView({ block: "nearest" });
+  return html`
+    <details class="data" @toggle=${onToggle}>
+      <summary class="clip"><strong>data</strong> ${JSON.stringify(data).slice(0, LINE_CHARS_MAX)}</summary>
+      <pre tabindex="0">${JSON.stringify(data, null, 2)}</pre>
+    </details>`;
+}
+
+/** @param {Message} message */
+function quote({ username, message, deleted }) {
+  const text = deleted ? html`<em>Message deleted</em>` : message.slice(0, LINE_CHARS_MAX);
+  return html`<small class="quote clip"><bdi>${username}</bdi>: ${text}</small>`;
+}
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ */
+function stateView(room, { id, seq, streaming, interrupted, deleted }) {
+  if (streaming) {
+    const stop = html`<button class="small" @click=${() => room.session.attempt(() => room.stop(seq))}>Stop</button>`;
+    return html`<span class="row"><span class="state info">Writing…</span>${room.mayWrite ? stop : nothing}</span>`;
+  }
+  if (interrupted) {
+    return html`<span class="state warn" title="It was stopped, or its author stopped writing">${icon("alert")}Interrupted</span>`;
+  }
+  const ms = room.timings.get(id);
+  if (ms === undefined || deleted) return nothing;
+  return html`<span class="state" title="Acknowledged in ${duration(ms)}">${icon("check")}On a majority</span>`;
+}
+
+/**
+ * @param {Room} room
+ * @param {Message} message
+ * @param {number | undefined} thread
+ */
+function footer(room, message, thread) {
+  const { seq, reactions = [] } = message;
+  const replies = thread ? 0 : (message.replies?.count ?? 0);
+  if (reactions.length === 0 && replies === 0) return nothing;
+  /** @param {(typeof reactions)[number]} reaction */
+  const chip = ({ key, count, me }) => html`
+    <button class="small reaction" aria-pressed=${Boolean(me)} title=${key} ?disabled=${!room.mayWrite}
+      @click=${() => toggleReaction(room, message, key)}><bdi class="clip">${key}</bdi> ${number(count)}</button>`;
+  const link = html`
+    <button class="quiet small thread-link" @click=${() => openThread(room, seq)}>
+      ${icon("chat")}${counted(replies, "reply", "replies")}
+    </button>`;
+  return html`<div class="footer">${repeat(reactions, ({ key }) => key, chip)}${replies ? link : nothing}</div>`;
+}

@@ -1,0 +1,102 @@
+// Opens and closes the side panel, and jumps to messages. Each function also moves the focus.
+
+import { drawNow } from "../ui/draw.js";
+import { isTouch } from "../ui/parts.js";
+import { findIn, reveal, scrollToEnd } from "./scroll.js";
+
+/** @import { Message } from "../../accord.js" */
+/** @import { OpenThread, Room } from "./room.js" */
+
+/** @type {Element | null} Gets the focus back when the panel closes. */
+let opener = null;
+
+/** @param {Room} room */
+export function openSearch(room) {
+  rememberOpener();
+  room.closeThread();
+  room.isSearchOpen = true;
+  drawNow();
+  /** @type {HTMLInputElement | null} */
+  const field = document.querySelector(".panel input");
+  field?.focus();
+  field?.select();
+}
+
+/**
+ * @param {Room} room
+ * @param {number} root
+ */
+export function openThread(room, root) {
+  rememberOpener();
+  room.openThread(root);
+  drawNow();
+  ((!isTouch() && findIn(root, ".composer textarea")) || findIn(root, ".log"))?.focus();
+}
+
+/**
+ * Closes the thread or the search. A thread that covers the search gives way to it.
+ * @param {Room} room
+ */
+export function closePanel(room) {
+  if (room.thread) room.closeThread();
+  else room.isSearchOpen = false;
+  drawNow();
+  const candidates = room.isSearchOpen
+    ? [document.querySelector('.result[aria-current="true"]'), document.querySelector(".panel input")]
+    : [opener, findIn(undefined, ".log")];
+  /** @type {HTMLElement | undefined} */ (candidates.find((element) => element?.isConnected))?.focus();
+}
+
+/**
+ * Shows a search result: a reply in its thread, any other message in the channel.
+ * @param {Room} room
+ * @param {Message} message
+ */
+export async function jumpTo(room, { seq, thread: root }) {
+  room.target = seq;
+  if (root) {
+    openThread(room, root);
+    const { view } = /** @type {OpenThread} */ (room.thread);
+    while (view.state.status === "loading") await nextState(view);
+    if (room.thread?.view !== view || !room.isShown) return;
+    const { status, replies } = view.state;
+    drawNow();
+    if (status === "ready" && replies.some((reply) => reply.seq === seq)) return reveal(seq, root);
+    // The root is trimmed, or the reply is beyond the thread's first page.
+    room.closeThread();
+  }
+  await showInChannel(room, seq);
+}
+
+/**
+ * @param {Room} room
+ * @param {number} seq
+ */
+export function showInChannel(room, seq) {
+  return room.session.attempt(async () => {
+    await room.locate(seq);
+    if (room.target !== seq || !room.isShown) return;
+    // On a narrow screen the panel covers the channel.
+    if (!findIn(undefined, ".log")?.checkVisibility({ visibilityProperty: true })) room.isSearchOpen = false;
+    drawNow();
+    reveal(seq);
+  });
+}
+
+/** @param {Room} room */
+export function showNewest(room) {
+  room.closeExcerpt();
+  drawNow();
+  scrollToEnd();
+}
+
+/** @param {OpenThread["view"]} view */
+function nextState(view) {
+  return new Promise((resolve) => {
+    const remove = view.on("state", () => resolve(remove()));
+  });
+}
+
+function rememberOpener() {
+  if (!document.activeElement?.closest(".panel")) opener = document.activeElement;
+}

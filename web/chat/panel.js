@@ -1,0 +1,56 @@
+// The side panel of a channel, which shows a thread or the search.
+
+import { html, nothing, repeat } from "../ui/draw.js";
+import { counted, reason } from "../ui/format.js";
+import { failure, iconButton } from "../ui/parts.js";
+import { replyView } from "./composer.js";
+import { threadMessagesView } from "./messages.js";
+import { closePanel } from "./navigation.js";
+import { searchView } from "./search-view.js";
+
+/** @import { OpenThread, Room } from "./room.js" */
+
+/** @param {Room} room */
+export function panelView(room) {
+  const { thread } = room;
+  if (!thread && !room.isSearchOpen) return nothing;
+  const title = thread ? "Thread" : "Search";
+  /** @param {KeyboardEvent} event */
+  const onKey = (event) => {
+    if (event.key !== "Escape" || event.isComposing || event.defaultPrevented) return;
+    event.preventDefault();
+    closePanel(room);
+  };
+  const content = () => (thread ? threadView(room, thread) : searchView(room));
+  // Keyed, so that no field or scroll position passes from one thread to the next.
+  return html`
+    <section class="panel" aria-label=${title} @keydown=${onKey}>
+      <div class="panel-head row">
+        <h2 class="grow">${title}</h2>
+        ${iconButton("close", `Close ${title.toLowerCase()}`, () => closePanel(room))}
+      </div>
+      ${repeat([thread], (key) => key, content)}
+    </section>`;
+}
+
+/**
+ * @param {Room} room
+ * @param {OpenThread} thread
+ */
+function threadView(room, { seq, view }) {
+  const { status, root, hasMore, error } = view.state;
+  const count = root?.replies?.count ?? 0;
+  const divider = html`<p class="day caption">${count ? counted(count, "reply", "replies") : "No replies yet"}</p>`;
+  const more = html`
+    <p class="log-end">
+      <button class="small" @click=${() => room.session.attempt(() => view.loadMore())}>Load more replies</button>
+    </p>`;
+  return html`
+    <div class="log scroll" role="log" aria-label="Replies" aria-live="off" tabindex="0">
+      ${status === "loading" ? html`<p class="log-end muted">Loading…</p>` : nothing}
+      ${failure(error?.status === 410 ? "The first message of this thread is no longer kept." : reason(error ?? ""))}
+      <div>${threadMessagesView(room, seq, view.state, divider)}</div>
+      ${hasMore && status === "ready" ? more : nothing}
+    </div>
+    ${replyView(room, seq, Boolean(root?.deleted))}`;
+}

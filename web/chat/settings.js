@@ -1,0 +1,155 @@
+// The settings dialog of a channel or a server: name, topic, retention, and deletion.
+
+import { html, nothing, typed } from "../ui/draw.js";
+import { icon } from "../ui/icons.js";
+import { focusMain } from "../ui/parts.js";
+import { confirmDeletion, formDialog } from "../ui/prompt.js";
+import { describe, toFields, toPolicy, UNITS_MS } from "./retention.js";
+
+/** @import { App } from "../app.js" */
+/** @import { Policy, PolicyFields } from "./retention.js" */
+/** @typedef {{name?: string, topic?: string | null, retention?: Policy | null}} Changes */
+/** @typedef {PolicyFields & {name: string, topic: string}} Fields */
+/**
+ * @typedef {object} Subject
+ * @property {"channel" | "server"} kind
+ * @property {{name: string, topic?: string, retention?: Policy}} current
+ * @property {Policy} [inherited]
+ * @property {(changes: Changes, signal: AbortSignal) => Promise<unknown>} update
+ * @property {(signal: AbortSignal) => Promise<unknown>} remove
+ */
+
+/**
+ * @param {App} app
+ * @param {import("../../accord.js").ChannelInfo} current
+ */
+export function openChannelSettings(app, current) {
+  const { client } = app.session;
+  const { server_id, id } = current;
+  openSettings(app, {
+    kind: "channel",
+    current,
+    inherited: app.directory.serverInfo?.retention,
+    update: (changes, signal) => client.updateChannel(server_id, id, changes, { signal }),
+    remove: (signal) => client.deleteChannel(server_id, id, { signal }),
+  });
+}
+
+/**
+ * @param {App} app
+ * @param {import("../../accord.js").ServerInfo} current
+ */
+export function openServerSettings(app, current) {
+  const { client } = app.session;
+  openSettings(app, {
+    kind: "server",
+    current,
+    update: (changes, signal) => client.updateServer(current.id, changes, { signal }),
+    remove: (signal) => client.deleteServer(current.id, { signal }),
+  });
+}
+
+/**
+ * @param {App} app
+ * @param {Subject} subject
+ */
+function openSettings(app, subject) {
+  const { kind, current } = subject;
+  const initial = { name: current.name, topic: current.topic ?? "", ...toFields(current.retention) };
+  const fields = { ...initial };
+  const remove = () => {
+    dialog.close();
+    askToDelete(app, subject);
+  };
+  const form = {
+    title: kind === "channel" ? "Channel settings" : "Server settings",
+    verb: "Save",
+    body: () => fieldsView(subject, fields, initial),
+    aside: html`<button type="button" class="quiet aside bad" @click=${remove}>Delete ${kind}…</button>`,
+  };
+  const dialog = formDialog(form, async (_, signal) => {
+    // Only the changed fields are sent, so that a concurrent change of another field is not reverted.
+    /** @type {Changes} */
+    const changes = {};
+    if (fields.name !== initial.name) changes.name = fields.name.trim();
+    if (fields.topic !== initial.topic) changes.topic = fields.topic.trim() || null;
+    if (isPolicyChanged(fields, initial)) changes.retention = toPolicy(fields);
+    if (Object.keys(changes).length === 0) return;
+    await subject.update(changes, signal);
+    await app.directory.refresh("linearizable");
+  });
+  dialog.className = "settings";
+}
+
+/**
+ * @param {Subject} subject
+ * @param {Fields} fields
+ * @param {Fields} initial
+ */
+function fieldsView({ kind, inherited }, fields, initial) {
+  /** @param {keyof Fields} name */
+  const bind = (name) => (/** @type {Event} */ event) => {
+    fields[name] = typed(event);
+  };
+  /**
+   * @param {string} value
+   * @param {string} label
+   */
+  const option = (value, label) =>
+    html`<option value=${value} ?selected=${value === fields.mode || value === fields.unit}>${label}</option>`;
+  const modes =
+    kind === "channel"
+      ? [option("default", "Same as the server"), option("forever", "Keep forever")]
+      : [option("default", "Keep forever")];
+  const limits = html`
+    <div class="limits">
+      <label>Maximum age
+        <input type="number" min="0.001" step="any" placeholder="No limit" value=${fields.age} @input=${bind("age")}>
+      </label>
+      <select aria-label="Unit" @input=${bind("unit")}>
+        ${[...UNITS_MS.keys()].map((unit) => option(unit, `${unit}s`))}
+      </select>
+      <label>Maximum messages
+        <input type="number" min="1" placeholder="No limit" value=${fields.count} @input=${bind("count")}>
+      </label>
+    </div>`;
+  const isInherited = kind === "channel" && fields.mode === "default";
+  const mayTrim = isPolicyChanged(fields, initial) && (fields.mode === "limit" || (isInherited && inherited));
+  const warning = html`
+    <p class="notice warn">${icon("alert")}<span class="grow">Messages beyond the limits are deleted permanently.</span></p>`;
+  return html`
+    <label>Name<input required autocomplete="off" dir="auto" value=${initial.name} @input=${bind("name")}></label>
+    <label>Topic<textarea rows="2" dir="auto" .value=${initial.topic} @input=${bind("topic")}></textarea></label>
+    <label>Retention<select @input=${bind("mode")}>${modes}${option("limit", "Delete old messages")}</select></label>
+    ${fields.mode === "limit" ? limits : nothing}
+    ${isInherited ? html`<small>${describe(inherited)}</small>` : nothing}
+    ${kind === "server" ? html`<small>Applies to each channel that has no retention of its own.</small>` : nothing}
+    ${mayTrim ? warning : nothing}`;
+}
+
+/**
+ * @param {PolicyFields} fields
+ * @param {PolicyFields} initial
+ */
+function isPolicyChanged({ mode, age, unit, count }, initial) {
+  return mode !== initial.mode || age !== initial.age || unit !== initial.unit || count !== initial.count;
+}
+
+/**
+ * @param {App} app
+ * @param {Subject} subject
+ */
+function askToDelete(app, { kind, current, remove }) {
+  const contents = kind === "channel" ? "all its messages" : "all its channels and their messages";
+  const consequence = html`
+    <p class="muted">
+      This deletes <strong><bdi>${kind === "channel" ? "#" : ""}${current.name}</bdi></strong> with ${contents}, for
+      everyone. You cannot undo this.
+    </p>`;
+  const dialog = confirmDeletion(`Delete this ${kind}?`, consequence, async (signal) => {
+    await remove(signal);
+    await app.leaveDeleted();
+    dialog.close();
+    focusMain();
+  });
+}

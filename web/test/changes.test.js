@@ -1,0 +1,180 @@
+// Messages, channels and servers that change while the page shows them.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { launchBrowser } from "../../clients/js/test/support/browser.js";
+import { startCluster } from "../../clients/js/test/support/cluster.js";
+import { WEB_SECTION } from "./support/dev.js";
+import {
+  act,
+  answerDialog,
+  browse,
+  click,
+  committed,
+  editor,
+  gone,
+  inspect,
+  message,
+  PHONE,
+  say,
+  see,
+} from "./support/page.js";
+
+const MARKUP = "<img src=x onerror=alert(1)>";
+
+let browser;
+let cluster;
+before(async () => {
+  browser = await launchBrowser();
+  cluster = await startCluster({ size: 1, auth: "anonymous_manage = true", config: WEB_SECTION });
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+const linkTo = ({ server, id }) => `${cluster.urls[0]}/#/chat/${server}/${id}`;
+const post = (channel, fields) => cluster.request(`${channel.path}/messages`, { username: "bea", ...fields });
+const change = (channel, method, path, body) =>
+  cluster.request(`${channel.path}/messages/${path}?username=bea`, body, method);
+const focused = (locator) => locator.and(locator.page().locator(":focus")).waitFor();
+
+test("messages are edited, reacted to, streamed and deleted, by keyboard too", async () => {
+  const channel = await cluster.channel();
+  await post(channel, { message: "The build is green.", data: { build: 1412, note: MARKUP } });
+  await browse(browser, linkTo(channel), async (page) => {
+    const { keyboard } = page;
+    await say(page, "Shall we shp it?");
+    await keyboard.press("ArrowUp");
+    await keyboard.type(" never mind");
+    await keyboard.press("Escape");
+    await focused(editor(page));
+    await keyboard.press("ArrowUp");
+    const field = page.getByLabel("Edited text");
+    assert.equal(await field.inputValue(), "Shall we shp it?");
+    await field.fill("long ".repeat(4000));
+    await keyboard.press("Enter");
+    await see(message(page, 2), "Not saved");
+    await field.fill("Shall we ship it?");
+    await keyboard.press("Enter");
+    await see(message(page, 2), "Shall we ship it? (edited)");
+    await focused(editor(page));
+
+    for (const key of ["Shift+Tab", "Enter", "ArrowRight", "ArrowRight", "ArrowRight", "Enter"])
+      await keyboard.press(key);
+    await message(page, 2).getByRole("button", { name: "🎉 1", pressed: true }).waitFor();
+    await change(channel, "PUT", `2/reactions/${encodeURIComponent("🎉")}`);
+    await click(page, "🎉 2");
+    await page.getByRole("button", { name: "🎉 1", pressed: false }).waitFor();
+    await act(message(page, 1), "Other reaction…");
+    await answerDialog(page, MARKUP);
+    await see(message(page, 1).locator(".reaction"), MARKUP);
+
+    await post(channel, { streaming: true });
+    await change(channel, "POST", "3/append", { index: 0, text: "Release notes: " });
+    await see(message(page, 3), "Release notes:");
+    await page.reload();
+    await see(message(page, 3), "Writing…");
+    await change(channel, "POST", "3/append", { index: 1, text: "faster starts" });
+    await see(message(page, 3), "Release notes: faster starts");
+    await page.getByRole("button", { name: `${MARKUP} 1`, pressed: true }).waitFor();
+    await message(page, 1).locator("summary").click();
+    await see(message(page, 1).locator("pre"), `"note": "${MARKUP}"`);
+    await act(message(page, 2), "Edit");
+    await inspect(page, "changes");
+    await click(page, "Cancel");
+    await click(page, "Stop");
+    await see(message(page, 3), "Interrupted");
+    assert.equal(await page.locator("[onerror]").count(), 0);
+
+    await post(channel, { message: "The password is hunter2" });
+    await click(message(page, 4), "Message actions");
+    assert.equal(await page.getByRole("button", { name: "Edit", exact: true }).count(), 0);
+    await inspect(page, "message-menu");
+    await click(page, "Delete…");
+    await focused(page.getByRole("button", { name: "Cancel" }));
+    await click(page, "Delete");
+    await see(message(page, 4), "Message deleted");
+    await focused(message(page, 4));
+    // The live region had the text too.
+    await gone(page, "hunter2");
+    await act(message(page, 2), "Delete…");
+    await click(page, "Delete");
+    await see(message(page, 2), "Message deleted");
+    const stored = (await cluster.messages(channel)).map(({ deleted, interrupted }) => deleted ?? interrupted);
+    assert.deepEqual(stored, [undefined, true, true, true]);
+  });
+});
+
+test("a thread has its own pane and draft, and does not crowd out the channel", async () => {
+  const channel = await cluster.channel();
+  await post(channel, { message: "Where shall we eat?" });
+  await post(channel, { message: "Count to sixty" });
+  await Promise.all(Array.from({ length: 60 }, (_, index) => post(channel, { message: `${index}`, thread: 2 })));
+  await browse(browser, linkTo(channel), async (page) => {
+    const panel = page.getByRole("region", { name: "Thread" });
+    const field = panel.getByRole("textbox", { name: "Reply" });
+    await see(message(page, 2), "60 replies");
+    await act(message(page, 1), "Reply in thread");
+    await see(panel, "No replies yet");
+    await page.keyboard.type("At the noodle bar\n");
+    await see(committed(panel), "At the noodle bar");
+    await post(channel, { message: "It is closed", thread: 1 });
+    await change(channel, "PATCH", "64", { message: "It is closed today" });
+    await see(panel, "It is closed today (edited)");
+    await field.fill("Pizza, then");
+    await inspect(page, "thread");
+    await page.keyboard.press("Escape");
+    await panel.waitFor({ state: "detached" });
+    await focused(message(page, 1).getByRole("button", { name: "Message actions" }));
+    assert.deepEqual(await committed(page).allTextContents(), ["Where shall we eat?", "Count to sixty"]);
+    assert.equal(await editor(page).inputValue(), "");
+    await click(page, "2 replies");
+    assert.equal(await field.inputValue(), "Pizza, then");
+  });
+});
+
+test("search continues, jumps to old messages and replies, and drops deleted text", async () => {
+  const channel = await cluster.channel();
+  await post(channel, { message: `The first (Needle) ${MARKUP}` });
+  await post(channel, { message: "A secret (needle)" });
+  await post(channel, { message: "A reply with a (needle)", thread: 1 });
+  const fill = (length, text) => Promise.all(Array.from({ length }, () => post(channel, { message: text })));
+  await fill(130, "hay");
+  await fill(25, "another (needle)");
+  await browse(browser, linkTo(channel), async (page) => {
+    const panel = page.getByRole("region", { name: "Search" });
+    const result = (name) => panel.getByRole("button", { name });
+    const reached = async (locator) => {
+      await focused(locator);
+      const { y } = await locator.boundingBox();
+      assert.ok(y > 0 && y < PHONE.height, `The message is at ${y}.`);
+    };
+    await click(page, "Search messages");
+    await page.keyboard.type("straw\n");
+    await see(panel, "No results.");
+    await page.getByRole("searchbox").fill("(NEEDLE");
+    await page.keyboard.press("Enter");
+    await see(panel, "25 results so far");
+    await click(panel, "Search older messages");
+    await see(panel, "28 results, newest first");
+    assert.equal(await result("The first").locator("mark").textContent(), "(Needle");
+
+    await result("The first").click();
+    await reached(message(page, 1));
+    await inspect(page, "search");
+    await change(channel, "DELETE", "2");
+    await see(message(page, 2), "Message deleted");
+    await gone(page, "A secret");
+    await click(page, "Show newer messages");
+    await reached(message(page, 52));
+    await click(page, "Jump to newest");
+    await message(page, 158).waitFor();
+
+    await page.setViewportSize(PHONE);
+    await result("A reply").click();
+    await reached(page.getByRole("log", { name: "Replies" }).locator('[data-seq="3"]'));
+    await click(page, "Close thread");
+    await focused(result("A reply"));
+    await result("another").last().click();
+    await reached(message(page, 134));
+    assert.equal(await page.locator("[onerror]").count(), 0);
+  });
+});
