@@ -95,7 +95,7 @@ async function readAll({ path }, username) {
 
 let cluster;
 before(async () => {
-  cluster = await startCluster();
+  cluster = await startCluster({ auth: "anonymous_manage = true" });
 });
 after(() => cluster?.stop());
 
