@@ -1,24 +1,20 @@
-//! Reads and posts a channel's messages for `tail`, `send` and `import`.
+//! Reads a channel's messages, and builds the requests that write to it.
 
 use std::cell::RefCell;
-use std::time::Duration;
-use std::time::UNIX_EPOCH;
 
+use accord_raft::machine::Pos;
+use hyper::Response;
+use hyper::header::HeaderMap;
 use percent_encoding::NON_ALPHANUMERIC;
 use percent_encoding::utf8_percent_encode;
-use serde::Deserialize;
-use serde::Serialize;
-use uuid::Uuid;
 
 use super::directory::List;
 use super::directory::PAGE_ITEMS;
 use super::error::Error;
 use super::http::Request;
+use super::message::Message;
+use super::message::Post;
 use super::nodes::Nodes;
-use super::output::printable;
-
-/// The end of the year 9999, the latest time that RFC 3339 can represent.
-const TIMESTAMP_MS_MAX: u64 = 253_402_300_799_999;
 
 #[derive(Debug, clap::Args)]
 pub struct ChannelName {
@@ -30,28 +26,18 @@ pub struct ChannelName {
 
 pub struct Channel<'a> {
     pub nodes: &'a Nodes,
-    path: String,
+    pub path: String,
     /// Sent with every read once it is known, so that seqs of two eras are never mixed.
     era: RefCell<Option<String>>,
 }
 
-#[derive(Serialize)]
-pub struct Post<'a> {
-    pub username: Option<&'a str>,
-    pub message: &'a str,
-    pub reply_to: Option<Uuid>,
-}
-
-#[derive(Deserialize, Serialize)]
-pub struct Message {
-    pub id: Uuid,
-    pub timestamp: u64,
-    pub username: String,
-    pub message: String,
-    pub seq: u64,
-    /// All other fields, including those of a newer node. `--json` prints them.
-    #[serde(flatten)]
-    other: serde_json::Map<String, serde_json::Value>,
+/// The end of a channel's history.
+pub struct Head {
+    pub position: Pos,
+    /// The timestamp of the newest message, or 0 if none is stored.
+    pub newest_ms: u64,
+    /// Whether the node knows changes to messages. Older versions do not.
+    knows_changes: bool,
 }
 
 impl ChannelName {
@@ -67,12 +53,39 @@ impl ChannelName {
 }
 
 impl Channel<'_> {
-    pub async fn head(&self) -> Result<u64, Error> {
-        Ok(self.newest().await?.map_or(0, |message| message.seq))
+    pub async fn head(&self) -> Result<Head, Error> {
+        let page = self.messages("limit=1").await?;
+        let position = |name| header(page.headers(), name)?.parse().ok();
+        let newest = page.body().first();
+        let newest_seq = newest.map(|message| Pos::of(message.seq));
+        let exact = position("accord-pos");
+        Ok(Head {
+            position: (exact.or(position("accord-seq")).or(newest_seq)).unwrap_or_default(),
+            newest_ms: newest.map_or(0, |message| message.timestamp),
+            knows_changes: exact.is_some(),
+        })
     }
 
-    pub async fn newest(&self) -> Result<Option<Message>, Error> {
-        Ok(self.messages("limit=1").await?.pop())
+    /// Fails if the node is too old for changes. Such a node would store a post without its newer fields.
+    pub async fn require_changes(&self) -> Result<(), Error> {
+        match self.head().await {
+            Ok(head) if !head.knows_changes => Err(Error::Input(format!(
+                "{} runs an older version, without data, threads, streams and given timestamps",
+                self.nodes.current().url
+            ))),
+            // A caller that may only write cannot find out.
+            Err(error) if !matches!(error.status(), Some(401 | 403)) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    pub async fn message(&self, seq: u64) -> Result<Message, Error> {
+        let request = Request::get(self.message_path(seq));
+        Ok(self.nodes.fetch(&request).await?.into_body())
+    }
+
+    pub fn message_path(&self, seq: u64) -> String {
+        format!("{}/messages/{seq}", self.path)
     }
 
     /// Stores the era unless one is already known. Older nodes report no era.
@@ -87,8 +100,13 @@ impl Channel<'_> {
         let (mut before, mut era) = (cursor + 1, None);
         let kept = loop {
             let query = format!("before={before}&limit={PAGE_ITEMS}");
-            let page;
-            (page, era) = self.page(&query, era.as_deref()).await?;
+            let page = match self.page(&query, era.as_deref()).await {
+                // Retention has removed the rest.
+                Err(error) if error.is_trimmed() => break 0,
+                page => page?,
+            };
+            era = era_of(&page);
+            let page = page.into_body();
             let kept = page.iter().find(|message| message.timestamp <= newest_ms);
             match (kept, page.last()) {
                 (Some(kept), _) => break kept.seq,
@@ -100,31 +118,29 @@ impl Channel<'_> {
         Ok(kept)
     }
 
-    /// Visits the messages after `after` up to `head`, oldest first.
+    /// Visits the messages after `after` up to `head`, oldest first. If `after` is 0, it starts at the oldest
+    /// retained message.
     pub async fn read(
         &self,
         mut after: u64,
         head: u64,
-        mut visit: impl FnMut(&Message) -> Result<(), Error>,
+        mut visit: impl AsyncFnMut(Message) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        if after > head {
-            return Err(Error::Input(format!(
-                "--after {after} is beyond the channel's last message, {head}"
-            )));
-        }
+        check_after(after, head)?;
         while after < head {
             let limit = (head - after).min(PAGE_ITEMS as u64);
-            let page = self
-                .messages(&format!("after={after}&limit={limit}"))
-                .await?;
-            if page.first().is_none_or(|first| first.seq != after + 1) {
+            let query = format!("after={after}&limit={limit}");
+            let page = self.messages(&query).await?.into_body();
+            if after > 0 && page.first().is_none_or(|first| first.seq != after + 1) {
                 return Err(Error::NotFound(format!(
                     "message {} is no longer stored",
                     after + 1
                 )));
             }
-            page.iter().try_for_each(&mut visit)?;
-            after += page.len() as u64;
+            after = page.last().map_or(head, |last| last.seq);
+            for message in page.into_iter().filter(|message| message.seq <= head) {
+                visit(message).await?;
+            }
         }
         Ok(())
     }
@@ -133,55 +149,54 @@ impl Channel<'_> {
         Request::post(format!("{}/messages", self.path), key, post)
     }
 
-    pub fn events_request(&self, after: u64) -> Request {
-        let era = era_parameter(self.era.borrow().as_deref());
-        Request::get(format!("{}/events?after={after}{era}", self.path))
+    pub fn events_request(&self, after: Pos, with_changes: bool) -> Request {
+        let era = parameter("era", self.era.borrow().as_deref());
+        let changes = parameter("changes", with_changes.then_some("true"));
+        Request::get(format!("{}/events?after={after}{era}{changes}", self.path))
     }
 
-    async fn messages(&self, query: &str) -> Result<Vec<Message>, Error> {
+    async fn messages(&self, query: &str) -> Result<Response<Vec<Message>>, Error> {
         let known = self.era.borrow().clone();
-        let (messages, era) = self.page(query, known.as_deref()).await?;
-        self.set_era_if_unknown(era);
-        Ok(messages)
+        let page = self.page(query, known.as_deref()).await?;
+        self.set_era_if_unknown(era_of(&page));
+        Ok(page)
     }
 
-    /// Reads messages, and returns them with their era.
-    async fn page(
-        &self,
-        query: &str,
-        era: Option<&str>,
-    ) -> Result<(Vec<Message>, Option<String>), Error> {
-        let era = era_parameter(era);
+    async fn page(&self, query: &str, era: Option<&str>) -> Result<Response<Vec<Message>>, Error> {
+        let era = parameter("era", era);
         let request = Request::get(format!("{}/messages?{query}{era}", self.path));
-        let (head, messages) = self.nodes.fetch(&request).await?.into_parts();
-        let era = head.headers.get("accord-era");
-        let era = era.and_then(|value| value.to_str().ok());
-        Ok((messages, era.map(str::to_owned)))
+        self.nodes.fetch(&request).await
     }
 }
 
-fn era_parameter(era: Option<&str>) -> String {
-    era.map(|era| format!("&era={}", utf8_percent_encode(era, NON_ALPHANUMERIC)))
-        .unwrap_or_default()
+pub fn check_after(after: u64, head: u64) -> Result<(), Error> {
+    match after > head {
+        true => Err(Error::Input(format!(
+            "--after {after} is beyond the channel's last message, {head}"
+        ))),
+        false => Ok(()),
+    }
 }
 
-impl Message {
-    /// Formats the message. Continuation lines are indented, so that they cannot imitate another user's
-    /// message.
-    pub fn to_text(&self) -> String {
-        let time = UNIX_EPOCH + Duration::from_millis(self.timestamp.min(TIMESTAMP_MS_MAX));
-        let prefix = format!(
-            "{:>6}  {}  ",
-            self.seq,
-            humantime::format_rfc3339_seconds(time)
-        );
-        let lines: Vec<_> = self
-            .message
-            .replace('\t', "    ")
-            .lines()
-            .map(printable)
-            .collect();
-        let body = lines.join(&format!("\n{}| ", " ".repeat(prefix.len())));
-        format!("{prefix}{}: {body}", printable(&self.username))
-    }
+/// Percent-encodes a path segment or a query value.
+pub fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+/// Returns the query that names the author of a change, or nothing.
+pub fn author_query(user: Option<&str>) -> String {
+    parameter("username", user).replacen('&', "?", 1)
+}
+
+/// Returns `&NAME=VALUE`, or nothing.
+fn parameter(name: &str, value: Option<&str>) -> String {
+    value.map_or_else(String::new, |value| format!("&{name}={}", encoded(value)))
+}
+
+fn era_of<T>(response: &Response<T>) -> Option<String> {
+    header(response.headers(), "accord-era").map(str::to_owned)
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
 }

@@ -1,9 +1,13 @@
 //! `accord servers` and `accord channels`, and the resolution of names to ids.
 
+use std::io;
+use std::io::IsTerminal as _;
+
 use accord_raft::names::ServerName;
 use data_encoding::HEXLOWER;
 use hyper::header::HeaderMap;
 use hyper::header::LINK;
+use reqwest::Method;
 use serde::Deserialize;
 use serde::Serialize;
 use serde_json::json;
@@ -15,6 +19,7 @@ use super::error::Error;
 use super::http::Request;
 use super::nodes::Nodes;
 use super::output::Output;
+use super::output::note;
 use super::output::table;
 
 /// The largest page that a node returns.
@@ -27,6 +32,12 @@ pub struct ServersOptions {
     /// Create a server with this name unless it exists, and print it
     #[arg(long, value_name = "NAME")]
     create: Option<String>,
+    /// Delete the server with this name or id, with all its channels and messages
+    #[arg(long, value_name = "NAME", conflicts_with = "create")]
+    delete: Option<String>,
+    /// Delete without asking
+    #[arg(long, requires = "delete")]
+    yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -36,10 +47,19 @@ pub struct ChannelsOptions {
     /// Create a channel with this name unless it exists, and print it
     #[arg(long, value_name = "NAME")]
     create: Option<String>,
+    /// Delete the channel with this name or id, with all its messages
+    #[arg(long, value_name = "NAME", conflicts_with = "create")]
+    delete: Option<String>,
+    /// Delete without asking
+    #[arg(long, requires = "delete")]
+    yes: bool,
 }
 
 pub async fn servers(nodes: &Nodes, output: Output, options: ServersOptions) -> Result<(), Error> {
-    List::Servers.show(nodes, output, options.create).await
+    match options.delete {
+        Some(name) => List::Servers.delete(nodes, &name, options.yes).await,
+        None => List::Servers.show(nodes, output, options.create).await,
+    }
 }
 
 pub async fn channels(
@@ -47,10 +67,11 @@ pub async fn channels(
     output: Output,
     options: ChannelsOptions,
 ) -> Result<(), Error> {
-    let server = List::Servers.resolve(nodes, &options.server).await?;
-    List::Channels(server)
-        .show(nodes, output, options.create)
-        .await
+    let list = List::Channels(List::Servers.resolve(nodes, &options.server).await?);
+    match options.delete {
+        Some(name) => list.delete(nodes, &name, options.yes).await,
+        None => list.show(nodes, output, options.create).await,
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -110,6 +131,18 @@ impl List {
         Ok(nodes.fetch(&request).await?.into_body())
     }
 
+    async fn delete(self, nodes: &Nodes, name: &str, is_confirmed: bool) -> Result<(), Error> {
+        let id = self.resolve(nodes, name).await?;
+        let what = format!("the {} \"{name}\" and all its messages", self.noun());
+        if !is_confirmed {
+            confirm_deletion(&what)?;
+        }
+        let request = Request::write(Method::DELETE, format!("{}/{id}", self.path()));
+        nodes.fetch::<()>(&request).await?;
+        note(&format!("deleted {what}"));
+        Ok(())
+    }
+
     async fn find(self, nodes: &Nodes, name: &str) -> Result<Option<Entry>, Error> {
         // Server and channel names are both stored trimmed and NFC-normalized.
         let Ok(name) = ServerName::parse(name) else {
@@ -163,9 +196,23 @@ impl List {
     }
 }
 
+/// Fails unless the user types `yes` at a terminal.
+fn confirm_deletion(what: &str) -> Result<(), Error> {
+    if !io::stdin().is_terminal() {
+        return Err(Error::Input(format!("pass --yes to delete {what}")));
+    }
+    note(&format!("type \"yes\" to delete {what} permanently"));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    match answer.trim() {
+        "yes" => Ok(()),
+        _ => Err(Error::Input("nothing was deleted".to_owned())),
+    }
+}
+
 /// Returns the query of `Link: <PATH?QUERY>; rel="next"`. The path is ignored because it lacks a proxy's
 /// prefix.
-fn next_query(headers: &HeaderMap) -> Option<String> {
+pub fn next_query(headers: &HeaderMap) -> Option<String> {
     let (target, _) = headers.get(LINK)?.to_str().ok()?.split_once('>')?;
     Some(target.split_once('?')?.1.to_owned())
 }

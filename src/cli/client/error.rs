@@ -27,6 +27,8 @@ pub enum Error {
     Protocol(String),
     #[error("the cluster is available but degraded")]
     Degraded,
+    #[error("interrupted")]
+    Interrupted,
     /// The reader closed the pipe, as `head` does.
     #[error("standard output is closed")]
     OutputClosed,
@@ -65,6 +67,11 @@ impl Error {
         matches!(self, Error::Rejected(problem) if problem.kind == "/problems/era-changed")
     }
 
+    /// Returns whether retention has removed the requested messages.
+    pub fn is_trimmed(&self) -> bool {
+        matches!(self, Error::Rejected(problem) if problem.kind == "/problems/gone")
+    }
+
     /// Returns whether a retry may succeed, later or on another node.
     pub fn is_transient(&self) -> bool {
         matches!(self, Error::Unreachable(_) | Error::Unavailable(_))
@@ -81,7 +88,7 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::OutputClosed => 0,
-            Error::Io(_) | Error::Protocol(_) => 1,
+            Error::Io(_) | Error::Protocol(_) | Error::Interrupted => 1,
             Error::Input(_) => 2,
             Error::Unreachable(_) | Error::Unavailable(_) => 3,
             Error::NotFound(_) => 5,

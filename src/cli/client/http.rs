@@ -7,12 +7,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use hyper::Response;
 use reqwest::Method;
+use reqwest::StatusCode;
 use reqwest::header;
 use reqwest::header::HeaderValue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
+use uuid::Uuid;
 
 use super::error::Error;
 use super::error::Problem;
@@ -53,15 +55,26 @@ impl Request {
     }
 
     pub fn post(path: impl Into<String>, key: &str, body: &impl Serialize) -> Request {
-        let body = serde_json::to_vec(body).expect("strings and numbers serialize to JSON");
         let request = Request {
             method: Method::POST,
-            body: body.into(),
             ..Request::get(path)
         };
-        request
-            .header("content-type", "application/json")
-            .header("idempotency-key", key)
+        request.json(body).header("idempotency-key", key)
+    }
+
+    /// Creates a write with a random idempotency key.
+    pub fn write(method: Method, path: impl Into<String>) -> Request {
+        let request = Request {
+            method,
+            ..Request::get(path)
+        };
+        request.header("idempotency-key", Uuid::now_v7().to_string())
+    }
+
+    pub fn json(mut self, body: &impl Serialize) -> Request {
+        let body = serde_json::to_vec(body).expect("strings and numbers serialize to JSON");
+        self.body = body.into();
+        self.header("content-type", "application/json")
     }
 
     pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Request {
@@ -87,14 +100,18 @@ impl Node {
         }
     }
 
-    /// Sends the request and parses the JSON body of a 2xx response.
+    /// Sends the request and parses the JSON body of a 2xx response. A 204 parses as `null`.
     pub async fn fetch<T: DeserializeOwned>(
         &self,
         request: &Request,
     ) -> Result<Response<T>, Error> {
         let mut response = self.send(request).await?;
         let headers = std::mem::take(response.headers_mut());
-        let mut parsed = Response::new(serde_json::from_slice(&read_body(response).await?)?);
+        let body = match response.status() {
+            StatusCode::NO_CONTENT => Bytes::from_static(b"null"),
+            _ => read_body(response).await?,
+        };
+        let mut parsed = Response::new(serde_json::from_slice(&body)?);
         *parsed.headers_mut() = headers;
         Ok(parsed)
     }

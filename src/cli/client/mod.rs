@@ -4,16 +4,22 @@
 //! node or a file never reach the terminal; every write has an idempotency key, so it can be retried on
 //! another node.
 
+mod change;
 mod channel;
 mod directory;
 mod error;
 mod http;
 mod import;
+mod input;
+mod message;
 mod nodes;
 mod output;
 mod progress;
+mod search;
 mod send;
+mod settings;
 mod status;
+mod stream;
 mod tail;
 
 use std::process::ExitCode;
@@ -26,21 +32,34 @@ use output::Output;
 pub enum Command {
     /// Show a cluster's nodes and problems.
     Status(Common),
-    /// List the servers, or create one.
+    /// List the servers, or create or delete one.
     Servers(Arguments<directory::ServersOptions>),
-    /// List the channels of a server, or create one.
+    /// List the channels of a server, or create or delete one.
     Channels(Arguments<directory::ChannelsOptions>),
-    /// Print a channel's last messages, and then follow new ones.
+    /// Show or change the name, topic, data and retention of a server or a channel.
+    Settings(Arguments<settings::Options>),
+    /// Print a channel's last messages, and then follow new messages and changes.
     ///
     /// If a node fails, the command continues on another without a gap. To export a channel: accord tail
     /// SERVER CHANNEL --after 0 --no-follow --json
     Tail(Arguments<tail::Options>),
     /// Post a message, exactly once.
     Send(Arguments<send::Options>),
+    /// Replace the text or the data of your message.
+    Edit(Arguments<change::EditOptions>),
+    /// Delete a message.
+    Delete(Arguments<change::DeleteOptions>),
+    /// Add a reaction to a message, or remove yours.
+    React(Arguments<change::ReactOptions>),
+    /// Print a message and its thread.
+    Thread(Arguments<search::ThreadOptions>),
+    /// Print the messages of a channel that contain all given words, newest first.
+    Search(Arguments<search::Options>),
     /// Post the messages of a JSON or CSV file, exactly once and in order.
     ///
     /// The command validates the whole file before it writes anything. Run it again to resume an interrupted
-    /// import. The messages get new ids, and their timestamp is the time of the import.
+    /// import. The messages get new ids, and their timestamp is the time of the import unless
+    /// --keep-times is given.
     Import(Arguments<import::Options>),
 }
 
@@ -68,8 +87,14 @@ pub fn run(command: Command) -> ExitCode {
         Command::Status(common) => execute(common, status::run),
         Command::Servers(arguments) => arguments.execute(directory::servers),
         Command::Channels(arguments) => arguments.execute(directory::channels),
+        Command::Settings(arguments) => arguments.execute(settings::run),
         Command::Tail(arguments) => arguments.execute(tail::run),
         Command::Send(arguments) => arguments.execute(send::run),
+        Command::Edit(arguments) => arguments.execute(change::edit),
+        Command::Delete(arguments) => arguments.execute(change::delete),
+        Command::React(arguments) => arguments.execute(change::react),
+        Command::Thread(arguments) => arguments.execute(search::thread),
+        Command::Search(arguments) => arguments.execute(search::run),
         Command::Import(arguments) => arguments.execute(import::run),
     };
     match result {

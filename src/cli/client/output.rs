@@ -28,10 +28,19 @@ impl Output {
             true => printable(&serde_json::to_string(value)?),
             false => text(),
         };
-        writeln!(io::stdout(), "{line}").map_err(|error| match error.kind() {
-            io::ErrorKind::BrokenPipe => Error::OutputClosed,
-            _ => Error::Io(error).context("cannot write the output"),
-        })
+        self.write(&(line + "\n"))
+    }
+
+    /// Writes printable text at once, even if it does not end a line.
+    pub fn write(self, text: &str) -> Result<(), Error> {
+        let mut stdout = io::stdout();
+        let written = stdout.write_all(text.as_bytes());
+        written
+            .and_then(|()| stdout.flush())
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::BrokenPipe => Error::OutputClosed,
+                _ => Error::Io(error).context("cannot write the output"),
+            })
     }
 
     /// Fails if the pipe is closed, without writing to it.

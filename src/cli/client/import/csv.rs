@@ -1,7 +1,7 @@
 //! Parses CSV with a header row, as spreadsheets save it (RFC 4180, with any common delimiter).
 //!
 //! This parser is stricter than the `csv` crate, which accepts any input. There, an unclosed quote turns the
-//! rest of the file into one message, and a posted message cannot be withdrawn.
+//! rest of the file into one message.
 
 use super::record::AUTHOR_NAMES;
 use super::record::Contents;
@@ -35,7 +35,7 @@ pub fn parse(text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
                 "{found} fields, but the header has {width}; put text with {delimiter:?} in double quotes"
             )));
         }
-        contents.add(row.location, |names| {
+        contents.add(row.location, None, |names| {
             let column = header.column(names);
             let cell = column.and_then(|column| row.cells.get(column));
             let keeps_spaces = column == message_column;

@@ -10,7 +10,10 @@ use super::csv;
 use super::json;
 use super::record::Contents;
 use super::record::Location;
+use super::record::Record;
 use super::record::line_breaks;
+use super::slack;
+use super::time;
 use crate::cli::client::error::Error;
 
 /// The maximum file size. The file is held in memory, because it is validated completely before the first
@@ -19,13 +22,18 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 const SAVE_AS_UTF8: &str =
     "this is not UTF-8 text; save the file as UTF-8 (in Excel: \"CSV UTF-8\")";
 
-pub fn read<'a>(path: &Path, default_user: Option<&'a str>) -> Result<Contents<'a>, Error> {
+pub fn read<'a>(
+    path: &Path,
+    default_user: Option<&'a str>,
+    keeps_times: bool,
+) -> Result<Contents<'a>, Error> {
     let bytes = read_bytes(path).map_err(|error| Error::Input(error.to_string()))?;
     let text = decode(bytes)?;
     // DOS programs end a file with Ctrl-Z.
     let text = text.trim_start_matches('\u{feff}').trim_end_matches('\x1a');
     let mut contents = Contents {
         default_user,
+        keeps_times,
         ..Contents::default()
     };
     match text.trim_start().chars().next() {
@@ -34,14 +42,23 @@ pub fn read<'a>(path: &Path, default_user: Option<&'a str>) -> Result<Contents<'
         // The export of an empty channel.
         None => {}
     }
-    // `GET …/messages` returns the newest message first.
-    if contents
-        .records
-        .is_sorted_by(|one, next| next.seq.is_some() && one.seq > next.seq)
-    {
+    if is_newest_first(&contents.records) {
         contents.records.reverse();
     }
+    slack::convert(&mut contents.records);
+    time::check_order(&contents.records)?;
     Ok(contents)
+}
+
+/// Detects the order of `GET …/messages`, of Slack's API, and of any file whose times are kept.
+fn is_newest_first(records: &[Record]) -> bool {
+    let falls = |key: fn(&Record) -> Option<u64>| {
+        records.is_sorted_by(|one, next| key(next).is_some() && key(one) >= key(next))
+            && records.first().and_then(key) > records.last().and_then(key)
+    };
+    records.is_sorted_by(|one, next| next.seq.is_some() && one.seq > next.seq)
+        || falls(|record| Some(record.slack.as_ref()?.micros))
+        || falls(|record| record.timestamp)
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {

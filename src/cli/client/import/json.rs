@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::record::Contents;
 use super::record::Location;
+use super::record::TIME_NAMES;
 use super::record::is_same_name;
 use super::record::line_breaks;
 use crate::cli::client::error::Error;
@@ -42,7 +43,10 @@ pub fn parse(mut text: &str, contents: &mut Contents<'_>) -> Result<(), Error> {
 fn add(value: &Value, location: Location, contents: &mut Contents<'_>) -> Result<(), Error> {
     let expected = r#"expected an object such as {"username":"ada","message":"Hello"}"#;
     let object = value.as_object().ok_or_else(|| location.error(expected))?;
-    contents.add(location, |names| field(object, names))
+    // Only Accord's exports have `seq`. In other files, `data` has another meaning.
+    let data = object.get("data");
+    let data = data.filter(|data| data.is_object() && object.contains_key("seq"));
+    contents.add(location, data, |names| field(object, names))
 }
 
 fn field(object: &Map<String, Value>, names: &[&str]) -> Result<Option<String>, String> {
@@ -62,7 +66,9 @@ fn field(object: &Map<String, Value>, names: &[&str]) -> Result<Option<String>, 
     let text = match value {
         Value::Null => Some(String::new()),
         Value::String(text) => Some(text.clone()),
-        Value::Number(number) if !number.is_f64() => Some(number.to_string()),
+        Value::Number(number) if !number.is_f64() || names == TIME_NAMES => {
+            Some(number.to_string())
+        }
         Value::Object(inner) => field(inner, INNER_NAMES)?,
         Value::Number(_) | Value::Bool(_) | Value::Array(_) => None,
     };

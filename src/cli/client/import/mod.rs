@@ -9,6 +9,8 @@ mod json;
 mod pipeline;
 mod plan;
 mod record;
+mod slack;
+mod time;
 
 use std::path::PathBuf;
 
@@ -17,8 +19,8 @@ use uuid::Uuid;
 
 use super::channel::Channel;
 use super::channel::ChannelName;
-use super::channel::Message;
 use super::error::Error;
+use super::message::Message;
 use super::nodes::Nodes;
 use super::output::Output;
 use super::output::note;
@@ -38,6 +40,9 @@ pub struct Options {
     /// Append to a channel that is in use, after this message; posts one message at a time
     #[arg(long, value_name = "SEQ")]
     after: Option<u64>,
+    /// Keep the messages' timestamps; needs the rights manage and impersonate
+    #[arg(long)]
+    keep_times: bool,
     /// Validate the file without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -52,7 +57,7 @@ struct Summary {
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
-    let contents = file::read(&options.file, options.user.as_deref());
+    let contents = file::read(&options.file, options.user.as_deref(), options.keep_times);
     let mut contents =
         contents.map_err(|error| error.context(options.file.display().to_string()))?;
     let channel = options.channel.resolve(nodes).await?;
@@ -88,17 +93,29 @@ fn escape_commands(records: &mut [Record]) {
     }
 }
 
-/// Runs the checks that only the cluster can make: the size limit, and the right to post as several users.
+/// Runs the checks that only the cluster can make: the size limit, the right to post as several users, and
+/// the range of timestamps.
 async fn preflight(channel: &Channel<'_>, plan: &Plan<'_>) -> Result<(), Error> {
     let mut pending = plan.pending.iter().map(|index| &plan.records[*index]);
-    let Some(longest) = pending.clone().max_by_key(|record| record.message.len()) else {
+    let Some(first) = pending.clone().next() else {
         return Ok(());
     };
+    let longest = pending
+        .clone()
+        .max_by_key(|record| record.size())
+        .unwrap_or(first);
+    let newer = pending.clone().find(|record| record.needs_changes());
+    if newer.is_some() {
+        channel.require_changes().await?;
+    }
+    if first.timestamp.is_some() {
+        time::check_start(first, channel.head().await?.newest_ms)?;
+    }
     let other_author = pending.find(|record| record.username != longest.username);
-    for record in std::iter::once(longest).chain(other_author) {
+    for record in std::iter::once(longest).chain(other_author).chain(newer) {
         // No channel has this head, so a valid post gets a 412 and is not written.
         let request = channel
-            .post_request(&Uuid::now_v7().to_string(), &record.post(None))
+            .post_request(&Uuid::now_v7().to_string(), &record.post())
             .header("if-match", format!("\"{}\"", u64::MAX));
         match channel.nodes.fetch::<Message>(&request).await {
             Err(error) if error.status() == Some(412) => {}

@@ -11,10 +11,10 @@
 
 use super::plan::Plan;
 use crate::cli::client::channel::Channel;
-use crate::cli::client::channel::Message;
 use crate::cli::client::error::Error;
 use crate::cli::client::http::CONNECTIONS_MAX;
 use crate::cli::client::http::Request;
+use crate::cli::client::message::Message;
 use crate::cli::client::output::note;
 use crate::cli::client::progress::Progress;
 

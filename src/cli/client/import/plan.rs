@@ -10,9 +10,10 @@ use uuid::Uuid;
 
 use super::record::Record;
 use crate::cli::client::channel::Channel;
-use crate::cli::client::channel::Message;
 use crate::cli::client::error::Error;
 use crate::cli::client::http::Request;
+use crate::cli::client::message::Message;
+use crate::cli::client::message::Post;
 use crate::cli::client::progress::Progress;
 
 /// The state of an import. Records are identified by their index.
@@ -25,8 +26,25 @@ pub struct Plan<'a> {
     base: u64,
     /// For each record, the index of the earlier record that it replies to.
     parents: Vec<Option<usize>>,
-    /// For each record, its message id once it is in the channel.
-    ids: Vec<Option<Uuid>>,
+    /// For each record, the index of its thread's root.
+    roots: Vec<Option<usize>>,
+    /// For each record, its message once it is in the channel.
+    stored: Vec<Option<Stored>>,
+}
+
+#[derive(Clone, Copy)]
+struct Stored {
+    id: Uuid,
+    seq: u64,
+}
+
+impl From<&Message> for Stored {
+    fn from(message: &Message) -> Stored {
+        Stored {
+            id: message.id,
+            seq: message.seq,
+        }
+    }
 }
 
 impl<'a> Plan<'a> {
@@ -35,10 +53,10 @@ impl<'a> Plan<'a> {
         records: &'a [Record],
         after: Option<u64>,
     ) -> Result<Plan<'a>, Error> {
-        let (base, head) = (after.unwrap_or(0), channel.head().await?);
-        let (ids, is_prefix) = find_present(channel, records, base, head).await?;
+        let (base, head) = (after.unwrap_or(0), channel.head().await?.position.seq);
+        let (stored, is_prefix) = find_present(channel, records, base, head).await?;
         let pending: VecDeque<_> = (0..records.len())
-            .filter(|index| ids[*index].is_none())
+            .filter(|index| stored[*index].is_none())
             .collect();
         if after.is_none() && !is_prefix && !pending.is_empty() {
             return Err(Error::Input(format!(
@@ -52,21 +70,31 @@ impl<'a> Plan<'a> {
             exclusive_head: after.is_none().then_some(head),
             base,
             parents: parents(records),
-            ids,
+            roots: roots(records),
+            stored,
         })
     }
 
-    /// Builds the post for a record. Returns `None` for a reply whose parent has no id yet.
+    /// Builds the post for a record. Returns `None` for a reply whose parent or root is not stored yet.
     pub fn request(&self, channel: &Channel<'_>, index: usize) -> Option<Request> {
         let record = &self.records[index];
         let reply_to = match self.parents[index] {
-            Some(parent) => Some(self.ids[parent]?),
+            Some(parent) => Some(self.stored[parent]?.id),
             None => None,
+        };
+        let thread = match self.roots[index] {
+            Some(root) => Some(self.stored[root]?.seq),
+            None => None,
+        };
+        let post = Post {
+            reply_to,
+            thread,
+            ..record.post()
         };
         // Every run derives the same key, because a post of an interrupted run may still be in flight.
         let digest = HEXLOWER.encode(&Sha256::digest(&record.message)[..8]);
         let key = format!("import-{}-{index}-{digest}", self.base);
-        Some(channel.post_request(&key, &record.post(reply_to)))
+        Some(channel.post_request(&key, &post))
     }
 
     /// Marks the first pending record as written, as `message`.
@@ -75,19 +103,19 @@ impl<'a> Plan<'a> {
             .pending
             .pop_front()
             .expect("only pending records are posted");
-        self.ids[index] = Some(message.id);
+        self.stored[index] = Some(message.into());
         self.exclusive_head = self.exclusive_head.map(|_| message.seq);
     }
 }
 
-/// Returns the message ids of the records that are in the channel, and whether the channel holds exactly a
+/// Returns the messages of the records that are in the channel, and whether the channel holds exactly a
 /// prefix of the file. Each message matches at most one record, so repeated texts are all imported.
 async fn find_present(
     channel: &Channel<'_>,
     records: &[Record],
     base: u64,
     head: u64,
-) -> Result<(Vec<Option<Uuid>>, bool), Error> {
+) -> Result<(Vec<Option<Stored>>, bool), Error> {
     let mut unmatched: HashMap<_, Vec<usize>> = HashMap::new();
     for (index, record) in records.iter().enumerate().rev() {
         unmatched
@@ -95,16 +123,16 @@ async fn find_present(
             .or_default()
             .push(index);
     }
-    let mut ids = vec![None; records.len()];
+    let mut stored = vec![None; records.len()];
     let mut is_prefix = true;
     let mut compared = 0;
     let mut progress = Progress::new("compared", head.saturating_sub(base));
-    let compare = |message: &Message| {
+    let compare = async |message: Message| {
         let index = unmatched
             .get_mut(&fingerprint(&message.username, &message.message))
             .and_then(Vec::pop);
         if let Some(index) = index {
-            ids[index] = Some(message.id);
+            stored[index] = Some(Stored::from(&message));
         }
         is_prefix &= index == Some(compared);
         compared += 1;
@@ -112,7 +140,7 @@ async fn find_present(
         Ok(())
     };
     channel.read(base, head, compare).await?;
-    Ok((ids, is_prefix))
+    Ok((stored, is_prefix))
 }
 
 fn fingerprint(username: &str, message: &str) -> [u8; 32] {
@@ -140,4 +168,18 @@ fn parents(records: &[Record]) -> Vec<Option<usize>> {
         }
     }
     parents
+}
+
+/// Returns the index of each record's root. A reply whose root does not precede it in the file, for example
+/// because the root was deleted, becomes an ordinary message.
+fn roots(records: &[Record]) -> Vec<Option<usize>> {
+    let mut seen = HashMap::new();
+    let mut roots = Vec::with_capacity(records.len());
+    for (index, record) in records.iter().enumerate() {
+        roots.push(record.thread.and_then(|seq| seen.get(&seq).copied()));
+        if let (Some(seq), None) = (record.seq, record.thread) {
+            seen.insert(seq, index);
+        }
+    }
+    roots
 }

@@ -1,14 +1,22 @@
 //! `accord tail`: reads the history page by page, then follows a node's event stream.
 //!
-//! Invariant: printed messages have consecutive seqs, whichever node they came from. The only exception is a
-//! recovery of the channel, which is reported on standard error.
+//! Invariants:
+//! - Printed messages have consecutive seqs, whichever node they came from. The only exception is a recovery of
+//!   the channel, which is reported on standard error.
+//! - A change is printed once, and not at all if the printed message included it.
+//! - Without changes, every result is a message, as scripts expect.
 
+mod printer;
+mod transcript;
+
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 use std::time::Instant;
 
+use accord_raft::machine::Pos;
 use bytes::Bytes;
 use bytes::BytesMut;
 use serde::Deserialize;
@@ -17,16 +25,18 @@ use tokio::time::timeout;
 
 use super::channel::Channel;
 use super::channel::ChannelName;
-use super::channel::Message;
+use super::channel::check_after;
 use super::error::Error;
 use super::error::Problem;
 use super::http::BODY_BYTES_MAX;
 use super::http::Request;
+use super::message::Message;
 use super::nodes::Nodes;
 use super::nodes::Retry;
 use super::output::Output;
 use super::output::note;
 use super::progress::Progress;
+use printer::Printer;
 
 /// The interval at which an idle stream checks whether standard output is still open.
 const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,9 +53,9 @@ pub struct Options {
     /// Start with this many earlier messages
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 10)]
     last: u64,
-    /// Start after this message; 0 prints the whole history
+    /// Start after this message or position; 0 prints the whole history
     #[arg(long, value_name = "SEQ", conflicts_with = "last")]
-    after: Option<u64>,
+    after: Option<Pos>,
     /// The era of --after, from the Accord-Era header; the command fails if the channel has been recovered
     /// since
     #[arg(long, value_name = "ERA", requires = "after")]
@@ -56,46 +66,72 @@ pub struct Options {
     /// Wait for new messages (the default)
     #[arg(short, long, conflicts_with = "no_follow")]
     follow: bool,
+    /// Also print edits, deletions, reactions and streamed text (the default, except with --json)
+    #[arg(long)]
+    changes: bool,
+    /// Print only messages, each once
+    #[arg(long, conflicts_with = "changes")]
+    no_changes: bool,
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
     let channel = options.channel.resolve(nodes).await?;
-    channel.set_era_if_unknown(options.era);
-    let newest = channel.newest().await?;
-    let (head, newest_ms) = newest.map_or((0, 0), |message| (message.seq, message.timestamp));
-    let after = options.after.unwrap_or(head.saturating_sub(options.last));
-    let is_export = options.no_follow && !io::stdout().is_terminal();
-    let mut progress = is_export.then(|| Progress::new("read", head.saturating_sub(after)));
-    let print = |message: &Message| {
-        if let Some(progress) = &mut progress {
-            progress.update(message.seq.saturating_sub(after));
+    channel.set_era_if_unknown(options.era.clone());
+    let head = channel.head().await?;
+    let with_changes = options.changes || !(options.no_changes || output.is_json);
+    let mut printer = Printer::new(output, with_changes, !options.no_follow);
+    let cursor = match (options.after, with_changes && !options.no_follow) {
+        // Only the event stream replays the changes that were made to earlier messages since then.
+        (Some(after), true) => check_after(after.seq, head.position.seq).map(|()| after)?,
+        (_, is_by_position) => {
+            print_history(&channel, &mut printer, &options, head.position.seq).await?;
+            match is_by_position {
+                true => head.position,
+                false => Pos::of(head.position.seq),
+            }
         }
-        output.print(message, || message.to_text())
     };
-    channel.read(after, head, print).await?;
     if options.no_follow {
         return Ok(());
     }
     let mut follower = Follower {
         channel,
-        output,
-        cursor: head,
-        newest_ms,
+        printer,
+        cursor,
+        newest_ms: head.newest_ms,
         retry: nodes.endless_retry(),
         checked: Instant::now(),
         was_interrupted: false,
     };
-    loop {
-        let Err(error) = follower.stream().await;
-        follower.was_interrupted = true;
-        output.check_open()?;
-        let outcome = match error.is_era_change() {
-            true => follower.change_era().await,
-            false => Err(error),
-        };
-        if let Err(error) = outcome {
-            follower.retry.wait_after(error).await?;
+    let Err(error) = follower.follow().await;
+    // The error matters more than a failure to end the line.
+    let _ = follower.printer.end_line();
+    Err(error)
+}
+
+async fn print_history(
+    channel: &Channel<'_>,
+    printer: &mut Printer,
+    options: &Options,
+    head: u64,
+) -> Result<(), Error> {
+    let after = (options.after).map_or(head.saturating_sub(options.last), |after| after.seq);
+    let is_export = options.no_follow && !io::stdout().is_terminal();
+    let mut progress = is_export.then(|| Progress::new("read", head.saturating_sub(after)));
+    let has_printed = Cell::new(false);
+    let mut print = async |message: Message| {
+        if let Some(progress) = &mut progress {
+            progress.update(message.seq.saturating_sub(after));
         }
+        has_printed.set(true);
+        printer.message(channel, message).await
+    };
+    match channel.read(after, head, &mut print).await {
+        // The channel retains fewer messages than `--last` asks for.
+        Err(error) if error.is_trimmed() && options.after.is_none() && !has_printed.get() => {
+            channel.read(0, head, &mut print).await
+        }
+        result => result,
     }
 }
 
@@ -106,17 +142,24 @@ enum Event {
         node: u64,
         era: Option<String>,
     },
-    Message(Message),
+    /// Parsed separately, because a tagged enum cannot keep the exact text of `data`.
+    Message {},
     Error(Problem),
     #[serde(other)]
     Other,
 }
 
+/// The position of a frame. Among the frames that [`Event`] does not name, only changes have one.
+#[derive(Deserialize)]
+struct Positioned {
+    pos: Option<String>,
+}
+
 struct Follower<'a> {
     channel: Channel<'a>,
-    output: Output,
-    /// The seq of the last printed message.
-    cursor: u64,
+    printer: Printer,
+    /// The position of the last message or change.
+    cursor: Pos,
     /// The newest timestamp seen.
     newest_ms: u64,
     retry: Retry<'a>,
@@ -126,9 +169,27 @@ struct Follower<'a> {
 }
 
 impl Follower<'_> {
+    /// Follows the channel on one node after another, until an error is permanent.
+    async fn follow(&mut self) -> Result<Infallible, Error> {
+        loop {
+            let Err(error) = self.stream().await;
+            self.was_interrupted = true;
+            self.printer.output.check_open()?;
+            let outcome = match error.is_era_change() {
+                true => self.change_era().await,
+                false => Err(error),
+            };
+            if let Err(error) = outcome {
+                self.retry.wait_after(error).await?;
+            }
+        }
+    }
+
     /// Prints the current node's stream until it fails.
     async fn stream(&mut self) -> Result<Infallible, Error> {
-        let request = self.channel.events_request(self.cursor);
+        let request = self
+            .channel
+            .events_request(self.cursor, self.printer.with_changes);
         let mut response = self.channel.nodes.current().send(&request).await?;
         let mut buffer = BytesMut::new();
         while buffer.len() <= BODY_BYTES_MAX {
@@ -136,7 +197,7 @@ impl Follower<'_> {
             // A node writes each event's data on one line.
             while let Some(end) = memchr::memchr(b'\n', &buffer) {
                 if let Some(data) = buffer.split_to(end + 1).strip_prefix(b"data:") {
-                    self.handle(serde_json::from_slice(data)?)?;
+                    self.handle(String::from_utf8_lossy(data).trim()).await?;
                 }
             }
         }
@@ -145,18 +206,20 @@ impl Follower<'_> {
 
     /// Reports a recovery, and moves the cursor back to the last message that survived it.
     async fn change_era(&mut self) -> Result<(), Error> {
-        let kept = self.channel.change_era(self.cursor, self.newest_ms).await?;
-        note(&match kept < self.cursor {
+        let last = self.cursor.seq;
+        let kept = self.channel.change_era(last, self.newest_ms).await?;
+        self.printer.end_line()?;
+        self.printer = Printer::new(self.printer.output, self.printer.with_changes, true);
+        note(&match kept < last {
             true => format!(
-                "the channel was recovered: messages {} to {} are lost, and their sequence numbers will be reused",
-                kept + 1,
-                self.cursor
+                "the channel was recovered: messages {} to {last} are lost, and their sequence numbers will be reused",
+                kept + 1
             ),
             false => {
                 format!("the channel was recovered: any messages that followed {kept} may be lost")
             }
         });
-        self.cursor = kept;
+        self.cursor = Pos::of(kept);
         Ok(())
     }
 
@@ -168,7 +231,7 @@ impl Follower<'_> {
                     Some(chunk) => return Ok(chunk),
                     None => break,
                 },
-                Err(_) => self.output.check_open()?,
+                Err(_) => self.printer.output.check_open()?,
             }
             if self.checked.elapsed() >= READY_CHECK_INTERVAL {
                 let node = self.channel.nodes.current();
@@ -182,32 +245,43 @@ impl Follower<'_> {
         Err(Error::Unavailable("the stream ended".to_owned()))
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), Error> {
-        match event {
+    async fn handle(&mut self, frame: &str) -> Result<(), Error> {
+        let last = self.cursor.seq;
+        match serde_json::from_str(frame)? {
             Event::Hello { node, era } => {
                 self.channel.set_era_if_unknown(era);
                 if self.was_interrupted {
                     self.checked = Instant::now();
-                    note(&format!(
-                        "continuing on node {node} after message {}",
-                        self.cursor
-                    ));
+                    if io::stdout().is_terminal() {
+                        self.printer.end_line()?;
+                    }
+                    note(&format!("continuing on node {node} after message {last}"));
                 }
             }
-            Event::Message(message) if message.seq == self.cursor + 1 => {
-                self.output.print(&message, || message.to_text())?;
-                self.cursor = message.seq;
-                self.newest_ms = message.timestamp;
+            Event::Message {} => {
+                let message: Message = serde_json::from_str(frame)?;
+                let (seq, timestamp) = (message.seq, message.timestamp);
+                // A stream from the beginning starts at the oldest retained message.
+                if seq != last + 1 && last != 0 {
+                    return Err(Error::Unavailable(format!(
+                        "message {seq} came after {last}"
+                    )));
+                }
+                self.printer.message(&self.channel, message).await?;
+                self.cursor = Pos::of(seq);
+                self.newest_ms = timestamp;
                 self.mark_healthy();
             }
-            Event::Message(message) => {
-                return Err(Error::Unavailable(format!(
-                    "message {} came after {}",
-                    message.seq, self.cursor
-                )));
-            }
             Event::Error(problem) => return Err(Error::Rejected(problem)),
-            Event::Other => {}
+            Event::Other => {
+                let Positioned { pos } = serde_json::from_str(frame)?;
+                let position: Option<Pos> = pos.and_then(|text| text.parse().ok());
+                if let Some(position) = position.filter(|position| *position > self.cursor) {
+                    self.printer.change(frame, position)?;
+                    self.cursor = position;
+                    self.mark_healthy();
+                }
+            }
         }
         Ok(())
     }

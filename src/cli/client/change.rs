@@ -1,0 +1,120 @@
+//! `accord edit`, `accord delete` and `accord react`.
+
+use reqwest::Method;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::channel::ChannelName;
+use super::channel::author_query;
+use super::channel::encoded;
+use super::error::Error;
+use super::http::Request;
+use super::input;
+use super::input::Author;
+use super::input::Unit;
+use super::message::Message;
+use super::nodes::Nodes;
+use super::output::Output;
+
+#[derive(Debug, clap::Args)]
+pub struct MessageName {
+    #[command(flatten)]
+    pub channel: ChannelName,
+    /// The message's number
+    pub seq: u64,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct EditOptions {
+    #[command(flatten)]
+    target: MessageName,
+    /// The new text [default: standard input; with --data, the text is kept]
+    message: Option<String>,
+    /// The new data, as a JSON object; null removes the data
+    #[arg(long, value_name = "JSON", value_parser = input::parse_object_or_null)]
+    data: Option<Box<RawValue>>,
+    #[command(flatten)]
+    author: Author,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct DeleteOptions {
+    #[command(flatten)]
+    target: MessageName,
+    /// Act as this user [default: the token's user; without a token, a manager, who may delete any message]
+    #[arg(long, env = "ACCORD_USER", value_name = "NAME")]
+    user: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ReactOptions {
+    #[command(flatten)]
+    target: MessageName,
+    /// The reaction: an emoji or a short word
+    #[arg(value_parser = parse_key)]
+    key: String,
+    /// Remove your reaction
+    #[arg(long)]
+    remove: bool,
+    #[command(flatten)]
+    author: Author,
+}
+
+#[derive(Serialize)]
+struct Edit {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
+}
+
+pub async fn edit(nodes: &Nodes, output: Output, options: EditOptions) -> Result<(), Error> {
+    let path = options.target.path(nodes).await? + &author_query(options.author.name()?.as_deref());
+    let mut edit = Edit {
+        message: options.message,
+        data: options.data,
+    };
+    if edit.message.is_none() && edit.data.is_none() {
+        input::prompt();
+        edit.message = Some(input::read(Unit::All).await?.unwrap_or_default());
+    }
+    let request = Request::write(Method::PATCH, path).json(&edit);
+    let message: Message = nodes.fetch(&request).await?.into_body();
+    output.print(&message, || message.to_text())
+}
+
+pub async fn delete(nodes: &Nodes, _: Output, options: DeleteOptions) -> Result<(), Error> {
+    let path = options.target.path(nodes).await? + &author_query(options.user.as_deref());
+    let request = Request::write(Method::DELETE, path);
+    nodes.fetch::<()>(&request).await.map(drop)
+}
+
+pub async fn react(nodes: &Nodes, _: Output, options: ReactOptions) -> Result<(), Error> {
+    let path = format!(
+        "{}/reactions/{}{}",
+        options.target.path(nodes).await?,
+        encoded(&options.key),
+        author_query(options.author.name()?.as_deref())
+    );
+    let method = match options.remove {
+        true => Method::DELETE,
+        false => Method::PUT,
+    };
+    let request = Request::write(method, path);
+    nodes.fetch::<()>(&request).await.map(drop)
+}
+
+impl MessageName {
+    async fn path(&self, nodes: &Nodes) -> Result<String, Error> {
+        Ok(self.channel.resolve(nodes).await?.message_path(self.seq))
+    }
+}
+
+/// Rejects the keys that a URL cannot hold as a path segment. With `..`, removing a reaction would address the
+/// message itself and delete it.
+fn parse_key(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" | "." | ".." => Err("a reaction cannot be empty, \".\" or \"..\""),
+        _ => Ok(text.to_owned()),
+    }
+}

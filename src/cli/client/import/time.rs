@@ -1,0 +1,118 @@
+//! Parses and checks the times of `accord import --keep-times`.
+
+use std::time::Duration;
+use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
+
+use super::record::Location;
+use super::record::Record;
+use crate::cli::client::error::Error;
+
+/// A smaller Unix time is in seconds. In milliseconds it would be before 1974, and in seconds it is the year
+/// 5138.
+const MILLISECONDS_MIN: u64 = 100_000_000_000;
+
+/// Parses Unix seconds or milliseconds, or an RFC 3339 time, and returns Unix milliseconds.
+pub fn parse(text: Option<&str>, location: Location) -> Result<u64, Error> {
+    let text = text.map(str::trim).filter(|text| !text.is_empty());
+    let text = text.ok_or_else(|| location.error("--keep-times needs the field \"timestamp\""))?;
+    let time_ms = unix_ms(text).or_else(|| rfc3339_ms(text)).ok_or_else(|| {
+        location.error(format!(
+            "\"{text:.40}\" is not a Unix time or a time such as 2024-05-31T12:00:00+02:00"
+        ))
+    })?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a node rejects a time in the future"
+    )]
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    match Duration::from_millis(time_ms) > now {
+        true => Err(location.error(format!("the time {text} is in the future"))),
+        false => Ok(time_ms),
+    }
+}
+
+/// Fails if a time is earlier than the one before it, because a channel's timestamps never decrease.
+pub fn check_order(records: &[Record]) -> Result<(), Error> {
+    let mut pairs = records.iter().zip(records.iter().skip(1));
+    match pairs.find(|(one, next)| next.timestamp < one.timestamp) {
+        Some((one, next)) => Err(next.location.error(format!(
+            "the time is earlier than that of {}; --keep-times needs a file in order of time",
+            one.location
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the first record to post is older than the channel's newest message.
+pub fn check_start(first: &Record, newest_ms: u64) -> Result<(), Error> {
+    match first.timestamp.is_some_and(|time_ms| time_ms < newest_ms) {
+        true => Err(first.location.error(
+            "the time is earlier than the channel's newest message; import into a new channel, or without \
+             --keep-times",
+        )),
+        false => Ok(()),
+    }
+}
+
+fn unix_ms(text: &str) -> Option<u64> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let whole: u64 = whole.parse().ok()?;
+    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    match whole {
+        MILLISECONDS_MIN.. => Some(whole),
+        _ => Some(whole * 1_000 + format!("{fraction:0<3.3}").parse::<u64>().ok()?),
+    }
+}
+
+/// Parses a date and time. Without an offset it is in UTC.
+fn rfc3339_ms(text: &str) -> Option<u64> {
+    const DATE_CHARS: usize = "2024-05-31".len();
+    let sign = text.rfind(['+', '-']).filter(|sign| *sign > DATE_CHARS);
+    let (local, offset) = text.split_at(sign.unwrap_or(text.len()));
+    let local = humantime::parse_rfc3339_weak(local.trim_end()).ok()?;
+    let local_ms = u64::try_from(local.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+    let offset: i16 = match offset.replace(':', "") {
+        none if none.is_empty() => 0,
+        hours if hours.len() == "+02".len() => format!("{hours}00").parse().ok()?,
+        digits if digits.len() == "+0200".len() => digits.parse().ok()?,
+        _ => return None,
+    };
+    let minutes = i64::from(offset / 100 * 60 + offset % 100);
+    local_ms.checked_add_signed(-minutes * 60_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_in_common_formats() {
+        let read = |text| parse(Some(text), Location::Line(1)).ok();
+        for text in [
+            "1700000000500",
+            "1700000000.5",
+            "1700000000.500900",
+            "2023-11-14T22:13:20.5Z",
+            "2023-11-14 22:13:20.500",
+            "2023-11-15T00:13:20.500+02:00",
+            "2023-11-14T18:43:20.5-0330",
+        ] {
+            assert_eq!(read(text), Some(1_700_000_000_500), "{text}");
+        }
+        for bad in [
+            "",
+            "yesterday",
+            "14/11/2023",
+            "1.x",
+            "2023-11-14T22:13:20+2",
+            "99999999999",
+        ] {
+            assert_eq!(read(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! `accord search` and `accord thread`: print the messages of a list that may have many pages.
+
+use super::change::MessageName;
+use super::channel::ChannelName;
+use super::channel::encoded;
+use super::directory::PAGE_ITEMS;
+use super::directory::next_query;
+use super::error::Error;
+use super::http::Request;
+use super::message::Message;
+use super::nodes::Nodes;
+use super::output::Output;
+use super::output::note;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    channel: ChannelName,
+    /// The words to find, in any letter case
+    #[arg(required = true)]
+    words: Vec<String>,
+    /// Stop after this many messages
+    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Search only the messages before this one
+    #[arg(long, value_name = "SEQ")]
+    before: Option<u64>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ThreadOptions {
+    #[command(flatten)]
+    target: MessageName,
+}
+
+pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
+    let path = format!("{}/search", options.channel.resolve(nodes).await?.path);
+    let limit = options.limit as usize;
+    let words = encoded(&options.words.join(" "));
+    let mut query = format!("q={words}&limit={}", limit.min(PAGE_ITEMS));
+    query.extend(options.before.map(|seq| format!("&before={seq}")));
+    if let Some(seq) = print_pages(nodes, output, &path, query, limit).await? {
+        note(&format!("there may be more; continue with --before {seq}"));
+    }
+    Ok(())
+}
+
+/// Prints the root of a thread and its replies. The given message may be any of them.
+pub async fn thread(nodes: &Nodes, output: Output, options: ThreadOptions) -> Result<(), Error> {
+    let channel = options.target.channel.resolve(nodes).await?;
+    let mut root = channel.message(options.target.seq).await?;
+    if let Some(seq) = root.thread() {
+        root = channel.message(seq).await?;
+    }
+    output.print(&root, || root.to_text())?;
+    let path = format!("{}/replies", channel.message_path(root.seq));
+    let query = format!("limit={PAGE_ITEMS}");
+    print_pages(nodes, output, &path, query, usize::MAX).await?;
+    Ok(())
+}
+
+/// Prints up to `left` messages. Returns the seq of the last one if the list continues after it.
+async fn print_pages(
+    nodes: &Nodes,
+    output: Output,
+    path: &str,
+    query: String,
+    mut left: usize,
+) -> Result<Option<u64>, Error> {
+    let mut next = Some(query);
+    while let Some(query) = next {
+        let request = Request::get(format!("{path}?{query}"));
+        let page = nodes.fetch::<Vec<Message>>(&request).await?;
+        next = next_query(page.headers());
+        for (count, message) in (1..).zip(page.body()) {
+            output.print(message, || message.to_text())?;
+            left -= 1;
+            if left == 0 {
+                let continues = next.is_some() || count < page.body().len();
+                return Ok(continues.then_some(message.seq));
+            }
+        }
+        // A search may return many empty pages.
+        output.check_open()?;
+    }
+    Ok(None)
+}
