@@ -62,6 +62,19 @@ fn a_cluster_of_its_own_is_measured_and_gone_afterwards() {
 }
 
 #[test]
+fn changes_are_compared_with_posts() {
+    run(240, async {
+        let output = bench(&["edited-page", "finished-stream"]).await;
+        assert!(output.status.success(), "{output:?}");
+        let table = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            table.contains("| edited-page ") && table.contains("| finished-stream "),
+            "{table}"
+        );
+    });
+}
+
+#[test]
 fn a_cluster_with_tls_is_measured() {
     run(120, async {
         // Frames of this size span records.

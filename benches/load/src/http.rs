@@ -1,4 +1,4 @@
-//! The HTTP client of the load programs: a GET, or a POST with a JSON body.
+//! The HTTP client of the load programs: a GET, or a POST or PATCH with a JSON body.
 //!
 //! The client pools its connections. It never retries a request that it has sent, follows no redirect and uses no
 //! proxy, since each of these would distort a measurement.
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use reqwest::RequestBuilder;
 use reqwest::header::CONTENT_TYPE;
+use reqwest::header::LINK;
 
 use crate::tls::Trust;
 
@@ -14,8 +15,8 @@ use crate::tls::Trust;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of the pool: as many connections as can be in use at once.
 pub const IDLE_CONNECTIONS_MAX: usize = 2_000;
-/// The maximum size of a response body. The load programs read only short responses.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of a response body. It fits a page of 100 messages of the largest size.
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// A node responds within 5 s. The rest is a margin for slow machines.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -118,18 +119,41 @@ impl Client {
             request = request.header("idempotency-key", key);
         }
         let request = request.header(CONTENT_TYPE, "application/json");
-        send(request.body(body.to_owned()), timeout).await
+        Ok(send(request.body(body.to_owned()), timeout).await?.0)
+    }
+
+    /// Returns the body of a 2xx response.
+    pub async fn patch(
+        &self,
+        target: &str,
+        body: &str,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, Failure> {
+        let request = self.http.patch(format!("{}{target}", self.origin));
+        let request = request.header(CONTENT_TYPE, "application/json");
+        Ok(send(request.body(body.to_owned()), timeout).await?.0)
     }
 
     /// Returns the body of a 2xx response.
     pub async fn get(&self, target: &str, timeout: Duration) -> Result<Vec<u8>, Failure> {
+        Ok(self.page(target, timeout).await?.0)
+    }
+
+    pub async fn page(&self, target: &str, timeout: Duration) -> Result<Page, Failure> {
         send(self.http.get(format!("{}{target}", self.origin)), timeout).await
     }
 }
 
-async fn send(request: RequestBuilder, timeout: Duration) -> Result<Vec<u8>, Failure> {
+/// The body of a 2xx response, and the target of its `Link` header.
+type Page = (Vec<u8>, Option<String>);
+
+async fn send(request: RequestBuilder, timeout: Duration) -> Result<Page, Failure> {
     let exchange = Box::pin(async {
         let mut response = request.send().await?;
+        let link = response.headers().get(LINK).and_then(|link| {
+            let (target, _) = link.to_str().ok()?.strip_prefix('<')?.split_once('>')?;
+            Some(target.to_owned())
+        });
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
@@ -138,7 +162,7 @@ async fn send(request: RequestBuilder, timeout: Duration) -> Result<Vec<u8>, Fai
             }
         }
         match response.status().as_u16() {
-            200..=299 => Ok(body),
+            200..=299 => Ok((body, link)),
             status => Err(Failure::Refused {
                 status,
                 body: String::from_utf8_lossy(&body).into_owned(),

@@ -6,6 +6,7 @@ mod cli {
     pub mod channels;
     pub mod gap;
     pub mod links;
+    pub mod retention;
     pub mod timers;
     pub mod users;
 }
@@ -19,6 +20,7 @@ use clap::Parser;
 use cli::channels::Channels;
 use cli::gap::Gap;
 use cli::links::{Distance, Overload};
+use cli::retention::Retention;
 use cli::timers::Timers;
 use cli::users::Users;
 
@@ -34,6 +36,8 @@ enum Command {
     Distance(Distance),
     /// Measure overload, catch-up and a slow node on links of limited bandwidth
     Overload(Overload),
+    /// Measure disk and memory use under retention at full load, and the catch-up of a follower that was down
+    Retention(Retention),
     /// Measure the delay of scheduled messages in many hibernating channels
     Timers(Timers),
     /// Measure the cost of connected users, with one channel per socket and with many
@@ -50,6 +54,7 @@ async fn perform(command: Command) -> Result<Verdict, String> {
         Command::Channels(channels) => cli::channels::perform(*channels).await,
         Command::Distance(distance) => cli::links::distance(distance).await,
         Command::Overload(overload) => cli::links::overload(overload).await,
+        Command::Retention(retention) => cli::retention::perform(retention).await,
         Command::Timers(timers) => cli::timers::perform(timers).await,
         Command::Users(users) => cli::users::perform(users).await,
     }

@@ -1,6 +1,7 @@
 //! Latency histograms, and the percentiles that every load program reports. No I/O.
 
 use std::time::Duration;
+use std::time::Instant;
 
 use serde::Serialize;
 
@@ -32,6 +33,10 @@ impl Histogram {
         let nanos = nanos.min(NANOS_MAX);
         self.buckets.saturating_record(nanos);
         self.max_ns = self.max_ns.max(nanos);
+    }
+
+    pub fn record_since(&mut self, start: Instant) {
+        self.record(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
     }
 
     pub fn add(&mut self, other: &Histogram) {

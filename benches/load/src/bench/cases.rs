@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::changes::Subject;
 use super::workload::Crew;
 use super::workload::Workload;
 
@@ -25,6 +26,8 @@ pub enum Kind {
         load: Workload,
         times: u32,
     },
+    /// Measures a feature that older clusters lack.
+    Changes(Subject, Workload),
 }
 
 /// The number of kills in `leader-kill`, which reports a median and a range, and in `chat-node-kill`, which
@@ -49,6 +52,13 @@ pub fn all() -> Vec<Case> {
         ..Workload::new(Crew::talkers(1, 10).at_rate(1_000.0)).measured(3)
     };
     let everyday = Workload::new(Crew::talkers(20, 50).at_rate(5.0));
+    let pipelined = Workload::new(loud.clone()).measured(5);
+    let changes = |letter, name, about, subject| Case {
+        letter,
+        name,
+        about,
+        kind: Kind::Changes(subject, pipelined.clone()),
+    };
     vec![
         load(
             'a',
@@ -140,6 +150,30 @@ pub fn all() -> Vec<Case> {
                 times: KILLS_OF_MANY,
             },
         },
+        changes(
+            'n',
+            "changes",
+            "posts, edits, reactions and appends, each as in pipelined-writes",
+            Subject::Writes,
+        ),
+        changes(
+            'o',
+            "edited-page",
+            "a page of 100 edited messages, and one of unedited messages",
+            Subject::EditedPage,
+        ),
+        changes(
+            'p',
+            "finished-stream",
+            "a message of 10,000 appends, and a post of the same size",
+            Subject::FinishedStream,
+        ),
+        changes(
+            'q',
+            "search",
+            "searches of 16 MiB of text, and posts alone and beside them",
+            Subject::Search,
+        ),
     ]
 }
 
@@ -166,7 +200,10 @@ pub fn parse(text: &str) -> Result<char, String> {
 impl Case {
     pub fn loads(&mut self) -> &mut Workload {
         match &mut self.kind {
-            Kind::Load(load) | Kind::Beside(load) | Kind::Kill { load, .. } => load,
+            Kind::Load(load)
+            | Kind::Beside(load)
+            | Kind::Kill { load, .. }
+            | Kind::Changes(_, load) => load,
         }
     }
 
@@ -183,6 +220,7 @@ impl Case {
             Kind::Load(load) => load.estimate(),
             Kind::Beside(load) => load.estimate() * 2,
             Kind::Kill { load, times } => (load.estimate() + RESTART) * *times,
+            Kind::Changes(subject, load) => load.estimate() * subject.phases(),
         }
     }
 }
@@ -194,8 +232,8 @@ mod tests {
     #[test]
     fn cases_are_found_by_letter() {
         let letters = |cases: &[Case]| cases.iter().map(|case| case.letter).collect::<String>();
-        assert_eq!(letters(&all()), "abcdefghijklm");
-        assert_eq!(letters(&named(&[], false)), "abcdefghijl");
+        assert_eq!(letters(&all()), "abcdefghijklmnopq");
+        assert_eq!(letters(&named(&[], false)), "abcdefghijlnopq");
         assert_eq!(letters(&named(&['f', 'a', 'z'], true)), "af");
     }
 

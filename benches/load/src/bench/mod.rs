@@ -6,9 +6,11 @@
 //!
 //! `cases` defines the workloads, and `rounds` runs them against a `cluster`. `load` generates one workload with
 //! `worker` threads, which own the sockets (`connection`). `figures` and `table` report the results.
+//! `changes` has the cases for edits, reactions, streams and search.
 
 mod affinity;
 mod cases;
+mod changes;
 mod checks;
 mod cluster;
 mod connection;
@@ -68,6 +70,10 @@ pub struct Options {
     /// leader-kill (k)         kills the leader 10 times at 1,000 messages/s (not with --urls)
     /// saturated-fanout (l)    1 channel, 1,000 receivers, 1 sender with 64 in flight
     /// chat-node-kill (m)      chat, while a node that leads channels is killed 3 times (not with --urls)
+    /// changes (n)             posts, edits, reactions and appends, each as in pipelined-writes for 5 s
+    /// edited-page (o)         reads 100 edited messages and 100 unedited ones, 5 s
+    /// finished-stream (p)     reads a message of 10,000 appends and a post of that size, 5 s
+    /// search (q)              scans 16 MiB of text; post latency alone and beside the search, 5 s each
     #[arg(value_name = "CASE", verbatim_doc_comment, value_parser = cases::parse)]
     cases: Vec<char>,
     /// Comma-separated nodes of a running cluster, as http://HOST:PORT [default: start a temporary cluster]
@@ -109,6 +115,8 @@ pub enum BenchError {
     Url(String),
     #[error("leader-kill and chat-node-kill kill nodes, so they cannot run with --urls")]
     NotOwn,
+    #[error("{0} cannot run: {1}")]
+    Unsupported(&'static str, String),
     #[error("cannot find six consecutive free ports")]
     Ports,
     #[error("cannot create {path}: {source}")]

@@ -11,6 +11,7 @@ use super::CLUSTER_ESTIMATE;
 use super::Options;
 use super::cases::Case;
 use super::cases::Kind;
+use super::changes;
 use super::checks::Faults;
 use super::cluster;
 use super::cluster::Cluster;
@@ -54,6 +55,9 @@ impl Bench {
     pub async fn round(&mut self, round: u32, cases: &[Case]) -> Result<(), BenchError> {
         let mut cluster = self.cluster(round).await?;
         for case in cases.iter().filter(|case| round == 1 || !case.kills()) {
+            if !self.can_run(case, &cluster).await? {
+                continue;
+            }
             let rounds = self.options.rounds;
             let what = format!("round {round} of {rounds}, {}: {}", case.name, case.about);
             self.progress.begin(what, case.estimate());
@@ -72,6 +76,22 @@ impl Bench {
         }
         cluster.stop().await;
         Ok(())
+    }
+
+    /// Returns whether the cluster has the case's features. It is an error if the user named a case that cannot run.
+    async fn can_run(&self, case: &Case, cluster: &Cluster) -> Result<bool, BenchError> {
+        if !matches!(case.kind, Kind::Changes(..)) {
+            return Ok(true);
+        }
+        match changes::refusal(cluster).await? {
+            None => Ok(true),
+            Some(cause) if self.options.cases.is_empty() => {
+                self.progress
+                    .say(&format!("{} is skipped: {cause}", case.name));
+                Ok(false)
+            }
+            Some(cause) => Err(BenchError::Unsupported(case.name, cause)),
+        }
     }
 
     async fn cluster(&mut self, round: u32) -> Result<Cluster, BenchError> {
@@ -126,6 +146,10 @@ impl Bench {
                     figures::of_beside(&alone, &beside, seconds, has_pids),
                     faults,
                 ))
+            }
+            Kind::Changes(subject, load) => {
+                let values = Box::pin(changes::run(*subject, load, cluster)).await?;
+                Ok((values, Faults::default()))
             }
             Kind::Kill { load, times } => {
                 let mut outcomes = Vec::new();
@@ -313,6 +337,15 @@ const HEADLINES: &[(&str, &str)] = &[
     ("kill_to_ack_ms_most", "at most"),
     ("delivery_p99_9_ms", "delivery p99.9"),
     ("client_cores", "client cores"),
+    ("posts_per_s", "posts/s"),
+    ("edits_per_s", "edits/s"),
+    ("reactions_per_s", "reactions/s"),
+    ("appends_per_s", "appends/s"),
+    ("plain_read_p50_ms", "plain read p50 ms"),
+    ("changed_read_p50_ms", "changed"),
+    ("scanned_per_s", "scanned/s"),
+    ("post_alone_p99_ms", "post alone p99 ms"),
+    ("post_beside_p99_ms", "beside"),
 ];
 
 fn describe_faults(faults: &Faults) -> String {

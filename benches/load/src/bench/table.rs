@@ -47,6 +47,30 @@ const KILLS: &[Column] = &[
     ("delivery p99.9 ms", "delivery_p99_9_ms"),
     ("ack max ms", "ack_max_ms"),
 ];
+const CHANGES: &[Column] = &[
+    ("posts/s", "posts_per_s"),
+    ("edits/s", "edits_per_s"),
+    ("times", "edits_ratio"),
+    ("reactions/s", "reactions_per_s"),
+    ("times", "reactions_ratio"),
+    ("appends/s", "appends_per_s"),
+    ("times", "appends_ratio"),
+];
+const READS: &[Column] = &[
+    ("plain read p50 ms", "plain_read_p50_ms"),
+    ("p99", "plain_read_p99_ms"),
+    ("changed read p50 ms", "changed_read_p50_ms"),
+    ("p99", "changed_read_p99_ms"),
+    ("times (p50)", "read_ratio"),
+];
+const SEARCH: &[Column] = &[
+    ("scanned/s", "scanned_per_s"),
+    ("per server core", "scanned_per_core_s"),
+    ("post alone p50 ms", "post_alone_p50_ms"),
+    ("p99", "post_alone_p99_ms"),
+    ("post beside p50 ms", "post_beside_p50_ms"),
+    ("p99", "post_beside_p99_ms"),
+];
 
 /// Median, least and most.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -66,7 +90,7 @@ fn as_measured<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Er
 /// All tables that have anything in them, as Markdown.
 pub fn render(all: &[Figures]) -> String {
     let mut text = String::new();
-    for columns in [WORK, LATENCY, BESIDE, KILLS] {
+    for columns in [WORK, LATENCY, BESIDE, KILLS, CHANGES, READS, SEARCH] {
         let table = table(all, columns);
         if table.len() > 1 {
             text.push_str(&align(&table));

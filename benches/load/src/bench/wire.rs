@@ -42,32 +42,54 @@ pub enum Split<'a> {
     Wrong,
 }
 
-/// Opens a socket. What came beyond the handshake is returned with it.
-pub fn open(
+/// A non-blocking socket, and the bytes that arrived after its handshake.
+type Opened = (TcpStream, Option<Cipher>, Vec<u8>);
+
+/// Opens a plain socket.
+pub fn open(address: &str, target: &str, trust: Option<&Trust>) -> io::Result<Opened> {
+    open_with(address, target, trust, "")
+}
+
+pub fn open_rich(address: &str, target: &str, trust: Option<&Trust>) -> io::Result<Opened> {
+    open_with(
+        address,
+        target,
+        trust,
+        "Sec-WebSocket-Protocol: accord.v1\r\n",
+    )
+}
+
+fn open_with(
     address: &str,
     target: &str,
     trust: Option<&Trust>,
-) -> io::Result<(TcpStream, Option<Cipher>, Vec<u8>)> {
+    headers: &str,
+) -> io::Result<Opened> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(HANDSHAKE_MAX))?;
     let mut cipher = trust.map(|trust| trust.cipher(&stream)).transpose()?;
     let beyond = match &mut cipher {
         Some(cipher) => {
-            let mut beyond = upgrade(cipher.blocking(&mut stream), address, target)?;
+            let mut beyond = upgrade(cipher.blocking(&mut stream), address, target, headers)?;
             cipher.decrypt(&[], &mut beyond)?;
             beyond
         }
-        None => upgrade(&stream, address, target)?,
+        None => upgrade(&stream, address, target, headers)?,
     };
     stream.set_nonblocking(true)?;
     Ok((stream, cipher, beyond))
 }
 
-fn upgrade(mut stream: impl Read + Write, address: &str, target: &str) -> io::Result<Vec<u8>> {
+fn upgrade(
+    mut stream: impl Read + Write,
+    address: &str,
+    target: &str,
+    headers: &str,
+) -> io::Result<Vec<u8>> {
     let request = format!(
         "GET {target} HTTP/1.1\r\nHost: {address}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {KEY}\r\n\r\n"
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {KEY}\r\n{headers}\r\n"
     );
     stream.write_all(request.as_bytes())?;
     let mut answer = Vec::new();

@@ -14,11 +14,11 @@ use accord_jepsen::world::{LinkProfile, NetworkKind, World, WorldOptions};
 use accord_jepsen::{ChannelRef, post_until_acknowledged};
 
 /// The deadline for a step that a healthy cluster takes in seconds.
-const SOON: Duration = Duration::from_secs(60);
+pub(crate) const SOON: Duration = Duration::from_secs(60);
 const SMALL_MESSAGE_BYTES: usize = 128;
 /// Case f of `accord bench`: this many sockets on a channel, each with [`PIPELINED`].
-const PIPELINED_SOCKETS: usize = 4;
-const PIPELINED: FloodOptions = FloodOptions {
+pub(crate) const PIPELINED_SOCKETS: usize = 4;
+pub(crate) const PIPELINED: FloodOptions = FloodOptions {
     message_bytes: SMALL_MESSAGE_BYTES,
     window: 64,
     per_second: None,
