@@ -138,6 +138,14 @@ impl JobTask {
         }
     }
 
+    fn id(&self) -> AttemptId {
+        AttemptId {
+            job: self.job,
+            seq: self.seq,
+            attempt: self.attempt,
+        }
+    }
+
     fn origin(&self, channel: &Channel) -> JobOrigin {
         JobOrigin {
             channel: Uuid::from_bytes(channel.id),
@@ -373,7 +381,22 @@ impl Shared {
             }
         };
         let (job, attempt) = (job_task.job, job_task.attempt);
-        let claimed = retry_write(WriteKind::Claim, || node.claim(channel, job, attempt)).await;
+        let input = match agent {
+            Some(agent) => {
+                agent
+                    .first_input(&self.context(node, channel), job_task.id())
+                    .await
+            }
+            None => Ok(None),
+        };
+        let input = match input {
+            Ok(input) => input,
+            Err(failure) if failure.is_transient => return RunResult::Abandoned,
+            // The command was deleted, which the attempt reports.
+            Err(_) => None,
+        };
+        let claim = || node.claim_with(channel, job, attempt, input);
+        let claimed = retry_write(WriteKind::Claim, claim).await;
         if let Err(error) = claimed {
             tracing::debug!(%job, attempt, %error, "failed to claim agent attempt");
             return abandoned_if(may_be_offered(&error));
@@ -467,19 +490,10 @@ impl Shared {
         link: Option<Connection>,
         stream: &mut DeltaStream<'_>,
     ) -> Result<MessageBody, Failure> {
-        let around = AttemptContext {
-            agents: &self.agents,
-            node,
-            channel,
-        };
+        let context = self.context(node, channel);
         let partial = Partial::new(self.message_bytes_max);
         let result = {
-            let about = AttemptId {
-                job: job_task.job,
-                seq: job_task.seq,
-                attempt: job_task.attempt,
-            };
-            let asking = agent.attempt(&around, about, link, &partial);
+            let asking = agent.attempt(&context, job_task.id(), link, &partial);
             tokio::select! {
                 result = asking => result,
                 never = stream.forward_deltas(&partial) => match never {},
@@ -488,6 +502,14 @@ impl Shared {
         result?;
         MessageBody::parse(partial.into_text(), self.message_bytes_max)
             .map_err(|_| Failure::new(FailureKind::Garbage, "the answer was empty"))
+    }
+
+    fn context<'a>(&'a self, node: &'a Node, channel: &'a Arc<Channel>) -> AttemptContext<'a> {
+        AttemptContext {
+            agents: &self.agents,
+            node,
+            channel,
+        }
     }
 
     fn settlement(
@@ -519,11 +541,12 @@ impl Shared {
 
     /// Returns the message that is posted in the channel when a job fails permanently.
     fn failed(&self, attempt: u32, failure: &Failure) -> MessageBody {
-        let times = match attempt {
-            1 => "1 attempt".to_owned(),
-            attempt => format!("{attempt} attempts"),
+        let detail = &failure.detail;
+        let text = match (failure.kind, attempt) {
+            (FailureKind::Changed, _) => format!("{NO_ANSWER}because {detail}."),
+            (_, 1) => format!("{NO_ANSWER}after 1 attempt: {detail}."),
+            _ => format!("{NO_ANSWER}after {attempt} attempts: {detail}."),
         };
-        let text = format!("{NO_ANSWER}after {times}: {}.", failure.detail);
         MessageBody::parse(text, self.message_bytes_max)
             // The message size limit may be too small for the text.
             .or_else(|_| MessageBody::parse("!", self.message_bytes_max))

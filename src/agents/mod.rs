@@ -24,6 +24,7 @@ mod builtin;
 pub mod command;
 pub mod counters;
 pub mod delta;
+mod excerpt;
 mod executor;
 mod http;
 pub mod openai;

@@ -24,6 +24,10 @@ pub struct Line {
     pub timestamp_ms: u64,
     pub username: String,
     pub body: String,
+    /// A JSON object.
+    pub data: Option<String>,
+    /// The seq of the thread's root.
+    pub thread: Option<u64>,
     /// The agent that wrote the message, if any.
     pub agent: Option<String>,
     pub reply_to: Option<Uuid>,
@@ -38,12 +42,21 @@ pub struct AgentInput {
     pub job: Uuid,
     /// The attempt number, starting at 1.
     pub attempt: u32,
+    /// `None` for a webhook job that began before the upgrade that added this field was finalized.
+    pub server: Option<Uuid>,
     pub channel: Uuid,
     /// The name of the called agent.
     pub agent: String,
     pub command: Line,
-    /// The messages before the command, oldest first.
+    /// The messages before the command, oldest first, without deleted ones.
     pub history: Vec<Line>,
+}
+
+impl Line {
+    /// Estimates the token count of the text and the data.
+    pub fn tokens(&self) -> usize {
+        estimate_tokens(&self.body) + self.data.as_ref().map_or(0, |data| data.len().div_ceil(4))
+    }
 }
 
 /// Estimates the token count of a message: one token per four bytes of UTF-8, rounded up, plus four for
@@ -53,8 +66,8 @@ pub fn estimate_tokens(text: &str) -> usize {
     text.len().div_ceil(4) + 4
 }
 
-/// Filters the history for a model. Removes failure and outage notices, and unanswered commands, which a
-/// model would treat as part of the current prompt.
+/// Filters the history for a model. Removes messages without text, failure and outage notices, and unanswered
+/// commands, which a model would treat as part of the current prompt.
 pub fn conversation(history: &[Line]) -> Vec<&Line> {
     let is_failure_notice = |line: &Line| match line.agent {
         Some(_) => line.body.starts_with(NO_ANSWER),
@@ -66,7 +79,7 @@ pub fn conversation(history: &[Line]) -> Vec<&Line> {
     let is_open = |line: &Line| line.is_command && !answered.contains(&line.id);
     let lines = history.iter();
     lines
-        .filter(|line| !is_failure_notice(line) && !is_open(line))
+        .filter(|line| !line.body.is_empty() && !is_failure_notice(line) && !is_open(line))
         .collect()
 }
 
@@ -80,7 +93,7 @@ pub fn fitting<'a, 'b>(
     let mut left = config.tokens_max.saturating_sub(fixed_tokens);
     let mut first = history.len();
     for line in history.iter().rev().take(config.messages_max) {
-        let tokens = estimate_tokens(&line.body) + line.username.len().div_ceil(4);
+        let tokens = line.tokens() + line.username.len().div_ceil(4);
         // Stop at the first message that does not fit, because gaps would mislead the model.
         let Some(rest) = left.checked_sub(tokens) else {
             break;
@@ -103,6 +116,8 @@ pub mod testing {
             timestamp_ms: 1_700_000_000_000 + seq,
             username: username.to_owned(),
             body: body.to_owned(),
+            data: None,
+            thread: None,
             agent: None,
             reply_to: None,
             is_command: body.starts_with('/'),
@@ -124,6 +139,7 @@ pub mod testing {
         AgentInput {
             job: command.id,
             attempt: 1,
+            server: None,
             channel: Uuid::from_u128(99),
             agent: "ask".to_owned(),
             command,

@@ -44,6 +44,8 @@ pub enum FailureKind {
     TooLarge,
     /// A local error: an unknown agent, a failed channel read, or a bug.
     Internal,
+    /// The command was deleted, or a webhook's request can no longer be repeated.
+    Changed,
 }
 
 /// The retry decision after a failure.
@@ -62,6 +64,10 @@ impl Failure {
             retry_after: None,
             is_transient: kind.is_transient(),
         }
+    }
+
+    pub fn internal(detail: &str) -> Failure {
+        Failure::new(FailureKind::Internal, detail)
     }
 
     /// Creates a permanent failure, even if `kind` is normally transient.
@@ -83,7 +89,7 @@ impl Failure {
 
 impl FailureKind {
     /// The metric labels of all kinds, so that every series exists from startup.
-    pub const NAMES: [&'static str; 7] = [
+    pub const NAMES: [&'static str; 8] = [
         "connect",
         "timeout",
         "status",
@@ -91,6 +97,7 @@ impl FailureKind {
         "garbage",
         "too_large",
         "internal",
+        "changed",
     ];
 
     /// Returns this kind's index in [`FailureKind::NAMES`].
@@ -103,6 +110,7 @@ impl FailureKind {
             FailureKind::Garbage => 4,
             FailureKind::TooLarge => 5,
             FailureKind::Internal => 6,
+            FailureKind::Changed => 7,
         }
     }
 
@@ -114,6 +122,7 @@ impl FailureKind {
             FailureKind::Status(status) => matches!(status, 408 | 409 | 425 | 429 | 500..=599),
             // A retry would produce an equally large response.
             FailureKind::TooLarge => false,
+            FailureKind::Changed => false,
             FailureKind::Connect
             | FailureKind::Timeout
             | FailureKind::Cut
@@ -192,6 +201,7 @@ mod tests {
             FailureKind::Cut,
             FailureKind::Garbage,
             FailureKind::Internal,
+            FailureKind::Changed,
         ] {
             assert!(retried(kind), "{kind:?}");
         }

@@ -9,8 +9,8 @@ use accord_raft::Consistency;
 use accord_raft::ExecuteError;
 use accord_raft::Job;
 use accord_raft::Node;
-use accord_raft::Range;
-use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
+use accord_raft::machine::channel::JobInput;
 use futures_util::FutureExt as _;
 use hyper::http::HeaderName;
 use hyper::http::HeaderValue;
@@ -19,13 +19,12 @@ use uuid::Uuid;
 use super::Agents;
 use super::builtin;
 use super::builtin::Request;
-use super::command::find_agent;
 use super::counters::AgentCounters;
+use super::excerpt::Excerpt;
 use super::http::Connection;
 use super::openai::OpenAi;
 use super::partial::Partial;
 use super::question::AgentInput;
-use super::question::Line;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::webhook::Webhook;
@@ -117,6 +116,22 @@ impl Agent {
         agents.client.connect(endpoint, timeouts).await.map(Some)
     }
 
+    /// Returns the record of a webhook's request, which the claim of the first attempt stores.
+    pub async fn first_input(
+        &self,
+        context: &AttemptContext<'_>,
+        id: AttemptId,
+    ) -> Result<Option<JobInput>, Failure> {
+        let (Runner::Webhook(webhook), 1) = (&self.runner, id.attempt) else {
+            return Ok(None);
+        };
+        let excerpt = Excerpt::read(context, id.seq, webhook.history_max()).await?;
+        Ok(Some(JobInput {
+            pos: excerpt.pos,
+            first_seq: webhook.first_seq(&self.input(context, id, &excerpt)),
+        }))
+    }
+
     /// Runs one attempt with a timeout. A panic becomes an ordinary failure.
     pub async fn attempt(
         &self,
@@ -125,27 +140,19 @@ impl Agent {
         link: Option<Connection>,
         partial: &Partial,
     ) -> Result<(), Failure> {
-        let (timeout, history_max) = match &self.config.kind {
-            // The built-in agent loads history itself if the command needs it.
-            AgentKind::Builtin => (BUILTIN_TIMEOUT, 0),
-            AgentKind::OpenAi(config) => (
-                config.timeouts.total,
-                // Load extra messages, because some are filtered out of the conversation.
-                (2 * config.context.messages_max).min(CONTEXT_MESSAGES_MAX),
-            ),
-            AgentKind::Webhook(config) => (config.timeouts.total, config.context.messages_max),
+        let timeout = match &self.config.kind {
+            AgentKind::Builtin => BUILTIN_TIMEOUT,
+            AgentKind::OpenAi(config) => config.timeouts.total,
+            AgentKind::Webhook(config) => config.timeouts.total,
         };
-        let calling = async {
-            let question = self.question(context, id, history_max).await?;
-            self.call(context, id, &question, link, partial).await
-        };
+        let calling = self.call(context, id, link, partial);
         let caught = AssertUnwindSafe(calling).catch_unwind();
         match tokio::time::timeout(timeout, caught).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
                 // The panic hook has already logged the details.
                 tracing::error!(agent = %self.config.name, job = %id.job, "an attempt panicked");
-                Err(internal("an internal error occurred on this node"))
+                Err(Failure::internal("an internal error occurred on this node"))
             }
             Err(_) => {
                 let detail = format!("no complete response within {} ms", timeout.as_millis());
@@ -158,24 +165,33 @@ impl Agent {
         &self,
         context: &AttemptContext<'_>,
         id: AttemptId,
-        question: &AgentInput,
         link: Option<Connection>,
         partial: &Partial,
     ) -> Result<(), Failure> {
         let client = &context.agents.client;
         match &self.runner {
-            Runner::OpenAi(openai) => openai.call(client, link, question, partial).await,
-            Runner::Webhook(webhook) => webhook.call(client, link, question, partial).await,
+            Runner::OpenAi(openai) => {
+                // Load extra messages, because some are filtered out of the conversation.
+                let history_max = (2 * openai.history_max()).min(CONTEXT_MESSAGES_MAX);
+                let question = || self.question(context, id, history_max);
+                openai.call(client, link, question, partial).await
+            }
+            Runner::Webhook(webhook) => {
+                let question = self
+                    .repeatable_question(context, id, webhook.history_max())
+                    .await?;
+                webhook.call(client, link, &question, partial).await
+            }
             Runner::Builtin => {
-                let name = &self.config.name;
-                let text = match Request::parse(&question.command.body, name) {
+                let question = self.question(context, id, 0).await?;
+                let text = match Request::parse(&question.command.body, &self.config.name) {
                     Request::Help => builtin::help(&context.agents.configs),
                     Request::Summary { messages } => {
                         let question = self.question(context, id, messages).await?;
                         summarize(context.agents, question, messages).await?
                     }
-                    Request::Roll(dice) => builtin::roll(question, &dice),
-                    Request::Cancel => cancel(context, question).await?,
+                    Request::Roll(dice) => builtin::roll(&question, &dice),
+                    Request::Cancel => cancel(context, &question).await?,
                     Request::Usage(usage) => usage.to_owned(),
                 };
                 partial.push(&text);
@@ -190,30 +206,57 @@ impl Agent {
         id: AttemptId,
         history_max: usize,
     ) -> Result<AgentInput, Failure> {
-        // The range includes the command. This node is the leader, so it has applied the command.
-        let range = Range::Before {
-            seq: id.seq + 1,
-            limit: history_max + 1,
-        };
-        let page = context
+        let excerpt = Excerpt::read(context, id.seq, history_max).await?;
+        let mut question = self.input(context, id, &excerpt);
+        // Only webhooks get data, so it must not count against the context of other agents.
+        question
+            .history
+            .iter_mut()
+            .for_each(|line| line.data = None);
+        Ok(question)
+    }
+
+    /// Reads an input that is the same in every attempt. Fails permanently if that is no longer possible.
+    ///
+    /// The first attempt sends the current text even if it is newer than the stored record. A retry then sees
+    /// that change and ends the job, so two different bodies are never sent.
+    async fn repeatable_question(
+        &self,
+        context: &AttemptContext<'_>,
+        id: AttemptId,
+        history_max: usize,
+    ) -> Result<AgentInput, Failure> {
+        let stored = context
             .node
-            .messages(context.channel, range, Consistency::Stale)
-            .await
-            .map_err(|_| internal("this node could not read the channel"))?;
-        let configs = &context.agents.configs;
-        let mut lines = page.messages.iter().map(|message| line(message, configs));
-        let command = lines.next().filter(|line| line.seq == id.seq);
-        let command = command.ok_or_else(|| internal("this node does not have the command"))?;
-        let mut history: Vec<Line> = lines.collect();
-        history.reverse();
-        Ok(AgentInput {
+            .job_input(context.channel, id.job, id.attempt)
+            .await;
+        let stored = stored.map_err(|_| Failure::internal("this node could not read the job"))?;
+        // A job without a record began before messages could change, possibly on an older node.
+        let input = stored.unwrap_or(JobInput {
+            pos: Pos::default(),
+            first_seq: id.seq.saturating_sub(history_max as u64).max(1),
+        });
+        let mut excerpt = Excerpt::read(context, id.seq, history_max).await?;
+        if id.attempt > 1 && excerpt.has_changed_since(input) {
+            let detail = "text in the request was changed or removed between attempts";
+            return Err(Failure::new(FailureKind::Changed, detail));
+        }
+        excerpt.restrict_to(input);
+        let mut question = self.input(context, id, &excerpt);
+        question.server = question.server.filter(|_| stored.is_some());
+        Ok(question)
+    }
+
+    fn input(&self, context: &AttemptContext<'_>, id: AttemptId, excerpt: &Excerpt) -> AgentInput {
+        AgentInput {
             job: id.job,
             attempt: id.attempt,
+            server: Some(Uuid::from_bytes(context.channel.server)),
             channel: Uuid::from_bytes(context.channel.id),
             agent: self.config.name.clone(),
-            command,
-            history,
-        })
+            command: excerpt.command(&context.agents.configs),
+            history: excerpt.history(&context.agents.configs),
+        }
     }
 }
 
@@ -230,12 +273,12 @@ async fn summarize(
     question: AgentInput,
     messages: usize,
 ) -> Result<String, Failure> {
-    let failed = || internal("an internal error occurred on this node");
+    let failed = || Failure::internal("an internal error occurred on this node");
     let permit = Arc::clone(&agents.summaries).acquire_owned().await;
     let permit = permit.map_err(|_| failed())?;
     let summing = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        builtin::summarize(&question, messages)
+        builtin::summarize(question, messages)
     });
     summing.await.map_err(|_| failed())
 }
@@ -243,7 +286,7 @@ async fn summarize(
 /// Cancels the command that this one replies to, or else all earlier pending commands of the same user. Both
 /// are idempotent, so an attempt can be repeated after a failover.
 async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<String, Failure> {
-    let unreadable = |_| internal("this node could not read the channel's jobs");
+    let unreadable = |_| Failure::internal("this node could not read the channel's jobs");
     let (node, channel) = (context.node, context.channel);
     let (user, before) = (&question.command.username, question.command.seq);
     let is_target = |job: &Job| match question.command.reply_to {
@@ -271,7 +314,7 @@ async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<S
             Ok(()) => ended.push(format!("/{} (message {})", job.agent, job.seq)),
             Err(ExecuteError::Rejected(_)) => {}
             Err(ExecuteError::Write(_)) => {
-                return Err(internal("the command could not be cancelled"));
+                return Err(Failure::internal("the command could not be cancelled"));
             }
         }
     }
@@ -279,21 +322,4 @@ async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<S
         [] => Ok("You have no pending commands.".to_owned()),
         ended => Ok(format!("Cancelled: {}.", ended.join(", "))),
     }
-}
-
-fn line(message: &Message, agents: &[AgentConfig]) -> Line {
-    Line {
-        id: Uuid::from_bytes(message.id),
-        seq: message.seq,
-        timestamp_ms: message.timestamp_ms,
-        username: message.username.to_string(),
-        body: message.body.to_string(),
-        agent: message.agent.as_ref().map(ToString::to_string),
-        reply_to: message.reply_to.map(Uuid::from_bytes),
-        is_command: message.agent.is_none() && find_agent(agents, &message.body).is_some(),
-    }
-}
-
-fn internal(detail: &str) -> Failure {
-    Failure::new(FailureKind::Internal, detail)
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use accord_raft::Consistency;
+use accord_raft::DraftExtras;
 use accord_raft::Scheduled;
 use accord_raft::ScheduledCursor;
 use accord_raft::ScheduledReceipt;
@@ -16,6 +17,7 @@ use axum::http::StatusCode;
 use axum::http::header;
 use axum::response::Response;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::json_of;
@@ -45,6 +47,10 @@ struct View<'a> {
     message: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     reply_to: Option<Uuid>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    thread: Option<u64>,
 }
 
 /// Builds the 202 response for a scheduled message. A retry gets the same bytes as the first request.
@@ -54,6 +60,7 @@ pub fn accepted(
     username: &Username,
     message: &str,
     reply_to: Option<Uuid>,
+    extras: Option<&DraftExtras>,
 ) -> Response {
     let mut response = json_of(&View {
         id: scheduled.id,
@@ -61,6 +68,8 @@ pub fn accepted(
         username: username.as_str(),
         message,
         reply_to,
+        data: extras.and_then(|extras| raw_json(extras.data.as_deref())),
+        thread: extras.and_then(|extras| extras.thread),
     });
     *response.status_mut() = StatusCode::ACCEPTED;
     let location = HeaderValue::try_from(format!("{}/{}", path(ids), scheduled.id))
@@ -148,7 +157,13 @@ fn view(message: &Scheduled) -> View<'_> {
         username: &message.username,
         message: &message.body,
         reply_to: message.reply_to,
+        data: raw_json(message.data.as_deref()),
+        thread: message.thread,
     }
+}
+
+fn raw_json(data: Option<&str>) -> Option<&RawValue> {
+    serde_json::from_str(data?).ok()
 }
 
 fn path(ids: ChannelIds) -> String {
@@ -186,6 +201,8 @@ mod tests {
             username: "ann".to_owned(),
             body: "hi".to_owned(),
             reply_to: None,
+            data: None,
+            thread: None,
         };
         let json = serde_json::to_string(&view(&message)).unwrap();
         assert_eq!(

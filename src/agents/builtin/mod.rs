@@ -1,7 +1,7 @@
 //! The built-in agent, which needs no network: `/help`, `/summary`, `/roll`, `/cancel`.
 //!
 //! Dice rolls and summaries depend only on the job and the messages before the command, so a retry on any
-//! node produces the same reply. An invalid command gets a usage message.
+//! node produces the same reply unless those have changed. An invalid command gets a usage message.
 
 mod roll;
 mod summary;
@@ -17,8 +17,8 @@ use roll::Dice;
 /// The default number of messages for `/summary`.
 const SUMMARY_DEFAULT: usize = 50;
 const SUMMARY_MAX: usize = crate::config::agents::CONTEXT_MESSAGES_MAX;
-/// The maximum total size of the messages in a summary, which bounds its CPU time. No message can be larger,
-/// so at least one always fits.
+/// The maximum total size of the messages in a summary, which bounds its CPU time. Only a streamed message can
+/// be larger, and it is cut to this size, so at least one always fits.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 
 /// A parsed command for the built-in agent.
@@ -95,7 +95,13 @@ pub fn help(agents: &[AgentConfig]) -> String {
 
 /// Returns the reply to `/summary N`. It covers the newest messages before the command that fit in
 /// [`SUMMARY_BYTES_MAX`].
-pub fn summarize(question: &AgentInput, messages: usize) -> String {
+pub fn summarize(mut question: AgentInput, messages: usize) -> String {
+    question.history.retain(|line| !line.body.is_empty());
+    for line in &mut question.history {
+        let mut ends = (0..=SUMMARY_BYTES_MAX.min(line.body.len())).rev();
+        let end = ends.find(|end| line.body.is_char_boundary(*end));
+        line.body.truncate(end.unwrap_or(0));
+    }
     let asked = question.history.len().min(messages);
     let mut left = SUMMARY_BYTES_MAX;
     let fits = |line: &&Line| match left.checked_sub(line.body.len()) {
@@ -185,7 +191,7 @@ mod tests {
             line(1, "ann", "Elephants are very large animals indeed."),
             line(2, "bea", "The release is planned for Friday afternoon."),
         ];
-        let text = summarize(&question("/summary 1", history), 1);
+        let text = summarize(question("/summary 1", history), 1);
         assert!(
             text.contains("Friday") && !text.contains("Elephants"),
             "{text}"
@@ -203,14 +209,14 @@ mod tests {
         ));
         let read = SUMMARY_BYTES_MAX / long.len() + 1;
         let question = question("/summary 200", history);
-        let text = summarize(&question, 200);
+        let text = summarize(question.clone(), 200);
         let note = format!("(Only the newest {read} of 11 messages were read: 256 KiB of text");
         assert!(text.contains("Friday") && text.contains(&note), "{text}");
         assert!(
             text.starts_with(&format!("Summary of {read} messages")),
             "{text}"
         );
-        let all = summarize(&question, read);
+        let all = summarize(question, read);
         assert!(!all.contains("Only the newest"), "{all}");
     }
 

@@ -19,6 +19,7 @@ use super::UNKNOWN_AGENT;
 use super::name_of;
 use crate::agents::Agent;
 use crate::agents::away::Audience;
+use crate::agents::excerpt::Excerpt;
 use crate::agents::http::Connection;
 use crate::agents::question::away_notice;
 use crate::agents::retry::Failure;
@@ -33,7 +34,7 @@ const NOTIFY_AFTER_DIVISOR: u32 = 60;
 pub(super) enum ConnectOutcome {
     /// The job waits and retries. It has been waiting since `since_ms`, in Unix milliseconds.
     Waits { since_ms: u64 },
-    /// The maximum wait has expired, or waiting is disabled.
+    /// The maximum wait has expired, waiting is disabled, or the command was deleted.
     Over(Failure),
 }
 
@@ -61,6 +62,12 @@ impl Shared {
                 Ok(link)
             }
             Err(failure) => {
+                let context = self.context(node, channel);
+                if let Err(deleted) = Excerpt::read(&context, job_task.seq, 0).await
+                    && !deleted.is_transient
+                {
+                    return Err(ConnectOutcome::Over(deleted));
+                }
                 let max_wait = agent.away_max();
                 let now_ms = node.now_ms();
                 let since_ms = job_task.since_ms.unwrap_or(now_ms);

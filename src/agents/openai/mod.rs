@@ -64,12 +64,17 @@ impl OpenAi {
         }
     }
 
-    /// Makes one attempt, appending the reply to `partial` as it arrives.
-    pub async fn call(
+    /// Returns the maximum number of earlier messages in a request.
+    pub fn history_max(&self) -> usize {
+        self.config.context.messages_max
+    }
+
+    /// Makes one attempt, appending the reply to `partial` as it arrives. `question` reads the current input.
+    pub async fn call<F: Future<Output = Result<AgentInput, Failure>>>(
         &self,
         client: &Client,
         link: Option<Connection>,
-        question: &AgentInput,
+        question: impl Fn() -> F,
         partial: &Partial,
     ) -> Result<(), Failure> {
         let result = match self.send(client, link, question).await {
@@ -86,19 +91,23 @@ impl OpenAi {
     }
 
     /// Sends the request. Retries with another dialect if necessary, and while the server is starting.
-    async fn send(
+    async fn send<F: Future<Output = Result<AgentInput, Failure>>>(
         &self,
         client: &Client,
         mut link: Option<Connection>,
-        question: &AgentInput,
+        question: impl Fn() -> F,
     ) -> Result<StreamingResponse, Failure> {
         let mut dialect = *self.dialect();
-        let mut body = format::request(&self.config, dialect, question);
         let mut retries_left = DIALECT_RETRIES_MAX;
         let (began, mut pause) = (Instant::now(), STARTUP_DELAY);
         loop {
+            // A server may take minutes to start, and text may be deleted meanwhile.
+            let question = question().await?;
+            let body = format::request(&self.config, dialect, &question);
             let sent_at = Instant::now();
-            let result = self.post(client, link.take(), question, body.clone()).await;
+            let result = self
+                .post(client, link.take(), &question, body.clone())
+                .await;
             let refusal = match result {
                 Ok(response) => {
                     *self.dialect() = dialect;
@@ -106,13 +115,12 @@ impl OpenAi {
                 }
                 Err(refusal) => refusal,
             };
-            if let Some(other) = dialect.after(&refusal).filter(|_| retries_left > 0) {
-                let other_body = format::request(&self.config, other, question);
-                if other_body != body {
-                    (dialect, body) = (other, other_body);
-                    retries_left -= 1;
-                    continue;
-                }
+            if let Some(other) = dialect.after(&refusal).filter(|_| retries_left > 0)
+                && format::request(&self.config, other, &question) != body
+            {
+                dialect = other;
+                retries_left -= 1;
+                continue;
             }
             let wait = refusal.retry_after.unwrap_or_default().max(pause);
             let until = began.elapsed().saturating_add(wait).saturating_add(pause);
@@ -172,7 +180,8 @@ fn is_starting(refusal: FailureKind, after: Duration) -> bool {
         | FailureKind::Timeout
         | FailureKind::Garbage
         | FailureKind::TooLarge
-        | FailureKind::Internal => false,
+        | FailureKind::Internal
+        | FailureKind::Changed => false,
     }
 }
 

@@ -1,7 +1,8 @@
 //! A webhook agent receives the command as signed JSON and responds with the reply.
 //!
 //! Invariant: all requests with one idempotency key have a byte-identical body, so a service may reject a
-//! different one. Only the headers differ between attempts.
+//! different one. Only the headers differ between attempts. The body therefore has no field that a reaction, a
+//! reply or the end of a stream changes, and the runner ends a job whose text has changed.
 
 mod signature;
 
@@ -13,6 +14,7 @@ use hyper::http::HeaderValue;
 use hyper::http::header;
 use serde::Deserialize;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::command;
@@ -22,7 +24,6 @@ use super::http::now;
 use super::partial::Partial;
 use super::question::AgentInput;
 use super::question::Line;
-use super::question::estimate_tokens;
 use super::question::fitting;
 use super::retry::Failure;
 use super::retry::FailureKind;
@@ -54,8 +55,10 @@ struct Request<'a> {
     /// Always 1, kept for services that read it. The `Accord-Attempt` header has the real number.
     attempt: u32,
     agent: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server: Option<Uuid>,
     channel: Uuid,
-    /// The text after the agent's name in the command.
+    /// The text after the agent's name in the command, or all of it if an edit removed the name.
     text: &'a str,
     command: WireMessage<'a>,
     /// The preceding messages, oldest first.
@@ -74,6 +77,10 @@ struct WireMessage<'a> {
     reply_to: Option<Uuid>,
     #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    thread: Option<u64>,
 }
 
 /// The body of a JSON response.
@@ -107,6 +114,19 @@ impl MediaType {
 impl Webhook {
     pub fn new(config: WebhookConfig, secret: Secret) -> Webhook {
         Webhook { config, secret }
+    }
+
+    /// Returns the maximum number of earlier messages in a request.
+    pub fn history_max(&self) -> usize {
+        self.config.context.messages_max
+    }
+
+    /// Returns the seq of the oldest message in the request.
+    pub fn first_seq(&self, question: &AgentInput) -> u64 {
+        let history = history(&self.config, question);
+        history
+            .first()
+            .map_or(question.command.seq, |line| line.seq)
     }
 
     /// Makes one attempt.
@@ -145,19 +165,23 @@ impl Webhook {
     }
 }
 
+/// Returns the earlier messages that fit into the request.
+fn history<'a>(config: &WebhookConfig, question: &'a AgentInput) -> Vec<&'a Line> {
+    let all: Vec<&Line> = question.history.iter().collect();
+    fitting(&all, question.command.tokens(), &config.context).to_vec()
+}
+
 fn request(config: &WebhookConfig, question: &AgentInput) -> Bytes {
-    let fixed = estimate_tokens(&question.command.body);
-    let history: Vec<&Line> = question.history.iter().collect();
-    let history = fitting(&history, fixed, &config.context);
+    let body = question.command.body.as_str();
     let request = Request {
         job: question.job,
         attempt: 1,
         agent: &question.agent,
+        server: question.server,
         channel: question.channel,
-        text: command::parse_command(&question.command.body)
-            .map_or("", |parse_command| parse_command.rest),
+        text: command::parse_command(body).map_or(body, |command| command.rest),
         command: to_wire(&question.command),
-        history: history.iter().copied().map(to_wire).collect(),
+        history: history(config, question).into_iter().map(to_wire).collect(),
     };
     serde_json::to_vec(&request)
         .expect("strings and numbers serialize to JSON")
@@ -173,6 +197,11 @@ fn to_wire(line: &Line) -> WireMessage<'_> {
         seq: line.seq,
         reply_to: line.reply_to,
         agent: line.agent.as_deref(),
+        data: line
+            .data
+            .as_deref()
+            .and_then(|data| serde_json::from_str(data).ok()),
+        thread: line.thread,
     }
 }
 

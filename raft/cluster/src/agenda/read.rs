@@ -102,7 +102,7 @@ fn page_of_scheduled(
             });
             return Ok(QueryResult::Scheduled(items, next));
         }
-        bytes += row.body.len();
+        bytes += row.body.len() + row.data.as_ref().map_or(0, String::len);
         items.push(scheduled(id, row));
     }
     Ok(QueryResult::Scheduled(items, None))
@@ -163,5 +163,7 @@ fn scheduled(id: [u8; 16], row: ScheduledRow) -> Scheduled {
         username: row.username,
         body: row.body,
         reply_to: row.reply_to.map(Uuid::from_bytes),
+        data: row.data,
+        thread: row.thread,
     }
 }

@@ -34,7 +34,7 @@ pub struct Job {
     pub agent: AgentName,
     /// The author of the command.
     pub username: String,
-    /// The full text of the command, including the agent's name.
+    /// The current text of the command, including the agent's name. Empty if it was deleted or trimmed.
     pub command: String,
     pub state: JobState,
     /// The number of the current or last attempt, or 0 before the first.
@@ -129,6 +129,10 @@ pub struct Scheduled {
     pub username: String,
     pub body: String,
     pub reply_to: Option<Uuid>,
+    /// A JSON object on one line.
+    pub data: Option<String>,
+    /// The `seq` of the thread's root.
+    pub thread: Option<u64>,
 }
 
 /// The last message of a page of scheduled messages, which are ordered by delivery time.

@@ -4,18 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::EncodedCommand;
+use accord_machine::Message;
 use accord_machine::OpResult;
 use accord_machine::Operation;
 use accord_machine::Response;
+use accord_machine::ToCommand;
 use accord_machine::channel;
 use accord_machine::channel::Cancel;
 use accord_machine::channel::CancelRejection;
 use accord_machine::channel::Claim;
+use accord_machine::channel::ClaimWithInput;
 use accord_machine::channel::Command;
 use accord_machine::channel::Extended;
+use accord_machine::channel::Extras;
 use accord_machine::channel::Fail;
+use accord_machine::channel::JobInput;
 use accord_machine::channel::JobRejection;
 use accord_machine::channel::KeyedRequest;
+use accord_machine::channel::Posted;
 use accord_machine::channel::Reply;
 use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
@@ -55,6 +61,8 @@ use crate::api::ScheduledCursor;
 use crate::api::ScheduledReceipt;
 use crate::api::WriteError;
 use crate::group::Group;
+use crate::group::GroupHandle;
+use crate::group::storage_error;
 use crate::kind;
 
 /// A claim or settlement treats a lost result like this rejection: in both cases the job's state decides.
@@ -74,6 +82,21 @@ impl Node {
         job: Uuid,
         attempt: u32,
     ) -> Result<(), JobError> {
+        self.claim_with(channel, job, attempt, None).await
+    }
+
+    /// Like [`Node::claim`], and stores the job's input if the cluster's feature level allows that.
+    /// [`Node::job_input`] returns what was stored.
+    ///
+    /// # Errors
+    /// As for [`Node::claim`].
+    pub async fn claim_with(
+        &self,
+        channel: &Arc<Channel>,
+        job: Uuid,
+        attempt: u32,
+        input: Option<JobInput>,
+    ) -> Result<(), JobError> {
         let group = self.group(channel);
         let replica = group.replica().await.map_err(|_| WriteError::NoLeader)?;
         // A replica that has just woken may have to confirm its leadership first.
@@ -87,8 +110,21 @@ impl Node {
             term,
             node,
         };
-        let lost = async { Err(SUPERSEDED) };
-        match self.execute_or_recover(&group, &claim, lost).await {
+        let lost = || async { Err(SUPERSEDED) };
+        let with_input = match input {
+            Some(input) => {
+                let operation = ClaimWithInput { claim, input };
+                Some(self.execute_or_recover(&group, &operation, lost()).await)
+            }
+            None => None,
+        };
+        let claimed = match with_input {
+            None | Some(Err(ExecuteError::Write(WriteError::LevelTooLow { .. }))) => {
+                self.execute_or_recover(&group, &claim, lost()).await
+            }
+            Some(claimed) => claimed,
+        };
+        match claimed {
             // An earlier claim of this node may have started the attempt.
             Err(ExecuteError::Rejected(JobRejection::Superseded)) => {
                 let found = self.current_job(channel, job).await?;
@@ -97,6 +133,24 @@ impl Node {
                 is_ours.then_some(()).ok_or(SUPERSEDED)
             }
             result => result,
+        }
+    }
+
+    /// Returns the stored input of a job whose attempt this node has claimed.
+    ///
+    /// # Errors
+    /// `NotFound` if that is not the job's latest attempt on this replica. See also [`ReadError`].
+    pub async fn job_input(
+        &self,
+        channel: &Arc<Channel>,
+        job: Uuid,
+        attempt: u32,
+    ) -> Result<Option<JobInput>, ReadError> {
+        let group = self.group(channel);
+        let replica = group.caught_up(Consistency::Stale).await?;
+        match channel::job(&replica.rows, job.as_bytes()).map_err(storage_error)? {
+            Some((_, row)) if row.attempt == attempt => Ok(row.input),
+            Some(_) | None => Err(ReadError::NotFound),
         }
     }
 
@@ -116,7 +170,13 @@ impl Node {
         // The reply needs the agent's name. This node claimed the job, so a stale read finds it.
         let known = self.job(channel, job, Consistency::Stale).await;
         let known = known.map_err(|_| WriteError::NoLeader)?;
-        let agent = known.ok_or(NOT_FOUND)?.agent;
+        let Job { agent, seq, .. } = known.ok_or(NOT_FOUND)?;
+        let command = self.stored_message(channel, seq).await;
+        let command = command.map_err(|_| WriteError::NoLeader)?;
+        let extras = Extras {
+            thread: command.and_then(|command| command.thread()),
+            ..Extras::default()
+        };
         let id = accord_runtime::fresh_id();
         let reply = |body| Reply {
             job: job.into_bytes(),
@@ -126,19 +186,13 @@ impl Node {
             body,
         };
         let result = match &settlement {
-            AttemptResult::Reply { body } => {
-                let (operation, lost) = (reply(body.as_str()), async { Err(SUPERSEDED) });
-                self.execute_or_recover(&group, &operation, lost)
-                    .await
-                    .map(Some)
-            }
+            AttemptResult::Reply { body } => self
+                .end_job(&group, reply(body.as_str()), extras)
+                .await
+                .map(Some),
             AttemptResult::Fail { body, reason } => {
-                let operation = Fail {
-                    reply: reply(body.as_str()),
-                    reason,
-                };
-                let lost = async { Err(SUPERSEDED) };
-                self.execute_or_recover(&group, &operation, lost)
+                let reply = reply(body.as_str());
+                self.end_job(&group, Fail { reply, reason }, extras)
                     .await
                     .map(Some)
             }
@@ -330,17 +384,48 @@ impl Node {
             .ok_or(NOT_FOUND)
     }
 
-    /// Reads the position of a committed message.
-    async fn position(&self, channel: &Arc<Channel>, seq: u64) -> Result<Position, JobError> {
+    /// Executes an operation that posts a job's reply. Only a reply in a thread needs the extended form.
+    async fn end_job<'a, O>(
+        &self,
+        group: &GroupHandle,
+        base: O,
+        extras: Extras<'a>,
+    ) -> Result<Posted, JobError>
+    where
+        O: Operation<Output = Posted, Rejection = JobRejection>,
+        Extended<'a, O>: ToCommand,
+    {
+        let (command, level) = match extras.thread {
+            None => (base.to_command(), O::LEVEL),
+            Some(_) => (Extended { base, extras }.to_command(), CHANGES_LEVEL),
+        };
+        let lost = async { Err(SUPERSEDED) };
+        self.execute_command::<O>(group, command, level, lost).await
+    }
+
+    /// Reads a message that this node has applied. Returns `None` if it was trimmed.
+    async fn stored_message(
+        &self,
+        channel: &Arc<Channel>,
+        seq: u64,
+    ) -> Result<Option<Message>, ReadError> {
         let range = Range::After {
             seq: seq.saturating_sub(1),
             limit: 1,
         };
-        let unknown = |_| WriteError::OutcomeUnknown;
-        let found = self.messages(channel, range, Consistency::Stale).await;
-        let found = found.map_err(unknown)?.messages.into_iter().next();
-        let message = found.filter(|message| message.seq == seq);
-        let message = message.ok_or(WriteError::OutcomeUnknown)?;
+        match self.messages(channel, range, Consistency::Stale).await {
+            Err(ReadError::Trimmed { .. }) => Ok(None),
+            page => Ok(page?
+                .messages
+                .into_iter()
+                .find(|message| message.seq == seq)),
+        }
+    }
+
+    /// Reads the position of a committed message.
+    async fn position(&self, channel: &Arc<Channel>, seq: u64) -> Result<Position, JobError> {
+        let message = self.stored_message(channel, seq).await;
+        let message = message.ok().flatten().ok_or(WriteError::OutcomeUnknown)?;
         Ok(Position {
             seq,
             timestamp_ms: message.timestamp_ms,

@@ -1,0 +1,66 @@
+//! The job operations of a channel whose messages can change: a claim that records the agent's input, and
+//! replies in a thread.
+
+use bincode::{BorrowDecode, Decode, Encode};
+
+use super::change::or_reject;
+use super::{ChannelOp, Claim, Content, Extended, Fail, JobRejection, Reply, State};
+use crate::directory::CHANGES_LEVEL;
+use crate::{ApplyResult, Operation, Pos};
+
+/// Identifies the text that a job's first attempt sends, without storing any of it. The text is the same as
+/// long as no message from `first_seq` to the command is trimmed, or changes its text after `pos`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct JobInput {
+    /// The position at which the channel was read.
+    pub pos: Pos,
+    /// The oldest message in the input.
+    pub first_seq: u64,
+}
+
+/// Starts an attempt, and stores the job's input in the same commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct ClaimWithInput {
+    pub claim: Claim,
+    pub input: JobInput,
+}
+
+impl Operation for ClaimWithInput {
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Output = ();
+    type Rejection = JobRejection;
+}
+
+impl ChannelOp for ClaimWithInput {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        Ok(state
+            .agenda
+            .jobs
+            .claim(state.rows, &self.claim, Some(self.input)))
+    }
+}
+
+/// A job must end with a reply, so the reply is added even if the root of its thread has gone.
+impl<'a> ChannelOp for Extended<'a, Reply<'a>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let posted = or_reject!(self.base.apply(state)?);
+        state.add_extras(self.base.agent, self.base.body, &self.extras)?;
+        Ok(Ok(posted))
+    }
+
+    fn message(&self) -> Option<Content<'_>> {
+        self.content()
+    }
+}
+
+impl<'a> ChannelOp for Extended<'a, Fail<'a>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let posted = or_reject!(self.base.apply(state)?);
+        state.add_extras(self.base.reply.agent, self.base.reply.body, &self.extras)?;
+        Ok(Ok(posted))
+    }
+
+    fn message(&self) -> Option<Content<'_>> {
+        self.content()
+    }
+}
