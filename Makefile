@@ -36,7 +36,7 @@ help: ## List the targets and variables
 	@echo "Variables (also read from the environment), with defaults in brackets:"
 	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), cargo test (test, sim,"
 	@echo "                    same-lives), accord bench (bench), criterion (bench-micro), accord-jepsen (jepsen),"
-	@echo "                    accord-load (bench-channels, -distance, -gap, -overload, -timers, -users)"
+	@echo "                    accord-load (bench-channels, -distance, -gap, -overload, -retention, -timers, -users)"
 	@echo "                    or benches/peers (bench-peers). With ARGS, make test runs only cargo test"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
@@ -178,13 +178,14 @@ bench-channels: setup ## Measure the cost of many channels: make bench-channels 
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" channels $(if $(SEED),--seed $(SEED)) \
 		--channels $(N) --json $(JSON) $(ARGS)
 
-.PHONY: bench-distance bench-gap bench-overload bench-timers bench-users
+.PHONY: bench-distance bench-gap bench-overload bench-retention bench-timers bench-users
 bench-distance: ## Measure latency, throughput and failover at round trips of 2, 30 and 150 ms
 bench-overload: ## Measure overload, catch-up and a slow node on 10 Mbit/s links
 bench-gap: ## Measure write downtime after the loss of a leader
+bench-retention: ## Measure disk and memory use under retention at full load, for ten minutes
 bench-timers: ## Measure the delivery delay of scheduled messages
 bench-users: ## Measure the cost of connected users, with one or many channels per socket
-bench-distance bench-gap bench-overload bench-timers bench-users: bench-%: setup
+bench-distance bench-gap bench-overload bench-retention bench-timers bench-users: bench-%: setup
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" $* $(ARGS)
 

@@ -164,6 +164,7 @@ pub async fn post(
             &username,
             sent.message.as_str(),
             sent.reply_to,
+            sent.extras.as_deref(),
         ));
     }
     let accepts_head = |head| expected.as_mut().is_some_and(|others| others.take(head));

@@ -2,6 +2,7 @@
 
 mod away;
 mod builtin;
+mod changes;
 mod dialects;
 mod failover;
 mod failures;

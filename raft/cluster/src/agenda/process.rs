@@ -428,6 +428,7 @@ mod tests {
             due_ms,
             stage,
             last_error: None,
+            input: None,
         }
     }
 

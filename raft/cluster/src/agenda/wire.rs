@@ -91,6 +91,11 @@ enum AgendaResponse {
     Recalled {
         responses: Vec<u8>,
     },
+    /// Replaces `Scheduled` if a message has data or a thread, which only a finalized upgrade allows.
+    ExtendedScheduled {
+        messages: Vec<(WireScheduled, Option<String>, Option<u64>)>,
+        next: Option<(u64, [u8; 16])>,
+    },
 }
 
 #[derive(Encode, Decode)]
@@ -159,10 +164,7 @@ pub(crate) fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
             jobs: page.items.into_iter().map(wire_job).collect(),
             next: page.next,
         },
-        Ok(QueryResult::Scheduled(messages, next)) => AgendaResponse::Scheduled {
-            messages: messages.into_iter().map(wire_scheduled).collect(),
-            next: next.map(|next| (next.deliver_at_ms, next.id.into_bytes())),
-        },
+        Ok(QueryResult::Scheduled(messages, next)) => scheduled_response(messages, next),
         Ok(QueryResult::Recalled(outcome)) => AgendaResponse::Recalled {
             responses: encode_responses(outcome.as_slice()).into(),
         },
@@ -181,13 +183,16 @@ pub(crate) fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
             let items = items.ok_or(ReadError::NoLeader)?;
             Ok(QueryResult::Jobs(Page { items, next }))
         }
-        AgendaResponse::Scheduled { messages, next } => Ok(QueryResult::Scheduled(
-            messages.into_iter().map(scheduled).collect(),
-            next.map(|(deliver_at_ms, id)| ScheduledCursor {
-                deliver_at_ms,
-                id: Uuid::from_bytes(id),
-            }),
-        )),
+        AgendaResponse::Scheduled { messages, next } => {
+            let plain = messages
+                .into_iter()
+                .map(|wire| scheduled((wire, None, None)));
+            Ok(QueryResult::Scheduled(plain.collect(), next.map(cursor)))
+        }
+        AgendaResponse::ExtendedScheduled { messages, next } => {
+            let messages = messages.into_iter().map(scheduled).collect();
+            Ok(QueryResult::Scheduled(messages, next.map(cursor)))
+        }
         AgendaResponse::Recalled { responses } => {
             let responses = decode_responses(&responses).map_err(|_| ReadError::NoLeader)?;
             Ok(QueryResult::Recalled(responses.into_iter().next()))
@@ -242,6 +247,30 @@ fn job(wire: WireJob) -> Option<Job> {
     })
 }
 
+fn scheduled_response(messages: Vec<Scheduled>, next: Option<ScheduledCursor>) -> AgendaResponse {
+    let next = next.map(|next| (next.deliver_at_ms, next.id.into_bytes()));
+    if messages
+        .iter()
+        .all(|message| message.data.is_none() && message.thread.is_none())
+    {
+        let messages = messages.into_iter().map(wire_scheduled).collect();
+        return AgendaResponse::Scheduled { messages, next };
+    }
+    let extended = |mut message: Scheduled| {
+        let (data, thread) = (message.data.take(), message.thread);
+        (wire_scheduled(message), data, thread)
+    };
+    let messages = messages.into_iter().map(extended).collect();
+    AgendaResponse::ExtendedScheduled { messages, next }
+}
+
+fn cursor((deliver_at_ms, id): (u64, [u8; 16])) -> ScheduledCursor {
+    ScheduledCursor {
+        deliver_at_ms,
+        id: Uuid::from_bytes(id),
+    }
+}
+
 fn wire_scheduled(scheduled: Scheduled) -> WireScheduled {
     WireScheduled {
         id: scheduled.id.into_bytes(),
@@ -253,7 +282,7 @@ fn wire_scheduled(scheduled: Scheduled) -> WireScheduled {
     }
 }
 
-fn scheduled(wire: WireScheduled) -> Scheduled {
+fn scheduled((wire, data, thread): (WireScheduled, Option<String>, Option<u64>)) -> Scheduled {
     Scheduled {
         id: Uuid::from_bytes(wire.id),
         deliver_at_ms: wire.deliver_at_ms,
@@ -261,6 +290,8 @@ fn scheduled(wire: WireScheduled) -> Scheduled {
         username: wire.username,
         body: wire.body,
         reply_to: wire.reply_to.map(Uuid::from_bytes),
+        data,
+        thread,
     }
 }
 
@@ -323,6 +354,13 @@ mod tests {
             username: "u".to_owned(),
             body: "b".to_owned(),
             reply_to: Some(id),
+            data: None,
+            thread: None,
+        };
+        let extended = Scheduled {
+            data: Some("{}".to_owned()),
+            thread: Some(3),
+            ..message.clone()
         };
         let cursor = ScheduledCursor {
             deliver_at_ms: 1,
@@ -334,7 +372,8 @@ mod tests {
         };
         for found in [
             QueryResult::Jobs(page),
-            QueryResult::Scheduled(vec![message], Some(cursor)),
+            QueryResult::Scheduled(vec![message.clone()], Some(cursor)),
+            QueryResult::Scheduled(vec![message, extended], Some(cursor)),
             QueryResult::Recalled(None),
             QueryResult::Recalled(Some(Response::of::<Post<'_>>(&Err(
                 PostRejection::KeyReused,

@@ -470,7 +470,7 @@ impl Client {
             return;
         }
         details.updated = Some(change.pos);
-        if !matches!(change.kind, ChangeKind::Reaction { .. }) {
+        if change.kind.changes_text() {
             details.text_updated = Some(change.pos);
         }
         match change.kind.clone() {

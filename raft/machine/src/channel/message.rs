@@ -135,6 +135,19 @@ pub enum ChangeKind {
     Trimmed,
 }
 
+impl ChangeKind {
+    /// Returns whether the change alters the text or the data of its message.
+    pub(super) fn changes_text(&self) -> bool {
+        match self {
+            ChangeKind::Edited { .. } | ChangeKind::Deleted => true,
+            ChangeKind::Appended { text, .. } => !text.as_bytes().is_empty(),
+            ChangeKind::Reaction { .. } | ChangeKind::Interrupted { .. } | ChangeKind::Trimmed => {
+                false
+            }
+        }
+    }
+}
+
 impl Change {
     /// Returns the total size of the texts that users supplied.
     #[must_use]

@@ -23,7 +23,7 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::keys;
-use super::super::ops::{AgentCall, CancelRejection, Claim, JobRejection, Posted, Retry};
+use super::super::ops::{AgentCall, CancelRejection, Claim, JobInput, JobRejection, Posted, Retry};
 use crate::{MachineError, Overlay, Row, View, codec};
 
 /// The maximum number of unfinished jobs. At this limit the agents are not keeping up, and new agent commands
@@ -41,11 +41,13 @@ pub const JOBS_ENDED_AGE_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
 pub const REASON_BYTES_MAX: usize = 512;
 
 const JOB_VERSION: u8 = 1;
+/// Adds the input.
+const INPUT_VERSION: u8 = 2;
 /// A due time that sorts before every real time.
 const DUE_IMMEDIATELY: u64 = 0;
 
 /// A stored job. Its key is the `seq` of the message that contains the agent command.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobRow {
     /// The id of the command's message, which is also the job id.
     pub id: [u8; 16],
@@ -65,6 +67,8 @@ pub struct JobRow {
     pub stage: Stage,
     /// The reason why the last attempt failed.
     pub last_error: Option<String>,
+    /// The input of the first attempt, if retries must repeat it.
+    pub input: Option<JobInput>,
 }
 
 /// The state of a job. The position of a variant is its encoding, so add new ones at the end.
@@ -195,6 +199,7 @@ impl Jobs {
             due_ms: DUE_IMMEDIATELY,
             stage: Stage::Pending,
             last_error: None,
+            input: None,
         };
         self.set(overlay, command.seq, row);
     }
@@ -203,6 +208,7 @@ impl Jobs {
         &mut self,
         overlay: &mut Overlay<'_>,
         claim: &Claim,
+        input: Option<JobInput>,
     ) -> Result<(), JobRejection> {
         let Some((seq, row)) = self.find(&claim.job) else {
             return Err(JobRejection::NotFound);
@@ -224,6 +230,7 @@ impl Jobs {
                 term: claim.term,
                 node: claim.node,
             },
+            input: row.input.or(input),
             ..row.clone()
         };
         self.set(overlay, seq, row);
@@ -333,11 +340,7 @@ impl Jobs {
 
     /// Updates a job in memory and in its row. Every update goes through this function.
     fn set(&mut self, overlay: &mut Overlay<'_>, seq: u64, row: JobRow) {
-        overlay.put(
-            Table::State,
-            keys::job(seq),
-            codec::encode_record(JOB_VERSION, &row),
-        );
+        overlay.put(Table::State, keys::job(seq), encode_row(&row));
         self.update_memory(seq, row);
     }
 
@@ -384,7 +387,7 @@ pub(in super::super) fn without_claimant(row: &[u8]) -> Option<Vec<u8>> {
     if let Stage::Running { term, node } = &mut row.stage {
         (*term, *node) = (0, 0);
     }
-    Some(codec::encode_record(JOB_VERSION, &row))
+    Some(encode_row(&row))
 }
 
 fn decode((key, value): Row) -> Result<(u64, JobRow), MachineError> {
@@ -395,8 +398,54 @@ fn decode((key, value): Row) -> Result<(u64, JobRow), MachineError> {
     }
 }
 
+fn encode_row(row: &JobRow) -> Vec<u8> {
+    let JobRow {
+        id,
+        agent,
+        username,
+        attempt,
+        attempts_max,
+        created_ms,
+        due_ms,
+        stage,
+        last_error,
+        input,
+    } = row;
+    let plain = (
+        id,
+        agent,
+        username,
+        attempt,
+        attempts_max,
+        created_ms,
+        due_ms,
+        stage,
+        last_error,
+    );
+    match input {
+        None => codec::encode_record(JOB_VERSION, &plain),
+        Some(_) => codec::encode_record(INPUT_VERSION, &(plain, input)),
+    }
+}
+
 fn decode_row(value: &[u8]) -> Option<JobRow> {
-    codec::decode_record(JOB_VERSION, value).ok()
+    let (plain, input) = match value.first() {
+        Some(&INPUT_VERSION) => codec::decode_record(INPUT_VERSION, value).ok()?,
+        _ => (codec::decode_record(JOB_VERSION, value).ok()?, None),
+    };
+    let (id, agent, username, attempt, attempts_max, created_ms, due_ms, stage, last_error) = plain;
+    Some(JobRow {
+        id,
+        agent,
+        username,
+        attempt,
+        attempts_max,
+        created_ms,
+        due_ms,
+        stage,
+        last_error,
+        input,
+    })
 }
 
 /// Truncates a failure reason to `REASON_BYTES_MAX`, at a character boundary.
@@ -425,6 +474,7 @@ mod tests {
             due_ms: 5,
             stage,
             last_error: Some("r".to_owned()),
+            input: None,
         }
     }
 
@@ -439,10 +489,7 @@ mod tests {
                 expected,
                 b"\x01\x01r",
             ];
-            assert_eq!(
-                codec::encode_record(JOB_VERSION, &row(stage)),
-                around.concat()
-            );
+            assert_eq!(encode_row(&row(stage)), around.concat());
         };
         check(Stage::Pending, &[0]);
         check(Stage::Running { term: 3, node: 4 }, &[1, 3, 4]);
@@ -451,6 +498,22 @@ mod tests {
         check(Stage::Done { reply, ended_ms }, &[3, 6, 251, 44, 1]);
         check(Stage::Failed { reply, ended_ms }, &[4, 6, 251, 44, 1]);
         check(Stage::Cancelled { ended_ms }, &[5, 251, 44, 1]);
+    }
+
+    #[test]
+    fn only_a_row_with_an_input_has_the_second_version() {
+        let plain = encode_row(&row(Stage::Waiting));
+        let input = Some(JobInput {
+            pos: crate::Pos { seq: 7, change: 3 },
+            first_seq: 4,
+        });
+        let row = JobRow {
+            input,
+            ..row(Stage::Waiting)
+        };
+        let value = encode_row(&row);
+        assert_eq!(value, [&[2], &plain[1..], &[1, 7, 3, 4]].concat());
+        assert_eq!(decode_row(&value), Some(row));
     }
 
     #[test]
@@ -476,7 +539,7 @@ mod tests {
         #[test]
         fn rows_round_trip(stage in stage(), due_ms: u64, attempt: u32, agent in ".{0,9}", error in proptest::option::of(".{0,9}")) {
             let row = JobRow { due_ms, attempt, agent, last_error: error, ..row(stage) };
-            let value = codec::encode_record(JOB_VERSION, &row);
+            let value = encode_row(&row);
             prop_assert_eq!(decode_row(&value), Some(row));
             prop_assert_eq!(decode_row(&value[..value.len() - 1]), None);
         }

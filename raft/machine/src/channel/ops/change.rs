@@ -138,7 +138,7 @@ impl State<'_, '_> {
     pub(super) fn change(&mut self, seq: u64, mut row: MessageRow, kind: ChangeKind) -> Changed {
         let pos = self.head.pos().next_change();
         row.updated = Some(pos);
-        if !matches!(kind, ChangeKind::Reaction { .. }) {
+        if kind.changes_text() {
             row.text_updated = Some(pos);
         }
         self.store_row(seq, &row);

@@ -38,7 +38,7 @@ impl Operation for Claim {
 
 impl ChannelOp for Claim {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        Ok(state.agenda.jobs.claim(state.rows, self))
+        Ok(state.agenda.jobs.claim(state.rows, self, None))
     }
 }
 

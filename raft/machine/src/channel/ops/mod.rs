@@ -3,6 +3,7 @@
 //! Invariant: an operation that adds a message contains the whole message and returns it from
 //! [`ChannelOp::message`]. An index row and its log entry are then enough to read the message again.
 
+mod attempt;
 mod ban;
 mod change;
 mod edit;
@@ -14,6 +15,7 @@ mod schedule;
 mod stream;
 mod trim;
 
+pub use attempt::*;
 pub use ban::*;
 pub(super) use change::Original;
 pub use change::{ChangeRejection, Changed};
@@ -60,6 +62,9 @@ commands! {
         Stop(Stop<'a>),
         ExpireStream(ExpireStream),
         Trim(Trim),
+        ClaimWithInput(ClaimWithInput),
+        ExtendedReply(Extended<'a, Reply<'a>>),
+        ExtendedFail(Extended<'a, Fail<'a>>),
     }
 }
 
