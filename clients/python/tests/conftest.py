@@ -2,7 +2,7 @@ import os
 from uuid import uuid4
 
 import pytest
-from support import Cluster
+from support import ANONYMOUS_MANAGE, Cluster
 
 from accord_client import AsyncAccord
 
@@ -13,7 +13,7 @@ os.environ["no_proxy"] = "127.0.0.1"
 def cluster(tmp_path_factory):
     """Shared by the tests that harm no node."""
     agent = '[[agent]]\nname = "accord"\nkind = "builtin"\n'
-    with Cluster(tmp_path_factory.mktemp("cluster"), 3, agent) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster"), 3, ANONYMOUS_MANAGE + agent) as cluster:
         yield cluster
 
 

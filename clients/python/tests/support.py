@@ -6,7 +6,9 @@ import socket
 import subprocess
 from contextlib import ExitStack, suppress
 
-from accord_client import Message
+from accord_client import Change, Message, Position
+
+ANONYMOUS_MANAGE = '[auth]\nanonymous = "write"\nanonymous_manage = true\n'
 
 
 class Cluster:
@@ -80,3 +82,16 @@ async def until(events, is_wanted):
 
 async def take_messages(events, count):
     return [await until(events, lambda event: isinstance(event, Message)) for _ in range(count)]
+
+
+async def caught_up(watch, channel, keep=1000):
+    """Reads up to the channel's head, and checks the result. Returns the messages and changes."""
+    fresh = await channel._history.read(limit=keep)
+    events = []
+    # A replay skips superseded changes, so the cursor may end below the head.
+    while Position.parse(watch.pos) < fresh.pos and watch.messages != fresh.messages:
+        # With a timeout, because a change that is already included moves the cursor silently.
+        with suppress(TimeoutError):
+            events.append(await watch.get(timeout=0.1))
+    assert watch.messages == fresh.messages
+    return [event for event in events if isinstance(event, Message | Change)]

@@ -65,6 +65,22 @@ async def test_a_subscription_outlasts_an_outage_and_a_send_reports_its_key(clus
         assert await take_messages(events, 1) == [sent] == await channel.history()
 
 
+async def test_a_stream_gives_up_without_a_majority(cluster, channel, monkeypatch):
+    monkeypatch.setattr("accord_client._stream._CLEANUP_S_MAX", 0.1)
+
+    async def write_through_an_outage():
+        async with channel.stream() as stream:
+            await stream.write("kept")
+            await stream.flush()
+            channel._http.timeout = 0.5
+            cluster.kill(2, 3)
+            while True:
+                await stream.write("x" * 10_000)
+
+    with pytest.raises(UnavailableError, match="gave up"):
+        await write_through_an_outage()
+
+
 async def test_a_lost_answer_makes_no_second_message(cluster, channel):
     lost = []
 

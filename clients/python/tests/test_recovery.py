@@ -6,10 +6,10 @@ import shutil
 from uuid import uuid4
 
 import pytest
-from support import Cluster, take_messages
+from support import Cluster, caught_up, take_messages, until
 from websockets.asyncio.server import serve
 
-from accord_client import AsyncAccord, EraChangedError
+from accord_client import AsyncAccord, EraChangedError, Gap
 
 CHANGED = "/problems/era-changed"
 
@@ -44,7 +44,7 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
     async with AsyncAccord(cluster.urls[2], username="bea") as bea:
         late = await bea.channel(channel.server_id, channel.id)
         # One has read the lost messages. The other still has them in its queue.
-        async with late.subscribe() as reading, late.subscribe() as idle:
+        async with late.subscribe() as reading, late.subscribe() as idle, late.watch() as watch:
             lost = [await channel.send(f"lost-{seq}") for seq in (2, 3)]
             assert await take_messages(reading, 2) == lost
             old = reading.era
@@ -59,6 +59,9 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
                 assert await take_messages(events, 2) == new
             live = await channel.send("live")
             assert await take_messages(reading, 1) == [live]
+            assert await until(watch, lambda event: isinstance(event, Gap)) == Gap(CHANGED)
+            await caught_up(watch, late)
+            assert (watch.messages, watch.era) == ([kept, *new, live], reading.era)
     with pytest.raises(EraChangedError):
         await anext(channel.messages(after=9, era=old))
     assert await anext(channel.messages(after=3, era=reading.era)) == live

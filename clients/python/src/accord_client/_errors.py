@@ -2,9 +2,10 @@
 
 import json
 
-from ._models import Json
+from ._json import Json
 
 ERA_CHANGED = "/problems/era-changed"
+GONE = "/problems/gone"
 # How much is kept of an error page that is not Accord's.
 _EXCERPT_BYTES_MAX = 200
 # The client broke the protocol, and would do so again on a new socket.
@@ -34,11 +35,27 @@ class ForbiddenError(AccordError):
 
 
 class NotFoundError(AccordError):
-    """There is no such server or channel."""
+    """There is no such server, channel or message."""
+
+
+class ConflictError(AccordError):
+    """The state of the message or channel does not allow the write. Nothing was written."""
+
+
+class HeadMismatchError(ConflictError):
+    """The channel's last seq is `head`, and not the `if_match` of the send."""
+
+    head: int | None = None
+
+
+class StreamEndedError(ConflictError):
+    """The streamed message has ended, or was stopped or deleted."""
 
 
 class GoneError(AccordError):
-    """The next message is no longer kept."""
+    """The message is no longer kept. `oldest` is the first seq that is, if the node gave it."""
+
+    oldest: int | None = None
 
 
 class EraChangedError(GoneError):
@@ -66,19 +83,21 @@ _BY_STATUS: dict[int, type[AccordError]] = {
     401: UnauthenticatedError,
     403: ForbiddenError,
     404: NotFoundError,
+    409: ConflictError,
     410: GoneError,
+    412: HeadMismatchError,
     **dict.fromkeys((408, 429, 500, 502, 503, 504, 507), UnavailableError),
 }
 
 
 def from_frame(frame: Json) -> AccordError:
-    return _from_status(frame["status"], frame["detail"], frame.get("problem"))
+    return _from_problem(frame["status"], frame.get("problem"), frame)
 
 
 def from_response(status: int, body: bytes, retry_after: str | None) -> AccordError:
     try:
         problem = json.loads(body)
-        error = _from_status(status, problem["detail"], problem["type"])
+        error = _from_problem(status, problem["type"], problem)
     except (ValueError, KeyError, TypeError):
         error = _from_status(status, f"HTTP {status}: {body[:_EXCERPT_BYTES_MAX]!r}")
     if isinstance(error, UnavailableError) and retry_after and retry_after.isdecimal():
@@ -93,9 +112,18 @@ def from_close(code: int, reason: str) -> AccordError:
     return AccordError(detail) if code in _FINAL_CLOSE_CODES else UnavailableError(detail)
 
 
+def _from_problem(status: int, problem: str | None, fields: Json) -> AccordError:
+    error = _from_status(status, fields["detail"], problem)
+    if isinstance(error, GoneError):
+        error.oldest = fields.get("oldest")
+    if isinstance(error, HeadMismatchError):
+        error.head = fields.get("head")
+    return error
+
+
 def _from_status(status: int, detail: str, problem: str | None = None) -> AccordError:
-    if problem == "/problems/too-many-jobs":
-        # Waiting would hold up the channel's later sends, even the `/cancel` that makes room.
+    if problem in ("/problems/too-many-jobs", "/problems/too-many-streams"):
+        # Waiting would hold up the channel's later writes, even those that make room.
         return AccordError(detail, status, problem)
     if problem == ERA_CHANGED:
         return EraChangedError(detail, status, problem)

@@ -1,23 +1,28 @@
 """Reads a channel's stored messages."""
 
 from typing import NamedTuple
-from urllib.parse import urlencode
 
-from ._http import PAGE_ITEMS, Http
+from ._changes import Position
+from ._http import PAGE_ITEMS, Http, parse_json, with_query
 from ._models import Message
 
 
 class Page(NamedTuple):
-    """Messages, oldest first, and the era of their numbers."""
+    """Messages, oldest first, the era of their numbers, and the channel's head at the time."""
 
     messages: list[Message]
     era: str | None
+    pos: Position
 
 
 class History:
-    def __init__(self, http: Http, path: str) -> None:
+    def __init__(self, http: Http, server: str, channel: str, username: str | None) -> None:
+        self.server = server
+        self.channel = channel
         self._http = http
-        self._path = path
+        self._path = f"/api/servers/{server}/channels/{channel}"
+        # Selects the `me` of reactions.
+        self._username = username
 
     async def read(
         self,
@@ -29,11 +34,26 @@ class History:
     ) -> Page:
         """Reads a full page by default. Raises EraChangedError if `era` is outdated."""
         limit = PAGE_ITEMS if limit is None else limit
-        given = {"before": before, "after": after, "limit": limit, "era": era}
-        query = urlencode({name: value for name, value in given.items() if value is not None})
-        items, current = await self._http.get_messages(f"{self._path}?{query}")
-        messages = sorted(map(Message.from_json, items), key=lambda message: message.seq)
-        return Page(messages, current or era)
+        path = self._url("/messages", before=before, after=after, limit=limit, era=era)
+        response = await self._http.get(path)
+        messages = sorted(map(Message.from_json, parse_json(response)), key=lambda it: it.seq)
+        # Nodes of older versions lack the first of these headers, or the first two.
+        headers = response.headers
+        pos = Position.parse(headers.get("Accord-Pos") or headers.get("Accord-Seq") or 0)
+        return Page(messages, headers.get("Accord-Era") or era, pos)
+
+    async def read_newest(self, count: int) -> Page:
+        page = await self.read(limit=count or 1)
+        return page if count else page._replace(messages=[])
+
+    async def message(self, seq: int) -> Message:
+        return Message.from_json(parse_json(await self._http.get(self._url(f"/messages/{seq:d}"))))
+
+    async def replies(self, seq: int, after: int | None, limit: int) -> list[Message]:
+        return await self._collect(f"/messages/{seq:d}/replies", limit, after=after)
+
+    async def search(self, words: str, before: int | None, limit: int) -> list[Message]:
+        return await self._collect("/search", limit, q=words, before=before)
 
     async def find_kept(self, seq: int, newest_ms: int) -> tuple[int, str | None]:
         """The last seq up to `seq` that a recovery has kept, and the current era.
@@ -47,3 +67,10 @@ class History:
                 return kept[-1], page.era
             page = await self.read(before=page.messages[0].seq, era=page.era)
         return 0, page.era
+
+    async def _collect(self, path: str, limit: int, **query: object) -> list[Message]:
+        items = await self._http.get_pages(self._url(path, limit=limit, **query), limit)
+        return [Message.from_json(item) for item in items]
+
+    def _url(self, path: str, **query: object) -> str:
+        return with_query(self._path + path, **query, username=self._username)

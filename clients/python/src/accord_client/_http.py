@@ -2,12 +2,15 @@
 
 import asyncio
 import ssl
+from collections.abc import Awaitable, Callable
 from typing import Any
+from urllib.parse import quote, urlencode
+from uuid import uuid4
 
 import httpx
 
 from ._errors import AccordError, ClosedError, UnavailableError, from_response
-from ._models import Json
+from ._json import Json, without_none
 from ._retry import Nodes, Retry
 from ._tokens import Tokens, authorization
 
@@ -28,49 +31,63 @@ class Http:
         self.tokens = tokens
         self.tls = tls
         self.timeout = timeout
+        # Closes the streams that are still open.
+        self.on_close: set[Callable[[], Awaitable[None]]] = set()
         self._slots = asyncio.Semaphore(_REQUESTS_MAX)
         self._client = httpx.AsyncClient(
             verify=tls, timeout=httpx.Timeout(ANSWER_S_MAX, connect=_CONNECT_S_MAX)
         )
 
     async def close(self) -> None:
+        await asyncio.gather(*(close() for close in list(self.on_close)))
         await self._client.aclose()
 
-    async def get_messages(self, path: str) -> tuple[list[Json], str | None]:
-        """A page of messages and its era, which a node of an older version does not give."""
-        response = await self._request(path)
-        return _json(response), response.headers.get("Accord-Era")
+    async def get(self, path: str) -> httpx.Response:
+        return await self._request("GET", path, None, {}, None)
 
     async def get_all_pages(self, path: str) -> list[Json]:
+        return await self.get_pages(with_query(path, limit=PAGE_ITEMS), None)
+
+    async def get_pages(self, first: str, limit: int | None) -> list[Json]:
+        """Follows the links from the first page until there are `limit` items."""
         items: list[Json] = []
-        query = f"limit={PAGE_ITEMS}"
-        while query:
-            response = await self._request(f"{path}?{query}")
-            items += _json(response)
+        path, _, query = first.partition("?")
+        while query and (limit is None or len(items) < limit):
+            response = await self.get(f"{path}?{query}")
+            items += parse_json(response)
             # The link's own path lacks the prefix of a proxy.
             query = response.links.get("next", {}).get("url", "").partition("?")[2]
-        return items
+        return items[:limit]
 
-    async def post(self, path: str, body: Json, key: str) -> Json:
-        if not key or not key.isprintable() or key != key.strip():
-            raise ValueError("a key must be printable text without spaces around it")
-        created: Json = _json(await self._request(path, body, key))
-        return created
+    async def write(self, method: str, path: str, body: Json | None = None) -> httpx.Response:
+        """Applies a write once. Its errors name no key, since the caller cannot pass one again."""
+        return await self._request(method, path, body, _key_header(None), None)
+
+    async def write_keyed(
+        self,
+        method: str,
+        path: str,
+        body: Json | None,
+        key: str | None,
+        headers: dict[str, str] | None = None,
+    ) -> httpx.Response:
+        """Applies a write once. An error has the key if the write may have happened."""
+        headers = _key_header(key) | (headers or {})
+        return await self._request(method, path, body, headers, headers["Idempotency-Key"])
 
     async def check_ready(self, url: str) -> None:
         """Raises UnavailableError if this node cannot serve."""
         try:
-            await self._attempt(f"{url}/readyz", None, {})
+            await self._attempt("GET", f"{url}/readyz", None, {})
         except AccordError as error:
             # Other refusals say nothing of the node; a proxy may keep this path to itself.
             if isinstance(error, UnavailableError) and error.status != 429:
                 raise
 
     async def _request(
-        self, path: str, body: Json | None = None, key: str | None = None
+        self, method: str, path: str, body: Json | None, headers: dict[str, str], key: str | None
     ) -> httpx.Response:
         retry = Retry(self.nodes, self.tokens)
-        headers = {"Idempotency-Key": key} if key else {}
         last = AccordError("no answer")
         may_be_written = False
         try:
@@ -79,7 +96,8 @@ class Http:
                     url, token = self.nodes.current, None
                     try:
                         token = await self.tokens.get()
-                        return await self._attempt(url + path, body, headers | authorization(token))
+                        all_headers = headers | authorization(token)
+                        return await self._attempt(method, url + path, body, all_headers)
                     except AccordError as error:
                         last = error
                     if isinstance(last, UnavailableError) and last.status not in (429, 507):
@@ -96,9 +114,8 @@ class Http:
             raise timed_out from last
 
     async def _attempt(
-        self, url: str, body: Json | None, headers: dict[str, str]
+        self, method: str, url: str, body: Json | None, headers: dict[str, str]
     ) -> httpx.Response:
-        method = "GET" if body is None else "POST"
         encoded = httpx.Headers(headers, encoding="utf-8")
         async with self._slots:
             if self._client.is_closed:
@@ -113,8 +130,19 @@ class Http:
         raise from_response(response.status_code, response.content, retry_after)
 
 
-def _json(response: httpx.Response) -> Any:
+def with_query(path: str, **parameters: object) -> str:
+    query = urlencode(without_none(**parameters), quote_via=quote)
+    return f"{path}?{query}" if query else path
+
+
+def parse_json(response: httpx.Response) -> Any:
     try:
         return response.json()
     except ValueError as error:
         raise AccordError(f"{response.url} does not answer as an Accord node") from error
+
+
+def _key_header(key: str | None) -> dict[str, str]:
+    if key is not None and (not key or not key.isprintable() or key != key.strip()):
+        raise ValueError("a key must be printable text without spaces around it")
+    return {"Idempotency-Key": key or str(uuid4())}

@@ -2,14 +2,15 @@
 
 import asyncio
 import json
+from collections import Counter
 from contextlib import suppress
 
 from websockets.asyncio.client import ClientConnection
 
 from ._errors import EraChangedError, UnauthenticatedError, UnavailableError, from_frame
-from ._feed import Feed
+from ._feed import ChangeFeed, Feed, FeedOverflowError, MessageFeed
 from ._http import Http
-from ._models import Json
+from ._json import Json
 from ._retry import log
 
 # A node that is frozen or cut off from the others keeps its sockets open, so its readiness is
@@ -19,8 +20,17 @@ _READY_CHECK_S = 5.0
 _RENEW_S_MIN = 1.0
 # Tells the refusal of a join from that of `typing`, which must not end a subscription.
 _JOIN_NONCE = "join"
+_LEAVE_NONCE = "leave"
 # One failure may be an election, and moving to another node interrupts every subscription.
 _JOIN_FAILURES_MAX = 3
+# How long a full watch may delay the socket. Dropping it at once would repeat much of a replay.
+_ROOM_S_MAX = 0.5
+# A socket without channels is closed after this time.
+_IDLE_S_MAX = 30.0
+
+
+class _IdleError(Exception):
+    pass
 
 
 class Session:
@@ -39,18 +49,21 @@ class Session:
         self._http = http
         self._feeds = feeds
         self._requested: dict[str, Feed] = {}
-        self._node: int | None = None
+        # Unanswered leaves by channel. Frames before the answer belong to the earlier feed.
+        self._leaving = Counter[str]()
+        self._hello: Json = {}
         self._is_quiet = True
         self._tasks = asyncio.TaskGroup()
 
     async def run(self) -> None:
-        """Ends only by raising what ended the connection."""
+        """Returns when the socket is idle, or raises what ended the connection."""
         try:
             async with self._tasks:
                 self._tasks.create_task(self._read())
                 self._tasks.create_task(self._watch_node())
         except ExceptionGroup as group:
-            raise group.exceptions[0] from None
+            if not isinstance(group.exceptions[0], _IdleError):
+                raise group.exceptions[0] from None
 
     async def send(self, **frame: object) -> None:
         await self._socket.send(json.dumps(frame))
@@ -58,10 +71,13 @@ class Session:
     async def _read(self) -> None:
         while True:
             frame: Json = json.loads(await self._socket.recv())
-            feed = self._requested.get(frame.get("channel", ""))
+            channel = frame.get("channel", "")
+            feed = self._requested.get(channel)
             match frame:
+                case _ if channel in self._leaving:
+                    self._await_left(channel, frame)
                 case {"type": "hello"}:
-                    self._node = frame["node"]
+                    self._hello = frame
                     self._tasks.create_task(self._join_and_leave())
                 case {"type": "expiring"} if self._http.tokens.can_renew:
                     self._tasks.create_task(self._renew_token(frame["in_ms"] / 1000))
@@ -72,8 +88,25 @@ class Session:
                 case {"type": "error"}:
                     log.warning("a frame was refused: %s", frame["detail"])
                 case _ if feed:
-                    self._is_quiet &= frame["type"] != "message"
-                    feed.handle(frame, self._node)
+                    self._is_quiet &= frame["type"] != "message" and "pos" not in frame
+                    feed.handle(frame, self._hello)
+                    if isinstance(feed, ChangeFeed) and not feed.has_room.is_set():
+                        await self._wait_for_room(feed)
+
+    def _await_left(self, channel: str, frame: Json) -> None:
+        is_refused = frame["type"] == "error" and frame.get("nonce") == _LEAVE_NONCE
+        if is_refused and frame.get("problem") != "/problems/not-joined":
+            raise UnavailableError(f"a channel could not be left: {frame['detail']}")
+        if is_refused or (frame["type"] == "left" and "status" not in frame):
+            self._leaving[channel] -= 1
+            if not self._leaving[channel]:
+                del self._leaving[channel]
+
+    async def _wait_for_room(self, feed: ChangeFeed) -> None:
+        try:
+            await asyncio.wait_for(feed.has_room.wait(), _ROOM_S_MAX)
+        except TimeoutError:
+            self._end(feed, FeedOverflowError())
 
     async def _join_and_leave(self) -> None:
         """Keeps the channels of this connection equal to those that have a subscription."""
@@ -82,16 +115,21 @@ class Session:
             for channel, feed in list(self._requested.items()):
                 if self._feeds.get(channel) is not feed:
                     self._requested.pop(channel, None)
-                    await self.send(type="leave", channel=channel)
+                    self._leaving[channel] += 1
+                    await self.send(type="leave", channel=channel, nonce=_LEAVE_NONCE)
             for channel, feed in list(self._feeds.items()):
                 if channel not in self._requested:
                     self._requested[channel] = feed
                     feed.join_failures = 0
                     await self._join(feed)
-            await self.feeds_changed.wait()
+            try:
+                async with asyncio.timeout(None if self._feeds else _IDLE_S_MAX):
+                    await self.feeds_changed.wait()
+            except TimeoutError:
+                raise _IdleError from None
 
     async def _join(self, feed: Feed) -> None:
-        await self.send(type="join", server=feed.server, channel=feed.channel, nonce=_JOIN_NONCE)
+        await self.send(type="join", nonce=_JOIN_NONCE, **feed.join_fields())
 
     async def _join_later(self, feed: Feed, delay: float) -> None:
         await asyncio.sleep(delay)
@@ -105,7 +143,7 @@ class Session:
         if isinstance(error, UnauthenticatedError):
             raise error
         feed.set_node(None)
-        if isinstance(error, EraChangedError):
+        if isinstance(error, EraChangedError) and isinstance(feed, MessageFeed):
             # The subscriptions learn of it from the era of the next `joined`.
             self._tasks.create_task(self._join_later(feed, feed.join_backoff.delay(error)))
             return
@@ -117,10 +155,13 @@ class Session:
             self._tasks.create_task(self._join_later(feed, feed.join_backoff.delay(error)))
             return
         del self._requested[feed.channel]
+        self._end(feed, error)
+
+    def _end(self, feed: Feed, error: Exception) -> None:
         if self._feeds.get(feed.channel) is feed:
             del self._feeds[feed.channel]
-        for inbox in feed.inboxes:
-            inbox.fail(error)
+        feed.fail(error)
+        self.feeds_changed.set()
 
     async def _renew_token(self, remaining_s: float) -> None:
         await asyncio.sleep(max(remaining_s / 2, _RENEW_S_MIN))

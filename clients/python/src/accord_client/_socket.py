@@ -1,76 +1,104 @@
-"""The one WebSocket of a client: opened for the first subscription, and reopened when it ends."""
+"""The multiplexed sockets of a client. Each opens for its first feed, and reopens if it fails."""
 
 import asyncio
-import logging
 import time
 from contextlib import suppress
-from urllib.parse import quote
 
-from websockets import ConnectionClosed, InvalidStatus, Subprotocol, WebSocketException
-from websockets.asyncio.client import connect
+from websockets import ConnectionClosed
 
-from ._errors import AccordError, ClosedError, UnavailableError, from_close, from_response
-from ._feed import Feed, Inbox
-from ._http import ANSWER_S_MAX, Http
+from ._errors import AccordError, ClosedError
+from ._feed import ChangeFeed, Feed, Inbox, MessageFeed
+from ._http import Http, with_query
 from ._retry import Retry
 from ._session import Session
-from ._tokens import authorization
+from ._wire import connect
 
 # Only a connection that lasted this long resets the back-off.
 _STABLE_S = 5.0
-# A dead node does not answer the closing handshake.
-_CLOSE_S_MAX = 1.0
-# Far above a message of the default limit, for clusters that have raised it.
-_FRAME_BYTES_MAX = 16 << 20
-
-# At the level DEBUG, websockets would log the token.
-_wire_log = logging.getLogger("accord_client.wire")
-_wire_log.setLevel(logging.WARNING)
 
 
-class _ConnectWithoutRedirects(connect):
-    """Some versions of websockets would pass the token on to the address in a redirect."""
+class Sockets:
+    """Subscriptions share one socket, and watches another.
 
-    def process_redirect(self, exc: Exception) -> Exception:
-        return exc
+    A socket joins a channel only once, so each further watch of one channel needs one more.
+    """
+
+    def __init__(self, http: Http, username: str | None) -> None:
+        self._http = http
+        self._username = username
+        self._is_closed = False
+        self.shared = Socket(http, username)
+        self._watching: list[Socket] = []
+
+    def attach(self, server: str, channel: str, inbox: Inbox) -> MessageFeed:
+        self._check_open()
+        feed = self.shared.feeds.get(channel)
+        if not isinstance(feed, MessageFeed):
+            feed = MessageFeed(server, channel)
+            self.shared.add(feed)
+        feed.add(inbox)
+        return feed
+
+    def detach(self, feed: MessageFeed, inbox: Inbox) -> None:
+        feed.inboxes.discard(inbox)
+        if not feed.inboxes:
+            self.shared.remove(feed)
+
+    def add(self, feed: ChangeFeed) -> "Socket":
+        self._check_open()
+        socket = next((each for each in self._watching if feed.channel not in each.feeds), None)
+        if socket is None:
+            socket = Socket(self._http, self._username)
+            self._watching.append(socket)
+        socket.add(feed)
+        return socket
+
+    async def typing(self, channel: str) -> None:
+        for socket in (self.shared, *self._watching):
+            if await socket.typing(channel):
+                return
+
+    async def close(self) -> None:
+        self._is_closed = True
+        await asyncio.gather(*(socket.close() for socket in (self.shared, *self._watching)))
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise ClosedError("the client is closed")
 
 
 class Socket:
     def __init__(self, http: Http, username: str | None) -> None:
         self.last_error: AccordError | None = None
+        self.feeds: dict[str, Feed] = {}
         self._http = http
-        self._query = "" if username is None else f"?username={quote(username, safe='')}"
-        self._feeds: dict[str, Feed] = {}
+        self._path = with_query("/api/connect", username=username)
         self._session: Session | None = None
         self._task: asyncio.Task[None] | None = None
-        self._is_closed = False
 
-    def attach(self, server: str, channel: str, inbox: Inbox) -> Feed:
-        if self._is_closed:
-            raise ClosedError("the client is closed")
-        feed = self._feeds.setdefault(channel, Feed(server, channel))
-        feed.add(inbox)
+    def add(self, feed: Feed) -> None:
+        self.feeds[feed.channel] = feed
         if self._session:
             self._session.feeds_changed.set()
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())
-        return feed
 
-    def detach(self, feed: Feed, inbox: Inbox) -> None:
-        feed.inboxes.discard(inbox)
-        if not feed.inboxes and self._feeds.get(feed.channel) is feed:
-            del self._feeds[feed.channel]
+    def remove(self, feed: Feed) -> None:
+        if self.feeds.get(feed.channel) is feed:
+            del self.feeds[feed.channel]
             if self._session:
                 self._session.feeds_changed.set()
 
-    async def typing(self, channel: str) -> None:
-        feed = self._feeds.get(channel)
-        if self._session and feed and feed.node is not None:
-            with suppress(ConnectionClosed):
-                await self._session.send(type="typing", channel=channel)
+    async def typing(self, channel: str) -> bool:
+        """Returns False if this socket has not joined the channel."""
+        feed = self.feeds.get(channel)
+        if not (self._session and feed and feed.node is not None):
+            return False
+        with suppress(ConnectionClosed):
+            await self._session.send(type="typing", channel=channel)
+        return True
 
     async def close(self) -> None:
-        self._is_closed = True
         self._fail_all(ClosedError("the client is closed"))
         if self._task:
             self._task.cancel()
@@ -86,48 +114,24 @@ class Socket:
     async def _stay_connected(self) -> None:
         nodes, tokens = self._http.nodes, self._http.tokens
         retry = Retry(nodes, tokens)
-        while self._feeds:
+        while self.feeds:
             url, token, began = nodes.current, None, time.monotonic()
             try:
                 token = await tokens.get()
-                await self._connect(url, token)
+                async with connect(self._http, url, self._path, token) as socket:
+                    self._session = Session(socket, url, token, self._http, self.feeds)
+                    await self._session.run()
+                self._session, retry = None, Retry(nodes, tokens)
             except AccordError as error:
                 self.last_error = error
                 session, self._session = self._session, None
                 if session and time.monotonic() - began > _STABLE_S:
                     retry = Retry(nodes, tokens)
-                for feed in self._feeds.values():
+                for feed in self.feeds.values():
                     feed.set_node(None)
                 await asyncio.sleep(retry.delay(error, url, session.token if session else token))
 
-    async def _connect(self, url: str, token: str | None) -> None:
-        try:
-            socket = await _ConnectWithoutRedirects(
-                f"ws{url.removeprefix('http')}/api/connect{self._query}",
-                subprotocols=[Subprotocol("accord.v1")],
-                additional_headers=authorization(token),
-                ssl=self._http.tls if url.startswith("https") else None,
-                open_timeout=ANSWER_S_MAX,
-                close_timeout=_CLOSE_S_MAX,
-                max_size=_FRAME_BYTES_MAX,
-                logger=_wire_log,
-            )
-            try:
-                self._session = Session(socket, url, token, self._http, self._feeds)
-                await self._session.run()
-            finally:
-                await socket.close()
-        except InvalidStatus as error:
-            response = error.response
-            retry_after = response.headers.get("Retry-After")
-            raise from_response(response.status_code, bytes(response.body), retry_after) from error
-        except (WebSocketException, OSError, EOFError) as error:
-            if isinstance(error, ConnectionClosed) and error.rcvd:
-                raise from_close(error.rcvd.code, error.rcvd.reason) from error
-            raise UnavailableError(f"the socket failed: {error}") from error
-
     def _fail_all(self, error: Exception) -> None:
-        for feed in self._feeds.values():
-            for inbox in feed.inboxes:
-                inbox.fail(error)
-        self._feeds.clear()
+        for feed in self.feeds.values():
+            feed.fail(error)
+        self.feeds.clear()

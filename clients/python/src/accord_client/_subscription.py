@@ -9,8 +9,8 @@ import asyncio
 from collections import deque
 from typing import Self
 
-from ._errors import ERA_CHANGED, ClosedError, EraChangedError, GoneError, UnavailableError
-from ._feed import Feed, Inbox
+from ._errors import ERA_CHANGED, GONE, ClosedError, EraChangedError, GoneError, UnavailableError
+from ._feed import Inbox, MessageFeed
 from ._history import History, Page
 from ._models import Event, Message, Presence
 
@@ -22,12 +22,14 @@ class AsyncSubscription:
     """A channel's events, from `AsyncChannel.subscribe`. Iteration ends when the client closes."""
 
     def __init__(
-        self, feed: Feed, inbox: Inbox, history: History, after: int, newest: Page
+        self, feed: MessageFeed, inbox: Inbox, history: History, after: int | None, newest: Page
     ) -> None:
         self._feed = feed
         self._inbox = inbox
         self._history = history
-        self._seq = after
+        self._seq = head_of(newest) if after is None else after
+        # An explicit 0 starts at the oldest retained message. Any other cursor skips nothing.
+        self._starts_at_oldest = after == 0
         self._era = newest.era
         self._newest_ms = newest.messages[-1].timestamp if newest.messages else 0
         # Raised once, before any message of the new era.
@@ -120,17 +122,29 @@ class AsyncSubscription:
 
     async def _read_page(self, after: int) -> None:
         must_exist = self._shares_era() and self._feed.head > after
-        messages = (await self._history.read(after=after, era=self._era)).messages
-        if messages and messages[0].seq == after + 1:
-            self._page.extend(messages)
-        elif messages or must_exist:
-            raise GoneError(f"message {after + 1} is no longer kept", 410)
+        page = await self._history.read(after=after, era=self._era)
+        first = page.messages[0].seq if page.messages else page.pos.seq + 1
+        if after == 0 and first > 1 and self._starts_at_oldest and self._seq == 0:
+            self._seq = first - 1
+            self._page.extend(page.messages)
+        elif page.messages and first == after + 1:
+            self._page.extend(page.messages)
+        elif page.messages or must_exist:
+            error = GoneError(f"message {after + 1} is no longer kept", 410, GONE)
+            error.oldest = first
+            raise error
         else:
             await asyncio.sleep(_STALE_FEED_S)
 
     async def _change_era(self) -> None:
         self._seq, self._era = await self._history.find_kept(self._seq, self._newest_ms)
+        self._starts_at_oldest = True
         detail = f"the channel was recovered; messages after {self._seq} may be lost"
         error = EraChangedError(detail, 410, ERA_CHANGED)
         error.after, error.era = self._seq, self._era
         self._era_change = error
+
+
+def head_of(newest: Page) -> int:
+    """The channel's last seq, also if retention has removed every message."""
+    return newest.messages[-1].seq if newest.messages else newest.pos.seq

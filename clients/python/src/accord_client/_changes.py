@@ -1,0 +1,96 @@
+"""Changes of stored messages, and their positions."""
+
+import re
+from dataclasses import dataclass, field
+from typing import NamedTuple, Self, TypeAlias
+
+from ._json import Json, Model
+
+_POSITION = re.compile(r"([0-9]+)(?:\.([0-9]+))?")
+
+
+class Position(NamedTuple):
+    """A place in a channel's log. Message 7 is at "7", and the third change after it at "7.3"."""
+
+    seq: int
+    change: int = 0
+
+    @classmethod
+    def parse(cls, text: str | int) -> Self:
+        if not (match := _POSITION.fullmatch(str(text))) or isinstance(text, float):
+            raise ValueError(f'a position is a seq or a string like "7.3", not {text!r}')
+        return cls(int(match[1]), int(match[2] or 0))
+
+    def __str__(self) -> str:
+        return f"{self.seq}.{self.change}" if self.change else str(self.seq)
+
+
+@dataclass(frozen=True, slots=True)
+class Edited(Model):
+    """The whole new text and data of a message."""
+
+    pos: str
+    seq: int
+    message: str
+    edited_at: int
+    data: Json | None = field(default=None, hash=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Deleted(Model):
+    pos: str
+    seq: int
+
+
+@dataclass(frozen=True, slots=True)
+class Reacted(Model):
+    """A reaction was added (`on`) or removed. `me` is true if `username` is the reader."""
+
+    pos: str
+    seq: int
+    key: str
+    username: str
+    on: bool
+    count: int
+    me: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Appended(Model):
+    """More text of a streamed message."""
+
+    pos: str
+    seq: int
+    index: int
+    text: str
+    end: bool = False
+    interrupted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Trimmed(Model):
+    """Retention removed every message below `oldest`."""
+
+    pos: str
+    oldest: int
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """The watch missed events, so all earlier messages are out of date.
+
+    `problem` is "/problems/gone" after retention, or "/problems/era-changed" after a recovery.
+    """
+
+    problem: str
+
+
+Change: TypeAlias = Edited | Deleted | Reacted | Appended | Trimmed
+
+CHANGE_TYPES: dict[str, type[Change]] = {
+    "edited": Edited,
+    "deleted": Deleted,
+    "reaction": Reacted,
+    "appended": Appended,
+    "trimmed": Trimmed,
+}

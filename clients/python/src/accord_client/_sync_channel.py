@@ -1,0 +1,190 @@
+"""A channel of the client for code without asyncio."""
+
+from collections.abc import Generator, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from types import EllipsisType
+from typing import TypeVar
+
+from ._channel import KEEP_DEFAULT, AsyncChannel
+from ._errors import ClosedError
+from ._json import Json
+from ._loop import LoopThread
+from ._models import Message
+from ._sync_handles import Stream, Subscription, Watch
+
+T = TypeVar("T")
+
+
+class Channel:
+    """A channel, from `Accord.channel`."""
+
+    def __init__(self, loop: LoopThread, channel: AsyncChannel) -> None:
+        self.server_id = channel.server_id
+        self.id = channel.id
+        self._loop = loop
+        self._channel = channel
+
+    def send(
+        self,
+        message: str = "",
+        *,
+        reply_to: str | None = None,
+        username: str | None = None,
+        key: str | None = None,
+        data: Json | None = None,
+        thread: int | None = None,
+        if_match: int | None = None,
+        era: str | None = None,
+        follows: str | None = None,
+        timestamp: int | None = None,
+    ) -> Message:
+        """Posts a message once, however often it has to be sent, and returns it when it is durable.
+
+        A second call with the same `key` returns the first one's message, also in another process.
+        With `if_match`, the channel's last seq must be that number (in `era`). With `follows`, the
+        send with that key must be stored. Otherwise this raises a ConflictError.
+        """
+        sending = self._channel.send(
+            message,
+            reply_to=reply_to,
+            username=username,
+            key=key,
+            data=data,
+            thread=thread,
+            if_match=if_match,
+            era=era,
+            follows=follows,
+            timestamp=timestamp,
+        )
+        return self._loop.run(sending)
+
+    def edit(
+        self,
+        seq: int,
+        message: str | EllipsisType = ...,
+        *,
+        data: Json | EllipsisType | None = ...,
+        username: str | None = None,
+        key: str | None = None,
+    ) -> Message:
+        """Replaces the text, the data or both, and returns the message. None removes the data."""
+        editing = self._channel.edit(seq, message, data=data, username=username, key=key)
+        return self._loop.run(editing)
+
+    def delete(self, seq: int, *, username: str | None = None, key: str | None = None) -> None:
+        """Deletes a message's content. The message keeps its place, with `deleted` set."""
+        self._loop.run(self._channel.delete(seq, username=username, key=key))
+
+    def react(
+        self,
+        seq: int,
+        reaction: str,
+        on: bool = True,
+        *,
+        username: str | None = None,
+        key: str | None = None,
+    ) -> None:
+        """Adds the user's reaction to a message, or removes it."""
+        self._loop.run(self._channel.react(seq, reaction, on, username=username, key=key))
+
+    @contextmanager
+    def stream(
+        self,
+        *,
+        reply_to: str | None = None,
+        username: str | None = None,
+        data: Json | None = None,
+        thread: int | None = None,
+    ) -> Iterator[Stream]:
+        """Opens a message that grows with each `write`, and completes it when the block ends.
+
+        An exception marks the message as interrupted. If someone stops or deletes the message,
+        the block ends early without an error, and `interrupted` is set.
+        """
+        stream = self._loop.run(self._channel._open_stream(reply_to, username, data, thread))
+        try:
+            yield Stream(self._loop, stream)
+        except BaseException as error:
+            with suppress(ClosedError):
+                if self._loop.run(stream._exit(error)):
+                    return
+            raise
+        self._loop.run(stream._exit(None))
+
+    def stop(self, seq: int, *, username: str | None = None) -> Message:
+        """Ends a streamed message as interrupted, unless it has ended already."""
+        return self._loop.run(self._channel.stop(seq, username=username))
+
+    def get(self, seq: int) -> Message:
+        """Reads one message in its current form."""
+        return self._loop.run(self._channel.get(seq))
+
+    def replies(self, seq: int, *, after: int | None = None, limit: int = 50) -> list[Message]:
+        """Up to 1,000 messages of the thread with this root, oldest first."""
+        return self._loop.run(self._channel.replies(seq, after=after, limit=limit))
+
+    def search(self, words: str, *, before: int | None = None, limit: int = 50) -> list[Message]:
+        """Up to 1,000 messages that contain all the words, in any letter case, newest first."""
+        return self._loop.run(self._channel.search(words, before=before, limit=limit))
+
+    def history(
+        self,
+        *,
+        before: int | None = None,
+        after: int | None = None,
+        limit: int = 50,
+        era: str | None = None,
+    ) -> list[Message]:
+        """Up to 1,000 messages, oldest first: the newest ones, or those before or after a seq."""
+        reading = self._channel.history(before=before, after=after, limit=limit, era=era)
+        return self._loop.run(reading)
+
+    def messages(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> Generator[Message, None, None]:
+        """Every message after a seq (default: from the start of the loop), once and in order.
+
+        Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
+        """
+        with self.subscribe(after=after, era=era) as events:
+            yield from (event for event in events if isinstance(event, Message))
+
+    @contextmanager
+    def subscribe(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> Iterator[Subscription]:
+        """Like `messages`, with live events too. The channel is joined when the block begins."""
+        with self._enter(self._channel.subscribe(after=after, era=era)) as subscription:
+            yield Subscription(self._loop, subscription)
+
+    @contextmanager
+    def watch(
+        self,
+        *,
+        history: int = 0,
+        after: str | int | None = None,
+        era: str | None = None,
+        keep: int = KEEP_DEFAULT,
+    ) -> Iterator[Watch]:
+        """Like `subscribe`, with edits, deletions, reactions, appends and trims too.
+
+        The watch keeps up to `keep` messages current. It starts with the last `history` messages,
+        or continues `after` a position.
+        """
+        context = self._channel.watch(history=history, after=after, era=era, keep=keep)
+        with self._enter(context) as watch:
+            yield Watch(self._loop, watch)
+
+    def typing(self) -> None:
+        """Shows the user as typing. Does nothing without a connected subscription or watch."""
+        self._loop.run(self._channel.typing())
+
+    @contextmanager
+    def _enter(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
+        entered = self._loop.run(context.__aenter__())
+        try:
+            yield entered
+        finally:
+            # Not waited for: the garbage collector may end a generator on the loop's own thread.
+            with suppress(ClosedError):
+                self._loop.submit(context.__aexit__(None, None, None))

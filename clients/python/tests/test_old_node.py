@@ -1,0 +1,59 @@
+"""A scripted node of a version without positions."""
+
+import asyncio
+import json
+from contextlib import closing
+from uuid import uuid4
+
+import pytest
+from support import take_messages
+from websockets.asyncio.server import serve
+
+from accord_client import AccordError, AsyncAccord
+
+MESSAGE = {"id": "m", "timestamp": 1, "username": "ada", "message": "hello"}
+
+
+def client(node):
+    return AsyncAccord(f"http://127.0.0.1:{node.sockets[0].getsockname()[1]}", username="ada")
+
+
+async def test_a_watch_resumes_by_seq():
+    afters = []
+
+    def answer_http(connection, request):
+        if request.path.startswith("/api/connect"):
+            return None
+        response = connection.respond(200, json.dumps([MESSAGE | {"seq": 7}]))
+        response.headers["Accord-Seq"] = "7"
+        return response
+
+    async def send_one_message(socket):
+        await socket.send(json.dumps({"type": "hello", "node": 1}))
+        join = json.loads(await socket.recv())
+        afters.append(join["after"])
+        head = {"channel": join["channel"], "seq": join["after"] + 1}
+        await socket.send(json.dumps(head | {"type": "joined", "count": 0}))
+        await socket.send(json.dumps(head | MESSAGE | {"type": "message"}))
+        await socket.close(1001)
+
+    node = await serve(send_one_message, "127.0.0.1", 0, process_request=answer_http)
+    async with node, client(node) as accord:
+        channel = await accord.channel(str(uuid4()), str(uuid4()))
+        async with channel.watch(history=1) as watch:
+            await take_messages(watch, 2)
+            assert [message.seq for message in watch.messages] == [7, 8, 9]
+    assert (afters[:2], watch.pos) == ([7, 8], "9")
+
+
+async def test_a_send_reports_that_its_data_was_dropped():
+    async def answer(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"}}")
+            writer.write(f"HTTP/1.0 201 Created\r\n\r\n{json.dumps(MESSAGE | {'seq': 1})}".encode())
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as node, client(node) as accord:
+        channel = await accord.channel(str(uuid4()), str(uuid4()))
+        with pytest.raises(AccordError, match="too old for data") as dropped:
+            await channel.send("hello", data={"a": 1})
+    assert dropped.value.status == 501
