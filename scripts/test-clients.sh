@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the API description, both clients and the web page, and tests them against the binary $ACCORD.
+# Lints the API description, both clients, the web page and the example, and tests them against the binary $ACCORD.
 # A suite is skipped if its tools are missing. In CI, a skipped suite is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,6 +24,7 @@ if command -v chromium >/dev/null && node -e 'const [a, b] = process.versions.no
     scripts/phase.sh "JavaScript client" clients/js/check
     clients/js/node_modules/.bin/biome ci --error-on-warnings --config-path clients/js tests/upgrade/client.mjs
     scripts/phase.sh "web page" web/check
+    if [[ -n "${tools:-}" ]]; then scripts/phase.sh "assistant example" examples/assistant/check; fi
 else
-    skip "the JavaScript client and the web page are" "Chromium and Node.js 20.11"
+    skip "the JavaScript client, the web page and the example are" "Chromium and Node.js 20.11"
 fi
