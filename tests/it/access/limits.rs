@@ -1,5 +1,8 @@
 //! One who asks too much is refused, and nobody else.
 
+use accord_jepsen::Api;
+use serde_json::json;
+
 use super::{Guarded, close_code, say};
 use crate::support::{assert_problem, run};
 
@@ -52,5 +55,39 @@ fn behind_a_proxy_the_address_is_the_client_s() {
         while from("127.0.0.1, 203.0.113.1").await == 401 {}
         assert_eq!(it.audited("\"status\":429").await["address"], "203.0.113.1");
         assert_eq!((from("203.0.113.2").await, from("::1").await), (401, 200));
+    });
+}
+
+#[test]
+fn appends_count_only_against_their_own_limit() {
+    run(120, async {
+        let more = "authenticated = 'write'\n[rates]\nuser_appends_per_second = 4\nuser_messages_per_second = 1\n\
+                    user_requests_per_second = 1\naddress_requests_per_second = 2\n";
+        let it = Guarded::start(1, more).await;
+        let (ada, messages) = (it.user(1, "ada"), it.channel.messages());
+        let opened = ada
+            .post_json(&messages, &json!({ "streaming": true }), &[])
+            .await;
+        assert_eq!(opened.unwrap().status, 201);
+        let append = async |api: &Api, index: u64| {
+            let body = json!({ "index": index, "text": "a" });
+            api.post_json(&format!("{messages}/1/append"), &body, &[])
+                .await
+                .unwrap()
+        };
+        // These are the whole burst, so an append that was charged twice would be refused.
+        for index in 0..12 {
+            assert_eq!(append(&ada, index).await.status, 200);
+        }
+        let first_other = async |api: &Api, status| loop {
+            let answer = append(api, 0).await;
+            if answer.status != status {
+                break assert_problem(&answer, 429).detail;
+            }
+        };
+        assert!(first_other(&ada, 200).await.contains("appends"));
+        assert_eq!(say(&ada, &it.channel, &[]).await.status, 201);
+        let stranger = ada.with_token(Some("invalid"));
+        assert!(first_other(&stranger, 401).await.contains("requests"));
     });
 }

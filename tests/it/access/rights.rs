@@ -358,3 +358,21 @@ fn a_user_s_schedule_is_bounded_and_ends_with_a_ban() {
         assert_eq!(socket.message().await.unwrap().username, "admin");
     });
 }
+
+#[test]
+fn a_token_has_only_its_own_rights_under_anonymous_manage() {
+    run(120, async {
+        let it = Guarded::start(1, "anonymous = 'write'\nanonymous_manage = true\n").await;
+        let (anonymous, bea) = (it.cluster.api(1), it.user(1, "bea"));
+        it.admin.post(&it.channel, "ada", "hello").await.unwrap();
+        let message = format!("{}/1", it.channel.messages());
+        let delete =
+            async |api: &Api, path: &str| api.send("DELETE", path, &[], "").await.unwrap().status;
+        assert_eq!(delete(&bea, &format!("{message}/reactions/up")).await, 204);
+        assert_eq!(delete(&bea, &message).await, 403);
+        assert_eq!(delete(&anonymous, &message).await, 204);
+        it.audited(&format!(r#""DELETE {message}","status":204"#))
+            .await;
+        assert!(!it.audit().contains("/reactions/"));
+    });
+}
