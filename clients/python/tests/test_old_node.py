@@ -57,3 +57,16 @@ async def test_a_send_reports_that_its_data_was_dropped():
         with pytest.raises(AccordError, match="too old for data") as dropped:
             await channel.send("hello", data={"a": 1})
     assert dropped.value.status == 501
+
+
+async def test_a_missing_route_does_not_look_like_a_deleted_channel():
+    async def answer(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            problem = json.dumps({"type": "/problems/unknown-path", "detail": "Nothing."})
+            writer.write(f"HTTP/1.0 404 Not Found\r\n\r\n{problem}".encode())
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as node, client(node) as accord:
+        with pytest.raises(AccordError, match="too old") as refused:
+            await accord.delete_channel(str(uuid4()), str(uuid4()))
+    assert (refused.type, refused.value.status) == (AccordError, 501)

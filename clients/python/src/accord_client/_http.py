@@ -127,7 +127,11 @@ class Http:
         if response.is_success:
             return response
         retry_after = response.headers.get("Retry-After")
-        raise from_response(response.status_code, response.content, retry_after)
+        refusal = from_response(response.status_code, response.content, retry_after)
+        if refusal.problem == "/problems/unknown-path" and method not in ("GET", "POST"):
+            # A NotFoundError would tell the caller that the object no longer exists.
+            raise AccordError(f"the node is too old for this {method} request", 501)
+        raise refusal
 
 
 def with_query(path: str, **parameters: object) -> str:
