@@ -57,7 +57,8 @@ def header_misfits(sample, response):
     for name, header in response.get("headers", {}).items():
         header, value = resolve(header), headers.get(name.lower())
         if value is not None:
-            yield from misfits(int(value) if value.isdigit() else value, header["schema"])
+            is_number = resolve(header["schema"])["type"] == "integer" and value.isdigit()
+            yield from misfits(int(value) if is_number else value, header["schema"])
         elif header.get("required"):
             yield f"the header {name} is missing"
 

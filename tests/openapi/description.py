@@ -65,11 +65,14 @@ def misfits(value, schema):
     return [f"{error.json_path}: {error.message:.300}" for error in errors]
 
 
-def frames_of(union):
-    """The alternatives of a schema such as RichSocketFrame, by their `type`."""
-    return {resolve(choice)["properties"]["type"]["const"]: choice for choice in SCHEMAS[union]["oneOf"]}
+def choice_for(frame, union):
+    """The alternative of a schema such as RichSocketFrame that fits the frame best, or None."""
+    choices = SCHEMAS[union]["oneOf"]
+    # The acks of a message and of a change share their `type`.
+    same_type = [it for it in choices if resolve(it)["properties"]["type"]["const"] == frame.get("type")]
+    return min(same_type, key=lambda choice: len(misfits(frame, choice)), default=None)
 
 
 def frame_misfits(frame, union):
-    schema = frames_of(union).get(frame.get("type"))
+    schema = choice_for(frame, union)
     return misfits(frame, schema) if schema else [f"{union} has no such type"]

@@ -59,6 +59,9 @@ def listing(*items, path="/api/servers", status=200, media_type="application/jso
         ({"carrier": "RichSocket", "frame": MESSAGE | {"edited": True}}, "'edited' was unexpected"),
         ({"carrier": "MultiplexedSocket", "frame": MESSAGE}, "'channel' is a required"),
         ({"carrier": "PlainSocket", "frame": {"type": "pong"}}, "no such type"),
+        ({"carrier": "RichSocket", "frame": MESSAGE | {"pos": 1.1}}, "is not of type 'string'"),
+        ({"carrier": "RichSocket", "frame": {"type": "ack", "seq": 1}}, "'pos' is a required"),
+        ({"carrier": "PlainSocket", "frame": {"type": "deleted", "pos": "1.1", "seq": 1}}, "no such type"),
         ({"close": 4999}, "close code"),
     ],
 )

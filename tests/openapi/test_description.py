@@ -14,8 +14,8 @@ from description import (
     PROTOCOL,
     ROOT,
     SCHEMAS,
+    choice_for,
     frame_misfits,
-    frames_of,
     misfits,
     objects,
 )
@@ -97,5 +97,5 @@ def test_no_example_of_the_protocol_is_overlooked():
 
 
 def test_each_frame_has_an_example():
-    shown = {frames_of(union)[frame["type"]]["$ref"].split("/")[-1] for union, frame in EXAMPLES}
+    shown = {choice_for(frame, union)["$ref"].split("/")[-1] for union, frame in EXAMPLES}
     assert shown == {name for name in SCHEMAS if name.endswith("Frame")} - set(UNIONS.values())
