@@ -3,7 +3,8 @@
 import { redraw } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
 import { forgetPending } from "../ui/storage.js";
-import { Copies, findLoaded } from "./copies.js";
+import { Announcer } from "./announcer.js";
+import { Excerpt } from "./excerpt.js";
 import { Search } from "./search.js";
 
 /** @import { Channel, ChannelInfo, Message, Pending, Scheduled } from "../../accord.js" */
@@ -23,8 +24,6 @@ const KEPT_MAX = 200;
 /** Replies are not in the timeline. While it is shorter than this, more history is loaded, up to `FILL_MAX`. */
 const TIMELINE_MIN = 20;
 const FILL_MAX = 500;
-/** An excerpt has this many messages on each side of its target. */
-export const EXCERPT_RADIUS = 50;
 
 export class Room {
   unread = 0;
@@ -51,10 +50,9 @@ export class Room {
   search;
   /** @type {number | undefined} The highlighted message, which the user jumped to. */
   target;
-  /** @type {Copies | undefined} The history around `target`. It is shown instead of the timeline. */
+  /** @type {Excerpt | undefined} The history around `target`. It is shown instead of the timeline. */
   excerpt;
-  /** @type {number | undefined} The message whose text was last put into the live region. */
-  #announced;
+  #announcer;
   #isLoadingOlder = false;
   #onAcknowledged;
 
@@ -70,6 +68,7 @@ export class Room {
     this.session = session;
     this.#onAcknowledged = onAcknowledged;
     this.channel = session.client.channel(server, id, { history: HISTORY });
+    this.#announcer = new Announcer(this);
     this.channel.on("state", ({ pending }) => {
       // The client has taken up again what an earlier session of this user left.
       unsent.refused = unsent.refused.filter((entry) => !pending.some(({ nonce }) => nonce === entry.pending.nonce));
@@ -77,7 +76,7 @@ export class Room {
       this.#fillTimeline();
       redraw();
     });
-    this.channel.on("change", (change) => this.#changed(change));
+    this.channel.on("change", (change) => change.type === "trimmed" && this.#forgetBefore(change.oldest));
     this.channel.on("message", (message) => this.#received(message));
     this.channel.on("gap", (error) => this.#restarted(error));
     this.channel.on("failed", ({ pending, error }) => {
@@ -225,16 +224,13 @@ export class Room {
    * @param {number} seq
    */
   async locate(seq) {
-    const excerpt = this.timeline.some((message) => message.seq === seq) ? undefined : new Copies(this.channel);
     this.target = seq;
-    try {
-      await excerpt?.add(this.#readAround(seq));
-      if (this.target !== seq) return;
-      this.excerpt?.close();
-      this.excerpt = excerpt;
-    } finally {
-      if (this.excerpt !== excerpt) excerpt?.close();
-    }
+    const isLoaded = this.timeline.some((message) => message.seq === seq);
+    const excerpt = isLoaded ? undefined : await Excerpt.load(this.channel, seq, this.session.identity.username);
+    // A later jump wins.
+    if (this.target !== seq) return excerpt?.close();
+    this.excerpt?.close();
+    this.excerpt = excerpt;
   }
 
   closeExcerpt() {
@@ -303,32 +299,29 @@ export class Room {
     }
   }
 
-  /** @param {number} seq */
-  async #readAround(seq) {
-    const query = new URLSearchParams({ before: `${seq + EXCERPT_RADIUS + 1}`, limit: `${2 * EXCERPT_RADIUS + 1}` });
-    if (this.session.identity.username) query.set("username", this.session.username);
-    /** @type {Message[]} */
-    const messages = await this.channel.request(`/messages?${query}`);
-    if (!messages.some((message) => message.seq === seq)) throw new Error("This message is no longer kept.");
-    return { messages: messages.reverse() };
-  }
-
   #fillTimeline() {
     const { status, hasOlder, messages } = this.channel.state;
     const isShort = messages.length < FILL_MAX && this.timeline.length < TIMELINE_MIN;
     if (status === "joined" && hasOlder && isShort && !this.historyError) this.loadOlder();
   }
 
-  /** Drops everything that refers to a message by its `seq`. An unsaved edit is added to the draft. */
+  /** Drops everything that refers to a message by its `seq`. */
   #forgetHistory() {
-    const texts = [this.draft(), ...[...this.edits.values()].map(({ text }) => text)].filter(Boolean);
-    if (this.edits.size > 0) this.unsent.drafts.set(undefined, texts.join("\n"));
-    this.edits.clear();
-    this.notes = [];
+    this.#forgetBefore(Infinity);
     this.closeThread();
-    this.closeExcerpt();
     this.find("");
-    this.#retract();
+    this.#announcer.retract();
+  }
+
+  /** @param {number} oldest The text of an open edit of an older message is added to the draft. */
+  #forgetBefore(oldest) {
+    for (const [seq, { text }] of this.edits) {
+      if (seq >= oldest) continue;
+      this.edits.delete(seq);
+      this.unsent.drafts.set(undefined, [this.draft(), text].filter(Boolean).join("\n"));
+    }
+    this.notes = this.notes.filter(({ after }) => after >= oldest - 1);
+    if (Number(this.target) < oldest) this.closeExcerpt();
   }
 
   async #loadScheduled() {
@@ -359,34 +352,7 @@ export class Room {
     this.scheduled = this.scheduled.filter((scheduled) => scheduled.id !== message.id);
     const isHistory = this.channel.state.status !== "joined";
     if (isHistory || message.username === this.session.username) return;
-    if (!this.isShown) this.unread++;
-    else if (!message.streaming) this.#announce(message);
-  }
-
-  /** @param {import("../../accord.js").Change} change */
-  #changed(change) {
-    if (change.type === "trimmed") {
-      this.notes = this.notes.filter(({ after }) => after >= change.oldest - 1);
-      if (Number(this.#announced) < change.oldest) this.#retract();
-      if (Number(this.target) < change.oldest) this.closeExcerpt();
-    } else if (change.type === "appended") {
-      const message = change.end && findLoaded(this.channel, change.seq);
-      if (message && this.isShown && !this.isOwn(message)) this.#announce(message);
-    } else if (change.type !== "reaction" && change.seq === this.#announced) {
-      this.#retract();
-    }
-  }
-
-  /** @param {Message} message */
-  #announce({ seq, username, message, thread, deleted }) {
-    if (deleted) return;
-    this.#announced = seq;
-    this.session.announce(`${username}${thread ? ", in a thread" : ""}: ${message}`);
-  }
-
-  /** Clears the live region, which would otherwise keep the text of a deleted message. */
-  #retract() {
-    if (this.#announced) this.session.announce("");
-    this.#announced = undefined;
+    if (this.isShown) this.#announcer.announce(message);
+    else this.unread++;
   }
 }

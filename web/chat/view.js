@@ -11,7 +11,6 @@ import { messagesView } from "./messages.js";
 import { showInChannel } from "./navigation.js";
 import { panelView } from "./panel.js";
 import { describe } from "./retention.js";
-import { EXCERPT_RADIUS } from "./room.js";
 import { isAtEnd } from "./scroll.js";
 
 /** @import { App } from "../app.js" */
@@ -98,10 +97,8 @@ function excerptButtons(room) {
    * @param {string} label
    */
   const button = (seq, label) => html`<button class="small" @click=${() => showInChannel(room, seq)}>${label}</button>`;
-  // The excerpt starts at the oldest retained message if it has fewer messages before its target than were requested.
-  const hasOlder = first > 1 && first <= Number(room.target) - EXCERPT_RADIUS;
   return [
-    hasOlder ? button(first, "Show older messages") : nothing,
+    room.excerpt?.hasOlder ? button(first, "Show older messages") : nothing,
     last < room.head ? html`<p class="log-end">${button(last + 1, "Show newer messages")}</p>` : nothing,
   ];
 }
