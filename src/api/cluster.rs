@@ -3,10 +3,12 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use accord_raft::ErasureStatus;
 use accord_raft::GroupStatus;
 use accord_raft::Metrics;
 use axum::extract::RawQuery;
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use uuid::Uuid;
@@ -16,6 +18,7 @@ use crate::ops::app::App;
 use crate::parse::query::Query;
 use crate::protocol::path::ChannelId;
 use crate::protocol::problem::Problem;
+use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
 
 #[derive(Debug, Serialize)]
@@ -34,6 +37,10 @@ struct Overview<'a> {
     replication: usize,
     /// The number of channel replicas on nodes that are down or recovering.
     replicas_missing: u64,
+    /// The sum of this field over the nodes that are up.
+    erasures_pending: u64,
+    /// The number of nodes that are up and have not finished a requested erasure.
+    nodes_erasing: usize,
     usage: Usage,
     /// The most recent leader changes that this node observed, oldest first.
     leader_changes: Vec<LeaderChangeView<'a>>,
@@ -73,6 +80,8 @@ struct NodeView<'a> {
     peer: &'a str,
     zone: Option<&'a str>,
     up: bool,
+    /// The number of replicas whose files may hold removed text, or null if the node is down.
+    erasures_pending: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -114,7 +123,10 @@ pub async fn overview(State(app): State<Arc<App>>) -> Response {
         let node = app.nodes.iter().find(|node| node.id == id);
         node.map(|node| node.api.as_str())
     };
+    let erasures = erasures(&app);
+    let erasure = |id: u64| erasures.iter().find(|(node, _)| *node == id);
     let nodes = status.members.iter().map(|member| NodeView {
+        erasures_pending: erasure(member.member.node).map(|(_, it)| it.pending),
         id: member.member.node,
         api: api(member.member.node),
         peer: &member.member.peer,
@@ -158,9 +170,18 @@ pub async fn overview(State(app): State<Arc<App>>) -> Response {
         timestamp: app.node.now_ms(),
         replication: app.replication,
         replicas_missing: gauge(&metrics, "channel_replicas_missing"),
+        erasures_pending: erasures.iter().map(|(_, it)| it.pending).sum(),
+        nodes_erasing: erasures.iter().filter(|(_, it)| it.is_erasing).count(),
         usage: usage(&app, &metrics),
         leader_changes: changes.collect(),
     })
+}
+
+/// Returns the progress of erasure on the nodes that are up.
+fn erasures(app: &App) -> Vec<(u64, ErasureStatus)> {
+    let ids = app.nodes.iter().map(|node| node.id);
+    ids.filter_map(|id| Some((id, app.node.erasure_status(id)?)))
+        .collect()
 }
 
 fn usage(app: &App, metrics: &Metrics) -> Usage {
@@ -189,6 +210,21 @@ struct UpgradeResponse {
 pub async fn finalize_upgrade(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     let feature_level = app.node.raise_feature_level().await?;
     Ok(json_of(&UpgradeResponse { feature_level }))
+}
+
+#[derive(Debug, Serialize)]
+struct EraseResponse {
+    erasures_pending: u64,
+}
+
+/// Starts an erasure on all nodes.
+pub async fn erase(State(app): State<Arc<App>>) -> Result<Response, Problem> {
+    let requested = app.node.erase().await;
+    requested.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))?;
+    let erasures_pending = erasures(&app).iter().map(|(_, it)| it.pending).sum();
+    let mut response = json_of(&EraseResponse { erasures_pending });
+    *response.status_mut() = StatusCode::ACCEPTED;
+    Ok(response)
 }
 
 pub async fn channel(

@@ -239,7 +239,7 @@ impl Install {
         let span = LogSpan {
             first: staged.first,
             last: staged.last,
-            index_after: staged.index_after,
+            index_hint: staged.index_after,
         };
         steps.push(tasks.review(id, &span));
         Ok(Change {

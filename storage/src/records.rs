@@ -173,15 +173,15 @@ pub fn decode_due(bytes: &[u8]) -> Result<u64, String> {
 }
 
 pub fn encode_span(span: &LogSpan) -> Vec<u8> {
-    encode(SPAN_VERSION, &(span.first, span.last, &span.index_after))
+    encode(SPAN_VERSION, &(span.first, span.last, &span.index_hint))
 }
 
 pub fn decode_span(bytes: &[u8]) -> Result<LogSpan, String> {
-    let (first, last, index_after) = codec::decode_all(versioned(bytes, SPAN_VERSION)?)?;
+    let (first, last, index_hint) = codec::decode_all(versioned(bytes, SPAN_VERSION)?)?;
     Ok(LogSpan {
         first,
         last,
-        index_after,
+        index_hint,
     })
 }
 

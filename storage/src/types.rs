@@ -42,6 +42,6 @@ pub struct HeldData {
 pub struct LogSpan {
     pub first: u64,
     pub last: u64,
-    /// The rows of [`Table::Index`] for these entries are the first ones after this key.
-    pub index_after: Option<Vec<u8>>,
+    /// A key of [`Table::Index`] near the row of the first entry, or `None` for the start of the table.
+    pub index_hint: Option<Vec<u8>>,
 }

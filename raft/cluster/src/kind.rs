@@ -62,6 +62,8 @@ pub(crate) const PROBE: u8 = 31;
 pub(crate) const QUERY: u8 = 32;
 /// Like [`FEED`], with positions and changes.
 pub(crate) const FOLLOW: u8 = 33;
+/// Exchanges the progress of erasure, or lists the groups that have text to erase.
+pub(crate) const ERASURE: u8 = 34;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

@@ -21,6 +21,7 @@ mod clocks;
 mod context;
 mod disk_space;
 mod elections;
+mod erasure;
 mod feed;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -68,6 +69,7 @@ pub use api::*;
 pub use budget::Budget;
 pub use budget::Reservation;
 pub use budget::memory_of;
+pub use erasure::ErasureStatus;
 pub use format::nodes as nodes_named;
 pub use memory::Memory;
 pub use node::Node;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::agenda::timers::Timers;
 use crate::api::Executor;
 use crate::context::Context;
+use crate::erasure::Erasure;
 use crate::groups::Groups;
 use crate::hibernation::Hibernation;
 use crate::recovery::state::Recovery;
@@ -20,6 +21,7 @@ pub(crate) struct Services {
     pub(crate) witness: Arc<Witness>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) hibernation: Arc<Hibernation>,
+    pub(crate) erasure: Arc<Erasure>,
 }
 
 impl Services {
@@ -34,6 +36,7 @@ impl Services {
         let groups = Groups::new(&ctx, &recovery, &witness, &timers, sequences);
         Arc::new(Services {
             hibernation: Hibernation::new(&groups, &recovery),
+            erasure: Erasure::new(&groups, &recovery, &witness),
             ctx,
             recovery,
             witness,

@@ -12,12 +12,15 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 
 use accord_machine::AgendaSummary;
+use accord_machine::Applied;
+use accord_machine::Batch;
 use accord_machine::Committed;
 use accord_machine::Kind;
 use accord_machine::Machine;
 use accord_machine::Overlay;
 use accord_machine::Pos;
 use accord_machine::View;
+use accord_machine::channel;
 use accord_machine::directory;
 use accord_runtime::lock::lock;
 use accord_storage as storage;
@@ -233,10 +236,20 @@ impl Applier {
         index: u64,
         batch: &Bytes,
     ) -> io::Result<Responses> {
+        let head_before = head_of(&self.machine);
         let applied = self
             .machine
             .apply(overlay, index, batch)
             .map_err(io::Error::other)?;
+        // Before a client can know of the entry, so that an erasure that it then requests includes it.
+        if leaves_text(self.kind, batch, &applied) {
+            let wake_up = self.group.queue_review(&storage::LogSpan {
+                first: index,
+                last: index,
+                index_hint: Some(channel::index_key(head_before)),
+            });
+            spawn_deferred(move || drop(wake_up));
+        }
         if let Some(committed) = applied.committed {
             self.commits.committed(&Arc::new(committed));
         }
@@ -300,6 +313,29 @@ fn raise_format_if_due(group: &storage::Group, rows: &dyn View) -> io::Result<bo
         group.raise_format();
     }
     Ok(is_due)
+}
+
+/// Returns whether an applied batch may have left text for erasure to remove.
+fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
+    use directory::Command::*;
+    if kind == Kind::Channel {
+        return channel::leaves_text(batch, applied);
+    }
+    let only_adds = |command: directory::Command<'_>| {
+        matches!(
+            command,
+            CreateServer(_)
+                | CreateChannel(_)
+                | CreateChannelAvoiding(_)
+                | SetNodes(_)
+                | RaiseLevel(_)
+                | ChangeRule(_)
+        )
+    };
+    Batch::read(batch).is_ok_and(|batch| {
+        let parts = batch.parts().iter().filter_map(|part| part.commands());
+        !parts.flatten().all(only_adds)
+    })
 }
 
 fn progress_of(group: &storage::Group, machine: &Machine) -> Progress {

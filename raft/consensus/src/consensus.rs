@@ -3,10 +3,12 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_machine::AgendaSummary;
 use accord_machine::Kind;
+use accord_runtime::pause;
 use accord_storage as storage;
 use accord_transport::NodeId;
 use accord_transport::Peer;
@@ -14,6 +16,7 @@ use accord_transport::Rejection;
 use accord_transport::Reply;
 use bytes::Bytes;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::applier::Commits;
 use crate::applier::Progress;
@@ -47,6 +50,11 @@ pub const OVERDUE_AFTER: Duration = Duration::from_millis(250);
 
 /// With full Raft, a follower that keeps up lacks no more entries than this.
 const IN_FLIGHT_ENTRIES_MAX: u64 = 32;
+
+/// The time that a forced purge waits for slow followers, its timeout, and the interval between its attempts.
+const PURGE_PATIENCE: Duration = Duration::from_secs(1);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(4);
+const PURGE_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A running replica.
 pub struct Consensus {
@@ -235,6 +243,36 @@ impl Consensus {
         self.engine
             .fast_path()
             .is_some_and(|driver| driver.is_idle())
+    }
+
+    /// Purges the log through the applied entry `index` now, so that those entries can be rewritten or deleted.
+    /// A follower that still needs them after a short wait gets a snapshot. Returns false on a timeout.
+    pub async fn purge_through(&self, index: u64) -> bool {
+        let is_purged = || {
+            self.group()
+                .log_state()
+                .purged
+                .is_some_and(|purged| purged.index >= index)
+        };
+        let began = Instant::now();
+        while !is_purged() && began.elapsed() < PURGE_TIMEOUT {
+            let spares_followers = began.elapsed() < PURGE_PATIENCE;
+            if let Some(driver) = self.engine.fast_path() {
+                driver.purge_through(index, spares_followers);
+            } else if let Some(raft) = self.engine.full_raft() {
+                raft.purge_through(index).await;
+                if !spares_followers {
+                    self.engine
+                        .parts
+                        .overdue_purge
+                        .fetch_max(index, Ordering::Relaxed);
+                }
+            }
+            if !is_purged() {
+                pause(PURGE_RETRY_PAUSE).await;
+            }
+        }
+        is_purged()
     }
 
     /// With full Raft, sends the followers the commit index at once.

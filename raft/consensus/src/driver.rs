@@ -40,6 +40,7 @@ use crate::parts::ReplicaParts;
 use crate::proposal::Responder;
 use crate::store::Written;
 use crate::store::completion;
+use crate::store::purge;
 use environment::Environment;
 
 /// Most entries that are read into memory to open a replica, or for one request to a lagging follower.
@@ -180,6 +181,17 @@ impl Driver {
     /// For an event that has lost its meaning if the core declines it.
     pub(crate) fn handle(self: &Arc<Self>, event: Event<'_>) {
         drop(self.run(self.lock(), event));
+    }
+
+    /// Purges the log through the applied entry `index`. With `spares_followers`, does nothing while a lagging
+    /// follower still needs one of those entries.
+    pub(crate) fn purge_through(&self, index: u64, spares_followers: bool) {
+        // The lock keeps openraft from starting, and a follower from being re-admitted.
+        let locked = self.lock();
+        let is_needed = locked.core.lagging().any(|(_, after)| after.index < index);
+        if !(locked.core.has_ended() || spares_followers && is_needed) {
+            purge(&self.parts.group, index);
+        }
     }
 
     pub(crate) fn inspect<T>(&self, look: impl FnOnce(&Core) -> T) -> T {

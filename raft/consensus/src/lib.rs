@@ -53,5 +53,6 @@ pub use crate::quorum::quorum;
 pub use crate::rows::GroupRows;
 pub use crate::rows::SnapshotRows;
 pub use crate::rows::UnopenedRows;
+pub use crate::store::completion;
 pub use crate::store::purge;
 pub use crate::wire::fast_path::decode as decode_fast_append;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use accord_machine::Kind;
 use accord_storage as storage;
@@ -25,6 +26,8 @@ pub(crate) struct ReplicaParts {
     pub(crate) commits: Arc<dyn Commits>,
     pub(crate) published: Arc<Published>,
     pub(crate) peer: PeerOf,
+    /// The highest index through which a purge has stopped waiting for followers.
+    pub(crate) overdue_purge: Arc<AtomicU64>,
     knowledge: watch::Sender<Knowledge>,
 }
 
@@ -43,6 +46,7 @@ impl ReplicaParts {
             commits,
             published: Arc::default(),
             peer,
+            overdue_purge: Arc::default(),
             knowledge: watch::Sender::new(Knowledge::new(options.node, None, false)),
         })
     }

@@ -140,7 +140,7 @@ fn erasure_removes_old_values_from_sst_files_and_recycled_segments() {
     let span = LogSpan {
         first: 1_000,
         last: 1_000,
-        index_after: Some(vec![1]),
+        index_hint: Some(vec![1]),
     };
     drop(group.queue_review(&span));
     grow(&group, "text", 1_000..1_001);

@@ -199,6 +199,19 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         true,
         services.groups.refused_writes(),
     );
+    let erasure = services.erasure.status(ctx.node());
+    put(
+        "erasures_pending",
+        "Replicas on this node whose files may hold removed text. At least 1 until a requested erasure ends.",
+        false,
+        erasure.map_or(0, |status| status.pending),
+    );
+    put(
+        "erasure_age_seconds",
+        "Time since the start of the last complete erasure on this node.",
+        false,
+        services.erasure.age().as_secs(),
+    );
     let refused = Reason::ALL
         .iter()
         .map(|reason| (reason.name(), links.refused.of(*reason)));

@@ -135,6 +135,7 @@ fn begin(services: &Arc<Services>) {
     let hibernation = Arc::clone(&services.hibernation);
     ctx.lifelong("hibernation", hibernation::sweep::run(hibernation));
     ctx.lifelong("agenda", agenda::run::run(groups()));
+    services.erasure.begin();
 }
 
 /// Rejects a configuration whose nodes differ from those in the stored directory, before any write.
@@ -279,6 +280,7 @@ mod tests {
             block_cache_bytes: 1 << 20,
             memory: Memory::default(),
             free_bytes_min: 0,
+            erase_within: std::time::Duration::from_secs(86_400),
             fast_path: true,
         };
         Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor)).await

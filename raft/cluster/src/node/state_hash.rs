@@ -2,12 +2,15 @@
 //!
 //! Both hashes come from one consistent snapshot. The state hash covers what an empty follower would receive:
 //! every log entry up to the applied one, and every row. It is equal on replicas with the same applied index,
-//! because a snapshot holds nothing local, such as the vote or the purge mark. The logical hash covers only the
+//! because a snapshot holds nothing local, such as the vote or the purge mark. Each replica erases at its own
+//! time, so the hash covers the data as it will be after erasure. The logical hash covers only the
 //! content (see [`LogicalHash`]), so it is also equal where the logs differ.
 
 use std::sync::Arc;
 
 use accord_consensus::SnapshotRows;
+use accord_machine::channel;
+use accord_machine::channel::Blanker;
 use accord_machine::channel::History;
 use accord_machine::channel::LogicalHash;
 use accord_machine::channel::PageLimit;
@@ -42,13 +45,15 @@ impl Default for StateHashes {
     }
 }
 
-/// Computes both hashes, or returns `None` if the replica has applied nothing.
+/// Computes both hashes, or returns `None` if the replica has applied nothing. Unless entries `may_be_blanked`,
+/// hashes them as they are stored, as older programs do.
 ///
 /// # Errors
 /// `Busy` if too many computations are running, `Storage` if the state cannot be read.
 pub(super) async fn of(
     hashes: &StateHashes,
     replica: &Arc<Replica>,
+    may_be_blanked: bool,
 ) -> Result<Option<StateHash>, ReadError> {
     let Ok(permit) = Arc::clone(&hashes.0).try_acquire_owned() else {
         return Err(ReadError::Busy);
@@ -61,18 +66,18 @@ pub(super) async fn of(
     let hashed = accord_runtime::blocking(move || {
         // The permit is held until the work ends, even if the caller has gone.
         let _permit = permit;
-        hash(&view)
+        hash(&view, may_be_blanked)
     });
     let hashed = hashed.await;
     hashed.unwrap_or(Err(ReadError::Stopping))
 }
 
-fn hash(view: &storage::Snapshot) -> Result<Option<StateHash>, ReadError> {
+fn hash(view: &storage::Snapshot, may_be_blanked: bool) -> Result<Option<StateHash>, ReadError> {
     let Some(applied) = view.applied() else {
         return Ok(None);
     };
     let mut hash = Sha256::new();
-    for chunk in view.chunks(storage::HeldData::default(), CHUNK_BYTES) {
+    for chunk in chunks(view, may_be_blanked)? {
         hash.update(chunk.map_err(storage_error)?);
     }
     Ok(Some(StateHash {
@@ -80,6 +85,26 @@ fn hash(view: &storage::Snapshot) -> Result<Option<StateHash>, ReadError> {
         hash: hash.finalize().into(),
         logical: logical_hash(view)?,
     }))
+}
+
+fn chunks(view: &storage::Snapshot, may_be_blanked: bool) -> Result<storage::Chunks, ReadError> {
+    let rows = SnapshotRows::new(view.clone());
+    let floor = channel::floor_row(&rows).map_err(storage_error)?;
+    let below_floor = floor.map_or_else(storage::HeldData::default, |(first, row)| {
+        storage::HeldData {
+            applied_index: row.log_index.checked_sub(1),
+            index_after: Some(channel::index_key(first)),
+        }
+    });
+    let mut blanker = Blanker::new(below_floor.index_after.clone());
+    let chunks = view.chunks(below_floor, CHUNK_BYTES);
+    if !may_be_blanked {
+        return Ok(chunks);
+    }
+    Ok(chunks.rewriting(Box::new(move |index, payload| {
+        let blanked = blanker.blank(&rows, index, payload);
+        blanked.map_err(|error| storage::Error::Chunk(error.to_string()))
+    })))
 }
 
 fn logical_hash(view: &storage::Snapshot) -> Result<[u8; 32], ReadError> {

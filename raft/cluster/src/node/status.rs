@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_machine::directory::CHANGES_LEVEL;
 use accord_transport::NodeId;
 
 use super::Node;
@@ -16,6 +17,8 @@ use crate::api::Metrics;
 use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::api::Status;
+use crate::api::WriteError;
+use crate::erasure::ErasureStatus;
 use crate::kind;
 use crate::status::StatusResponse;
 
@@ -81,9 +84,27 @@ impl Node {
     /// `Busy` if too many computations are running, `Storage` if the state cannot be read.
     pub async fn state_hash(&self, channel: &Arc<Channel>) -> Result<Option<StateHash>, ReadError> {
         match self.group(channel).open_replica() {
-            Some(replica) => state_hash::of(&self.0.hashes, &replica).await,
+            Some(replica) => {
+                let may_be_blanked = self.feature_level() >= CHANGES_LEVEL;
+                state_hash::of(&self.0.hashes, &replica, may_be_blanked).await
+            }
             None => Ok(None),
         }
+    }
+
+    /// Makes all nodes erase removed text from their files now, or when they return.
+    ///
+    /// # Errors
+    /// `LevelTooLow`, `NoLeader` if the level cannot be confirmed, or `Stopping`.
+    pub async fn erase(&self) -> Result<(), WriteError> {
+        self.require_level(CHANGES_LEVEL).await?;
+        let requested = self.services().erasure.request().await;
+        requested.map_err(|_| WriteError::Stopping)
+    }
+
+    /// Returns the progress of a node's erasure, or `None` if that node is down.
+    pub fn erasure_status(&self, node: NodeId) -> Option<ErasureStatus> {
+        self.services().erasure.status(node)
     }
 
     /// Returns the offset of each node's clock from the median, in seconds. The list is empty until a peer's

@@ -124,6 +124,10 @@ impl Core {
         self.log.forget_unapplied();
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.role == Role::Ended
+    }
+
     pub(crate) fn voters(&self) -> &[NodeId] {
         &self.voters
     }

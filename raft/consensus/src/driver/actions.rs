@@ -39,6 +39,10 @@ use crate::write_trace::Step;
 /// were).
 const VOTE_DEADLINE: Duration = Duration::from_secs(3);
 
+/// The log keeps at most this many entries for a lagging follower. One that stays slower than the writes then
+/// gets a snapshot.
+const LAG_ENTRIES_MAX: u64 = 100_000;
+
 const APPENDED: Step = Step::Appended {
     engine: "fast_path",
 };
@@ -259,7 +263,8 @@ impl Driver {
         let needed = core
             .lagging()
             .map(|(_, after)| after.index)
-            .fold(applied, u64::min);
+            .fold(applied, u64::min)
+            .max(applied.saturating_sub(LAG_ENTRIES_MAX));
         let kept = options.snapshot_keep_entries;
         if needed.saturating_sub(purged) >= kept.saturating_add(options.snapshot_after_entries) {
             purge(group, needed - kept);

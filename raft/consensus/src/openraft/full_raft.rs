@@ -57,7 +57,9 @@ impl FullRaft {
         config.enable_elect = may_campaign;
         config.enable_leader_restore = Some(parts.knowledge().resumes);
         let peer = Arc::clone(&parts.peer);
-        let network = Network::new(group, move |node| peer(node));
+        let network = Network::new(group, Arc::clone(&parts.overdue_purge), move |node| {
+            peer(node)
+        });
         let log = LogStore::new(parts.group.clone());
         let raft = Raft::new(parts.options.node, Arc::new(config), network, log, machine).await;
         raft.map(FullRaft).map_err(io::Error::other)
@@ -101,6 +103,13 @@ impl FullRaft {
 
     pub(crate) async fn heartbeat(&self) {
         let _ = self.0.trigger().heartbeat().await;
+    }
+
+    /// Starts purging the log through `index`. openraft purges only what a snapshot covers, and builds that
+    /// snapshot later, so the call must be repeated.
+    pub(crate) async fn purge_through(&self, index: u64) {
+        let _ = self.0.trigger().snapshot().await;
+        let _ = self.0.trigger().purge_log(index).await;
     }
 
     pub(crate) async fn transfer_leader(&self, to: NodeId) {

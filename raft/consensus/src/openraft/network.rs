@@ -1,6 +1,8 @@
 //! openraft's network over the node's links to its peers.
 
 use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use accord_transport::CallError;
@@ -45,13 +47,19 @@ use crate::kind;
 /// Makes the clients of one group.
 pub struct Network {
     group: u64,
+    overdue_purge: Arc<AtomicU64>,
     peer: Box<dyn Fn(NodeId) -> Option<Peer> + Send + Sync>,
 }
 
 impl Network {
-    pub fn new(group: u64, peer: impl Fn(NodeId) -> Option<Peer> + Send + Sync + 'static) -> Self {
+    pub fn new(
+        group: u64,
+        overdue_purge: Arc<AtomicU64>,
+        peer: impl Fn(NodeId) -> Option<Peer> + Send + Sync + 'static,
+    ) -> Self {
         Network {
             group,
+            overdue_purge,
             peer: Box::new(peer),
         }
     }
@@ -63,6 +71,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> Client {
         Client {
             group: self.group,
+            overdue_purge: Arc::clone(&self.overdue_purge),
             peer: (self.peer)(target),
         }
     }
@@ -71,6 +80,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// One group's way to one other node.
 pub struct Client {
     group: u64,
+    overdue_purge: Arc<AtomicU64>,
     peer: Option<Peer>,
 }
 
@@ -116,9 +126,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         // No error before the input is polled: back-off happens only inside the request stream, and
         // an early error would be retried without a pause.
         let answers = match self.peer() {
-            Ok(peer) => Pipeline::new(self.group, peer.clone(), input)
-                .answers()
-                .boxed(),
+            Ok(peer) => Pipeline::new(
+                self.group,
+                peer.clone(),
+                Arc::clone(&self.overdue_purge),
+                input,
+            )
+            .answers()
+            .boxed(),
             Err(error) => input.take(1).map(move |_| Err(error.clone())).boxed(),
         };
         Box::pin(async move { Ok(answers) })

@@ -7,6 +7,9 @@
 //! So before a large request the pipeline asks with empty ones, and sends only what is missing.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
 
 use accord_transport::Peer;
 use accord_transport::ResponseFuture;
@@ -42,6 +45,8 @@ pub(super) type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeCon
 pub(super) struct Pipeline<S> {
     group: u64,
     peer: Peer,
+    /// See `ReplicaParts::overdue_purge`.
+    overdue_purge: Arc<AtomicU64>,
     /// `None` once it has ended.
     input: Option<S>,
     sent: VecDeque<Sent>,
@@ -58,10 +63,11 @@ pub(super) struct Sent {
 }
 
 impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
-    pub(super) fn new(group: u64, peer: Peer, input: S) -> Self {
+    pub(super) fn new(group: u64, peer: Peer, overdue_purge: Arc<AtomicU64>, input: S) -> Self {
         Pipeline {
             group,
             peer,
+            overdue_purge,
             input: Some(input),
             sent: VecDeque::new(),
             is_matched: false,
@@ -83,6 +89,7 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
                 Some(request) = async { Some(input?.next().await) }, if may_send => request,
                 Some(answer) = async { Some(first?.answer().await) } => {
                     let last = self.sent.pop_front()?.last;
+                    let answer = self.fail_if_purge_waits(answer);
                     self.is_matched = true;
                     return Some(self.end_unless_matched(answer, last));
                 }
@@ -137,6 +144,19 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
         let sent = Sent::new(self.group, &self.peer, traffic, request);
         self.sent.push_back(sent);
         None
+    }
+
+    /// openraft postpones a purge while a stream still reads those entries, however slow its follower is. After
+    /// a failure it purges, and sends the follower a snapshot. The first answer of a stream always counts, so
+    /// the follower makes progress even if the purge does not happen.
+    fn fail_if_purge_waits(&self, answer: Answer) -> Answer {
+        let overdue = self.overdue_purge.load(Ordering::Relaxed);
+        match answer {
+            Ok(Ok(Some(matching))) if self.is_matched && matching.index() < overdue => Err(
+                unreachable("the follower needs entries that must be purged"),
+            ),
+            answer => answer,
+        }
     }
 
     fn end_unless_matched(&mut self, answer: Answer, last: Option<LogId>) -> Answer {

@@ -1,0 +1,75 @@
+//! The task that frees disk space soon after a trim or the deletion of a channel, without waiting for a round.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_machine::DIRECTORY;
+use accord_storage::Floor;
+use accord_storage::GroupId;
+use accord_storage::Space;
+use accord_storage::Store;
+use futures_util::StreamExt;
+use tokio::time::Instant;
+
+use super::Erasure;
+use super::blocking;
+use super::replica::higher_floor;
+use crate::api::ReadError;
+
+/// The interval between passes. A pass raises the floors that the previous one found, so a follower that is
+/// less than this behind still gets its entries from the log.
+const PASS_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of floors that are raised concurrently.
+const CONCURRENCY_MAX: usize = 8;
+
+pub(super) async fn run(erasure: Arc<Erasure>) {
+    let store = &erasure.ctx.store;
+    // The queue shows what an earlier process has left. A failure of the store stops the node.
+    let _ = erasure.on_store(Store::count_erasures).await;
+    let mut changed = store.groups_to_erase();
+    let mut cursor = 0;
+    let mut floors = Vec::new();
+    let mut passed = Instant::now();
+    loop {
+        if passed.elapsed() >= PASS_INTERVAL || store.space() < Space::Ample {
+            let newer;
+            (newer, cursor) = store.changed_groups(cursor);
+            changed.extend(newer.unwrap_or_else(|| store.groups_to_erase()));
+            raise(&erasure, floors).await;
+            floors = find(store, std::mem::take(&mut changed))
+                .await
+                .unwrap_or_default();
+            passed = Instant::now();
+        }
+        if store.can_reclaim() {
+            let _ = erasure.on_store(Store::reclaim).await;
+        }
+        erasure.next_check().await;
+    }
+}
+
+async fn find(store: &Store, groups: Vec<GroupId>) -> Result<Vec<(GroupId, Floor)>, ReadError> {
+    if groups.is_empty() {
+        return Ok(Vec::new());
+    }
+    let store = store.clone();
+    blocking(move || {
+        let channels = groups.into_iter().filter(|id| *id != DIRECTORY);
+        Ok(channels
+            .filter_map(|id| Some((id, higher_floor(&store, id).ok()??)))
+            .collect())
+    })
+    .await
+}
+
+async fn raise(erasure: &Erasure, floors: Vec<(GroupId, Floor)>) {
+    let raise = |(id, floor): (GroupId, Floor)| async move {
+        // The next trim or the next round tries again.
+        if let Err(error) = erasure.raise_floor(id, floor).await {
+            tracing::debug!(group = id.0, %error, "trimmed entries could not be deleted yet");
+        }
+    };
+    futures_util::stream::iter(floors)
+        .for_each_concurrent(CONCURRENCY_MAX, raise)
+        .await;
+}
