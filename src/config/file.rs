@@ -125,6 +125,7 @@ pub struct StorageSection {
     /// Defaults to a fraction of the node's memory.
     pub block_cache_bytes: Option<usize>,
     pub free_bytes_min: u64,
+    pub erase_within_ms: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -193,6 +194,7 @@ impl Default for StorageSection {
             block_cache_bytes: None,
             // RocksDB can fail to reopen on a full disk, and compaction needs space too.
             free_bytes_min: 512 << 20,
+            erase_within_ms: 86_400_000,
         }
     }
 }
@@ -225,6 +227,7 @@ pub const KEYS: [&str; 25] = [
     "hibernation.channels_awake_max",
     "storage.block_cache_bytes",
     "storage.free_bytes_min",
+    "storage.erase_within_ms",
     "runtime.worker_threads",
     "runtime.memory_bytes",
 ];
@@ -386,6 +389,11 @@ impl File {
             storage.free_bytes_min,
             0..=1 << 50,
         )?;
+        within(
+            "storage.erase_within_ms",
+            storage.erase_within_ms,
+            1_000..=30 * 86_400_000,
+        )?;
         let worker_threads = self.runtime.worker_threads;
         if let Some(threads) = worker_threads {
             within("runtime.worker_threads", threads, 1..=WORKER_THREADS_MAX)?;
@@ -412,6 +420,7 @@ impl File {
             channels_awake_max: hibernation.channels_awake_max,
             block_cache_bytes: storage.block_cache_bytes,
             free_bytes_min: storage.free_bytes_min,
+            erase_within: Duration::from_millis(storage.erase_within_ms),
             worker_threads,
             memory_bytes,
         })

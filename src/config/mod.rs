@@ -82,6 +82,7 @@ pub struct Config {
     /// Defaults to a fraction of the node's memory.
     pub block_cache_bytes: Option<usize>,
     pub free_bytes_min: u64,
+    pub erase_within: Duration,
     /// See [`Config::memory`].
     pub memory_bytes: Option<usize>,
     /// See [`Config::worker_threads`].
@@ -219,6 +220,7 @@ impl Config {
             block_cache_bytes: self.block_cache_bytes.unwrap_or(memory.block_cache),
             memory: memory.store,
             free_bytes_min: self.free_bytes_min,
+            erase_within: self.erase_within,
             fast_path: own.fast_path,
         }
     }

@@ -81,6 +81,9 @@ pub struct Overrides {
     /// storage.free_bytes_min: the free space below which this node gives up leadership
     #[arg(long, env = "ACCORD_FREE_BYTES_MIN", value_name = "BYTES")]
     free_bytes_min: Option<u64>,
+    /// storage.erase_within_ms: the time within which removed text leaves this node's files
+    #[arg(long, env = "ACCORD_ERASE_WITHIN_MS", value_name = "MS")]
+    erase_within_ms: Option<u64>,
     /// runtime.worker_threads: threads that serve clients and peers
     #[arg(long, env = "ACCORD_WORKER_THREADS", value_name = "COUNT")]
     worker_threads: Option<usize>,
@@ -115,6 +118,7 @@ impl Overrides {
         let storage = &mut file.storage;
         replace_optional(&mut storage.block_cache_bytes, &self.block_cache_bytes);
         replace(&mut storage.free_bytes_min, &self.free_bytes_min);
+        replace(&mut storage.erase_within_ms, &self.erase_within_ms);
         replace_optional(&mut file.runtime.worker_threads, &self.worker_threads);
         replace_optional(&mut file.runtime.memory_bytes, &self.memory_bytes);
     }

@@ -49,6 +49,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview)
         .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
         .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::finalize_upgrade)
+        .add(Method::POST, "/api/cluster/erase", Need::Administer, cluster::erase)
         .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
         .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
         .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)

@@ -6,7 +6,7 @@ use crate::support::{SOON, own_cluster, run};
 use crate::writer::fill;
 
 /// Waits until the nodes agree on both hashes at this head. Returns the state hash and the logical hash.
-async fn agreed_hashes(cluster: &Cluster, channel: &ChannelRef, head: u64) -> (String, String) {
+pub async fn agreed_hashes(cluster: &Cluster, channel: &ChannelRef, head: u64) -> (String, String) {
     let agreed = wait_until("equal hashes", SOON, || async {
         let mut seen = Vec::new();
         for api in cluster.apis(&cluster.ids()) {

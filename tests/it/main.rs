@@ -30,6 +30,7 @@ mod creating;
 mod crowd;
 mod disk;
 mod eras;
+mod erasure;
 mod events;
 mod fast_path;
 mod formats;

@@ -60,6 +60,8 @@ pub struct NodeOptions {
     pub memory: Memory,
     /// The free disk space below which this node gives up leadership.
     pub free_bytes_min: u64,
+    /// The time within which removed text leaves this node's files.
+    pub erase_within: Duration,
     /// Whether this node may use the fast path. If false, openraft runs all its replicas. Nodes may differ.
     pub fast_path: bool,
 }

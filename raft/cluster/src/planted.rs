@@ -9,6 +9,7 @@ use accord_machine::channel;
 use accord_storage as storage;
 
 const DEDUP_FORGOTTEN_ON_SNAPSHOT: &str = "dedup_forgotten_on_snapshot";
+const DELETED_REVIVED_BY_SNAPSHOT: &str = "deleted_revived_by_snapshot";
 const LEASE_READ: &str = "lease_read";
 const APPEND_DOUBLED: &str = "append_doubled";
 
@@ -16,9 +17,14 @@ static LEASE_READS: AtomicBool = AtomicBool::new(false);
 
 /// Lists the names of the planted bugs in this crate and its dependencies.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    [APPEND_DOUBLED, DEDUP_FORGOTTEN_ON_SNAPSHOT, LEASE_READ]
-        .into_iter()
-        .chain(storage::planted::NAMES)
+    [
+        APPEND_DOUBLED,
+        DEDUP_FORGOTTEN_ON_SNAPSHOT,
+        DELETED_REVIVED_BY_SNAPSHOT,
+        LEASE_READ,
+    ]
+    .into_iter()
+    .chain(storage::planted::NAMES)
 }
 
 /// Enables the bug `name` for the whole process. Returns false if the name is unknown.
@@ -26,6 +32,9 @@ pub fn plant(name: &str) -> bool {
     match name {
         DEDUP_FORGOTTEN_ON_SNAPSHOT => storage::planted::forget_when_installing(|group, key| {
             group != DIRECTORY && channel::is_idempotency_row(key)
+        }),
+        DELETED_REVIVED_BY_SNAPSHOT => storage::planted::forget_when_installing(|group, key| {
+            group != DIRECTORY && channel::is_message_row(key)
         }),
         APPEND_DOUBLED => channel::planted::double_appends(),
         LEASE_READ => LEASE_READS.store(true, Ordering::SeqCst),

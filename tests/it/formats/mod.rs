@@ -4,7 +4,9 @@ use std::process::Command;
 
 use accord_jepsen::{ChannelRef, Cluster, post_until_acknowledged};
 
-use crate::support::{SOON, options, run};
+use crate::erasure::files::Files;
+use crate::erasure::{request_erasure, wait_erased};
+use crate::support::{SOON, assert_problem, options, run};
 use crate::writer::read_whole;
 
 /// Three stopped nodes at feature level 4. The second channel was made while node 2 was down.
@@ -13,28 +15,33 @@ const FORMAT_5: &str = concat!(
     "/tests/it/formats/format-5.tar.gz"
 );
 
+async fn start_from(fixture: &str) -> Cluster {
+    let cluster = Cluster::prepare(options(3)).unwrap();
+    for node in cluster.ids() {
+        std::fs::create_dir_all(cluster.data_dir(node)).unwrap();
+        let mut tar = Command::new("tar");
+        tar.args([
+            "-xzf",
+            fixture,
+            "--strip-components=1",
+            &format!("node-{node}"),
+        ]);
+        assert!(
+            tar.current_dir(cluster.data_dir(node))
+                .status()
+                .unwrap()
+                .success()
+        );
+        cluster.start_node(node).unwrap();
+    }
+    cluster.wait_all_ready().await.unwrap();
+    cluster
+}
+
 #[test]
 fn format_5_opens_whole() {
     run(120, async {
-        let cluster = Cluster::prepare(options(3)).unwrap();
-        for node in cluster.ids() {
-            std::fs::create_dir_all(cluster.data_dir(node)).unwrap();
-            let mut tar = Command::new("tar");
-            tar.args([
-                "-xzf",
-                FORMAT_5,
-                "--strip-components=1",
-                &format!("node-{node}"),
-            ]);
-            assert!(
-                tar.current_dir(cluster.data_dir(node))
-                    .status()
-                    .unwrap()
-                    .success()
-            );
-            cluster.start_node(node).unwrap();
-        }
-        cluster.wait_all_ready().await.unwrap();
+        let cluster = start_from(FORMAT_5).await;
         let apis = cluster.apis(&cluster.ids());
         for api in &apis {
             assert_eq!(api.cluster().await.unwrap().feature_level, 4);
@@ -62,6 +69,35 @@ fn format_5_opens_whole() {
                     post_until_acknowledged(&apis, &channel, "bob", "more", &key, SOON).await;
                 assert_eq!(posted.unwrap().seq, messages.len() as u64 + 1);
             }
+        }
+    });
+}
+
+#[test]
+fn text_in_format_5_is_erased_only_after_the_upgrade() {
+    run(120, async {
+        let cluster = start_from(FORMAT_5).await;
+        let api = cluster.api(1);
+        let early = api.send("POST", "/api/cluster/erase", &[], "").await;
+        assert_problem(&early.unwrap(), 501);
+        let finalized = api.send("POST", "/api/cluster/upgrade", &[], "").await;
+        assert_eq!(finalized.unwrap().status, 200);
+        let server = api.servers().await.unwrap().remove(0).id;
+        let channel = api.channels(&server).await.unwrap().remove(0).id;
+        let channel = ChannelRef { server, channel };
+        let is_stored = |node, text| !Files::read(cluster.data_dir(node)).with(text).is_empty();
+        assert!(is_stored(2, "first in all up"));
+        let first = format!("{}/1", channel.messages());
+        assert_eq!(
+            api.send("DELETE", &first, &[], "").await.unwrap().status,
+            204
+        );
+        request_erasure(&api).await;
+        wait_erased(&api, 3).await;
+        for node in cluster.ids() {
+            assert!(!is_stored(node, "first in all up"));
+            let messages = read_whole(&cluster.api(node), &channel).await;
+            assert_eq!(messages[1].message, "second in all up");
         }
     });
 }

@@ -20,6 +20,7 @@ mod differs;
 mod disk_space;
 mod disks_seen;
 mod ephemeral;
+mod erasure;
 mod fall_back;
 mod fast_append;
 mod fast_vote;
@@ -117,7 +118,8 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<vitals::Vitals>()
     .with::<vitals::Probe>()
     .with::<query::Query>()
-    .with::<feed::Follow>();
+    .with::<feed::Follow>()
+    .with::<erasure::Erasure>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -251,6 +253,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=33).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=34).collect::<Vec<_>>());
     }
 }

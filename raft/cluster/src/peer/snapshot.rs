@@ -103,6 +103,7 @@ mod tests {
             block_cache_bytes: 1 << 20,
             memory: Memory::default(),
             free_bytes_min,
+            erase_within: std::time::Duration::from_secs(86_400),
             fast_path: true,
         };
         let node = Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor));

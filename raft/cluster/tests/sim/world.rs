@@ -681,6 +681,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         block_cache_bytes: CACHE_BYTES,
         memory: Memory::default(),
         free_bytes_min: 0,
+        erase_within: Duration::from_secs(86_400),
         fast_path: shape.has_fast_path(node),
     }
 }

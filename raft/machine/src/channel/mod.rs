@@ -14,6 +14,7 @@ mod applying;
 mod change_keys;
 #[cfg(test)]
 mod change_tests;
+mod erasure;
 mod head;
 mod history;
 mod index;
@@ -43,6 +44,7 @@ pub use agenda::{
     ScheduledRow, Stage, job, jobs, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until, stream_deadlines,
 };
+pub use erasure::{Blanker, Review, floor_row, leaves_text};
 pub use head::{Extent, Head, decode_head, head, head_key};
 pub use history::{History, PageLimit};
 pub use index::{
