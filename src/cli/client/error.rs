@@ -109,6 +109,9 @@ impl Problem {
     fn advice(&self) -> String {
         match self.status {
             401 => format!(" Put it in {TOKEN_VARIABLE}."),
+            _ if self.kind == "/problems/unknown-path" => {
+                " Check --urls; the node may also be too old for this command.".to_owned()
+            }
             _ => String::new(),
         }
     }

@@ -64,3 +64,58 @@ impl<'a> ChannelOp for Extended<'a, Fail<'a>> {
         self.content()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::channel::ops::{Command, Extras};
+    use crate::codec;
+
+    #[test]
+    fn golden() {
+        let (job, attempt) = ([7; 16], 1);
+        let claim = Claim {
+            job,
+            attempt,
+            term: 2,
+            node: 3,
+        };
+        let input = JobInput {
+            pos: Pos { seq: 4, change: 5 },
+            first_seq: 6,
+        };
+        let command = Command::ClaimWithInput(ClaimWithInput { claim, input });
+        assert_eq!(
+            codec::encode(&command),
+            [&[22][..], &job, &[1, 2, 3, 4, 5, 6]].concat()
+        );
+
+        let reply = Reply {
+            job,
+            attempt,
+            id: job,
+            agent: "a",
+            body: "b",
+        };
+        let replied = [&job[..], &[1], &job, b"\x01a\x01b"].concat();
+        let extras = Extras {
+            thread: Some(9),
+            ..Extras::default()
+        };
+        let in_thread = [0, 1, 9, 0, 0, 0];
+        let command = Command::ExtendedReply(Extended {
+            base: reply.clone(),
+            extras,
+        });
+        assert_eq!(
+            codec::encode(&command),
+            [&[23][..], &replied, &in_thread].concat()
+        );
+        let base = Fail { reply, reason: "r" };
+        let command = Command::ExtendedFail(Extended { base, extras });
+        assert_eq!(
+            codec::encode(&command),
+            [&[24][..], &replied, b"\x01r", &in_thread].concat()
+        );
+    }
+}
