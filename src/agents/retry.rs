@@ -201,10 +201,10 @@ mod tests {
             FailureKind::Cut,
             FailureKind::Garbage,
             FailureKind::Internal,
-            FailureKind::Changed,
         ] {
             assert!(retried(kind), "{kind:?}");
         }
+        assert!(!retried(FailureKind::Changed));
         for status in [408, 409, 425, 429, 500, 502, 503, 504, 599] {
             assert!(retried(FailureKind::Status(status)), "{status}");
         }
@@ -254,6 +254,7 @@ mod tests {
             FailureKind::Garbage,
             FailureKind::TooLarge,
             FailureKind::Internal,
+            FailureKind::Changed,
         ]
         .map(|kind| FailureKind::NAMES[kind.index()]);
         assert_eq!(names, FailureKind::NAMES);
