@@ -10,6 +10,7 @@ use accord_raft::NodeId;
 use accord_raft::machine::Batch;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
 use accord_raft::machine::channel::Command;
 use accord_raft::sim::Probe;
 use accord_storage::GroupId;
@@ -40,9 +41,9 @@ pub struct Acknowledged {
 
 /// What a node delivered to its sockets.
 pub enum Delivered {
-    Attached { group: u64, head: u64 },
+    Attached { group: u64, head: Pos },
     Committed { group: u64, batch: Arc<Committed> },
-    Skipped { group: u64, head: u64 },
+    Skipped { group: u64, head: Pos },
 }
 
 /// What clients have asked of a channel for later, and what came of it. Messages that were acknowledged
@@ -92,9 +93,9 @@ struct Replica {
 #[derive(Clone, Copy)]
 enum Known {
     /// Messages up to here are read, those above are delivered; so may be some of the former.
-    UpTo(u64),
-    /// The last message delivered.
-    Delivered(u64),
+    UpTo(Pos),
+    /// The last position delivered.
+    Delivered(Pos),
 }
 
 #[derive(Default)]
@@ -133,10 +134,12 @@ pub struct Checker {
     replicas: BTreeMap<u64, Vec<NodeId>>,
     acknowledged: Vec<Acknowledged>,
     steps: u64,
+    /// False if erasure and retention rewrite the logs.
+    compares_logs: bool,
 }
 
 impl Checker {
-    pub fn new(nodes: &[NodeId]) -> Self {
+    pub fn new(nodes: &[NodeId], compares_logs: bool) -> Self {
         Checker {
             trace: Trace::new(),
             coverage: Coverage::default(),
@@ -149,6 +152,7 @@ impl Checker {
             replicas: BTreeMap::from([(0, nodes.to_vec())]),
             acknowledged: Vec::new(),
             steps: 0,
+            compares_logs,
         }
     }
 
@@ -264,22 +268,19 @@ impl Checker {
                 Delivered::Skipped { group, head } => {
                     let before = match received.get(group) {
                         Some(Known::Delivered(before)) if may_repeat => *before,
-                        _ => 0,
+                        _ => Pos::default(),
                     };
                     received.insert(*group, Known::Delivered(before.max(*head)));
                     self.coverage.snapshots += 1;
                     (*group, *head, false)
                 }
                 Delivered::Committed { group, batch } => {
-                    let first = batch.first_seq;
-                    let last = first + batch.messages.len() as u64 - 1;
+                    let (after, last) = (batch.after, batch.through);
                     let (has_gap, before) = match received.get(group) {
-                        None => (false, 0),
-                        Some(Known::UpTo(head)) => (first > head + 1, 0),
-                        Some(Known::Delivered(before)) if may_repeat => {
-                            (first > before + 1, *before)
-                        }
-                        Some(Known::Delivered(before)) => (first != before + 1, *before),
+                        None => (false, Pos::default()),
+                        Some(Known::UpTo(head)) => (after > *head, Pos::default()),
+                        Some(Known::Delivered(before)) if may_repeat => (after > *before, *before),
+                        Some(Known::Delivered(before)) => (after != *before, *before),
                     };
                     received.insert(*group, Known::Delivered(last.max(before)));
                     (*group, last, has_gap)
@@ -435,7 +436,9 @@ impl Checker {
             .collect();
         for (node, probe) in &probes {
             self.check_leader(*node, probe);
-            self.check_log(*node, probe);
+            if self.compares_logs {
+                self.check_log(*node, probe);
+            }
         }
         for (node, disk) in disks {
             self.check_disk(*node, disk);
@@ -470,8 +473,7 @@ impl Checker {
             let last = log.seqs.keys().next_back().copied().unwrap_or(0);
             for (node, state) in &self.nodes {
                 let delivered = match state.delivered.get(group) {
-                    Some(Known::UpTo(head)) => *head,
-                    Some(Known::Delivered(seq)) => *seq,
+                    Some(Known::UpTo(pos) | Known::Delivered(pos)) => pos.seq,
                     None => 0,
                 };
                 if delivered < last {
@@ -646,7 +648,7 @@ impl Checker {
     fn check_acknowledged(&mut self) {
         for ack in std::mem::take(&mut self.acknowledged) {
             let log = self.logs.entry(ack.group).or_default();
-            let is_committed = log.messages.contains_key(&ack.id);
+            let is_committed = !self.compares_logs || log.messages.contains_key(&ack.id);
             log.floor = log.floor.max(ack.seq);
             log.acknowledged.insert(ack.seq, ack.timestamp_ms);
             if !is_committed {
@@ -660,7 +662,7 @@ impl Checker {
     }
 
     fn check_rows(&mut self, node: NodeId, probe: &Probe) {
-        let Some(applied) = probe.applied() else {
+        let Some(applied) = probe.applied().filter(|_| self.compares_logs) else {
             return;
         };
         let digest = match probe.digest() {

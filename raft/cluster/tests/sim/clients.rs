@@ -106,7 +106,7 @@ pub async fn watch(common: Rc<Common>, node: Node) {
     }
 }
 
-async fn create(common: &Common, node: &Node) {
+pub async fn create(common: &Common, node: &Node) {
     let name = format!("s{}", random());
     let server = ServerName::parse(name).expect("letters and digits are a name");
     let Ok(server) = node.create_server(server, None).await else {
@@ -131,6 +131,7 @@ pub fn draft(key: Option<IdempotencyKey>) -> Draft {
         expected_head: None,
         reply_to: None,
         call: None,
+        extras: None,
     }
 }
 

@@ -6,6 +6,7 @@ compile_error!("the simulation seeds tokio's own dice: build it with `make sim`"
 
 mod agents;
 mod asleep;
+mod changes;
 mod check;
 mod clients;
 mod clocks;

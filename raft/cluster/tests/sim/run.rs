@@ -87,6 +87,7 @@ pub fn shape(seed: u64) -> Shape {
         // In some lives so seldom that whole groups are idle between two requests of anybody.
         think_ms_max: [120, 120, 6_000][usize::try_from(seed % 3).unwrap_or(0)],
         has_agenda: true,
+        has_changes: false,
         tries_max: 3,
         openraft_only: 0,
     }

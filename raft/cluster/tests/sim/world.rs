@@ -26,6 +26,7 @@ use accord_raft::NodeOptions;
 use accord_raft::SnapshotPolicy;
 use accord_raft::Timing;
 use accord_raft::machine::Committed;
+use accord_raft::machine::Pos;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_storage::Space;
@@ -38,6 +39,8 @@ use tokio::sync::Notify;
 
 use crate::agents;
 use crate::agents::Agent;
+use crate::changes;
+use crate::changes::Changes;
 use crate::check::Checker;
 use crate::check::Delivered;
 use crate::clients;
@@ -76,6 +79,8 @@ pub struct Shape {
     pub think_ms_max: u64,
     /// Clients also schedule messages and write commands, which wake channels by themselves.
     pub has_agenda: bool,
+    /// Clients edit, delete and trim, and nodes erase. Logs then differ between replicas, and are not compared.
+    pub has_changes: bool,
     /// Requests with one key until a client gives up.
     pub tries_max: usize,
     /// The nodes with `fast_path = false`, as a bit mask. Bit 0 is node 1.
@@ -98,6 +103,7 @@ pub struct Common {
     pub shape: Shape,
     pub checker: RefCell<Checker>,
     pub loads: Loads,
+    pub changes: RefCell<Changes>,
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub channels: RefCell<Vec<Arc<Channel>>>,
     /// Nodes whose clients do nothing new.
@@ -155,7 +161,7 @@ fn whole(count: f64) -> u64 {
 
 enum Received {
     Committed(Arc<Committed>),
-    Skipped(u64),
+    Skipped(Pos),
 }
 
 impl Common {
@@ -240,7 +246,7 @@ impl Delivery for DeliveryRecorder {
         }
     }
 
-    fn skipped(&self, channel: GroupId, head: u64) {
+    fn skipped(&self, channel: GroupId, head: Pos) {
         self.announce(channel);
         self.record(channel, Received::Skipped(head));
     }
@@ -280,8 +286,9 @@ impl World {
         let ids: Vec<NodeId> = (1..=shape.nodes).collect();
         let common = Rc::new(Common {
             shape,
-            checker: RefCell::new(Checker::new(&ids)),
+            checker: RefCell::new(Checker::new(&ids, !shape.has_changes)),
             loads: Loads::default(),
+            changes: RefCell::default(),
             nodes: RefCell::default(),
             channels: RefCell::default(),
             quiet: RefCell::default(),
@@ -353,6 +360,12 @@ impl World {
         for (node, GroupId(group), received) in delivered {
             if !self.common.has_channel(group) {
                 continue;
+            }
+            if let (true, Received::Committed(batch)) = (self.common.shape.has_changes, &received) {
+                self.common
+                    .changes
+                    .borrow_mut()
+                    .delivered(node, batch, &mut checker);
             }
             checker.delivered(
                 node,
@@ -681,7 +694,11 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         block_cache_bytes: CACHE_BYTES,
         memory: Memory::default(),
         free_bytes_min: 0,
-        erase_within: Duration::from_secs(86_400),
+        erase_within: if shape.has_changes {
+            Duration::from_secs(8)
+        } else {
+            Duration::from_secs(86_400)
+        },
         fast_path: shape.has_fast_path(node),
     }
 }
@@ -703,6 +720,9 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     common.nodes.borrow_mut().insert(id, node.clone());
     for client in 0..common.shape.clients_per_node {
         tokio::task::spawn_local(clients::run(Rc::clone(&common), node.clone(), client));
+    }
+    if common.shape.has_changes {
+        changes::spawn_clients(&common, &node);
     }
     tokio::task::spawn_local(agents::run(node.clone(), agent));
     tokio::task::spawn_local(load::run(Rc::clone(&common), node.clone()));

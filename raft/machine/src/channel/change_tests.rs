@@ -1,13 +1,12 @@
 //! Changes of messages: their rules, and the convergence of clients that replay them.
 
-use std::collections::BTreeMap;
-
 use accord_types::Order;
 use proptest::prelude::*;
 
+use super::client::Client;
 use super::*;
 use crate::testing::{Replicas, encode_part};
-use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, Text};
+use crate::{Kind, OpResult, Operation, Pos, Response, SessionId};
 
 const ALL: PageLimit = PageLimit {
     items: usize::MAX,
@@ -411,123 +410,16 @@ fn a_search_continues_until_it_has_seen_every_message() {
     assert_eq!(found, [6, 3, 1]);
 }
 
-/// A client's copy of a channel, updated by the rules of docs/protocol.md.
-#[derive(Default)]
-struct Client {
-    messages: BTreeMap<u64, Message>,
-    cursor: Pos,
-}
-
 impl Client {
     fn of(channel: &Channel) -> Client {
         Client {
+            name: USERS[0],
             messages: channel
                 .read(USERS[0])
                 .into_iter()
                 .map(|it| (it.seq, it))
                 .collect(),
             cursor: channel.history().head().pos(),
-        }
-    }
-
-    fn apply(&mut self, page: &Committed) {
-        for event in page.events() {
-            assert!(event.pos() > self.cursor);
-            self.cursor = event.pos();
-            match event {
-                Event::Message(message) => self.add(message),
-                Event::Change(change) if change.kind == ChangeKind::Trimmed => {
-                    self.messages.retain(|seq, _| *seq >= change.seq);
-                }
-                Event::Change(change) => self.change(change),
-            }
-        }
-    }
-
-    fn add(&mut self, message: &Message) {
-        if let Some(root) = message
-            .thread()
-            .and_then(|root| self.messages.get_mut(&root))
-        {
-            let replies = &mut root.details.get_or_insert_default().replies;
-            if replies.is_none_or(|replies| replies.last_seq < message.seq) {
-                let count = replies.map_or(0, |replies| replies.count) + 1;
-                *replies = Some(Replies {
-                    count,
-                    last_seq: message.seq,
-                });
-            }
-        }
-        self.messages.insert(message.seq, message.clone());
-    }
-
-    fn change(&mut self, change: &Change) {
-        let Some(message) = self.messages.get_mut(&change.seq) else {
-            return;
-        };
-        let details = message.details.get_or_insert_default();
-        if details.updated >= Some(change.pos) {
-            return;
-        }
-        details.updated = Some(change.pos);
-        if change.kind.changes_text() {
-            details.text_updated = Some(change.pos);
-        }
-        match change.kind.clone() {
-            ChangeKind::Edited {
-                text,
-                data,
-                edited_ms,
-            } => {
-                (message.body, details.data, details.edited_ms) = (text, data, Some(edited_ms));
-            }
-            ChangeKind::Deleted => {
-                message.body = Text::default();
-                let Details {
-                    thread,
-                    replies,
-                    updated,
-                    text_updated,
-                    ..
-                } = **details;
-                **details = Details {
-                    thread,
-                    replies,
-                    updated,
-                    text_updated,
-                    is_deleted: true,
-                    ..Details::default()
-                };
-            }
-            ChangeKind::Reaction {
-                key,
-                username,
-                is_on,
-                count,
-            } => {
-                let reactions = &mut details.reactions;
-                if !reactions.iter().any(|it| key == *it.key) {
-                    reactions.push(Reaction {
-                        key: key.to_string(),
-                        count,
-                        is_own: false,
-                    });
-                }
-                let reaction = reactions.iter_mut().find(|it| key == *it.key).unwrap();
-                reaction.count = count;
-                if username == USERS[0] {
-                    reaction.is_own = is_on;
-                }
-                reactions.retain(|it| it.count > 0);
-            }
-            ChangeKind::Appended { text, is_end, .. } => {
-                message.body = format!("{}{text}", message.body).into();
-                details.is_streaming = !is_end;
-            }
-            ChangeKind::Interrupted { .. } => {
-                (details.is_streaming, details.is_interrupted) = (false, true)
-            }
-            ChangeKind::Trimmed => unreachable!(),
         }
     }
 
@@ -619,7 +511,7 @@ proptest! {
     ) {
         let texts = ["a".to_owned(), "b c".to_owned(), "é".repeat(600)];
         let mut channel = Channel::new();
-        let (mut live, mut resuming) = (Client::default(), Client::default());
+        let (mut live, mut resuming) = (Client::new(USERS[0]), Client::new(USERS[0]));
         for (steps, pages, items) in batches {
             let commands: Vec<_> = steps.iter().map(|step| command(*step, &channel, &texts)).collect();
             channel.clock_ms += 1;

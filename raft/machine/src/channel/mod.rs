@@ -14,6 +14,8 @@ mod applying;
 mod change_keys;
 #[cfg(test)]
 mod change_tests;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod client;
 mod erasure;
 mod head;
 mod history;

@@ -1,0 +1,486 @@
+//! Edits, deletions, reactions, threads, streams, retention and erasure under random faults.
+//!
+//! Each node has writers and one subscriber. The subscriber's copy of the channel survives crashes, is updated
+//! from live batches and from replays, and must finally equal a fresh read on its node.
+
+use std::collections::BTreeMap;
+use std::mem::Discriminant;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use accord_raft::Channel;
+use accord_raft::Consistency;
+use accord_raft::Draft;
+use accord_raft::DraftExtras;
+use accord_raft::Node;
+use accord_raft::NodeId;
+use accord_raft::Query;
+use accord_raft::Range;
+use accord_raft::ReadError;
+use accord_raft::Replay;
+use accord_raft::machine::Committed;
+use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
+use accord_raft::machine::channel;
+use accord_raft::machine::channel::ChangeKind;
+use accord_raft::machine::channel::client::Client;
+use accord_raft::names::MessageBody;
+use accord_raft::names::Username;
+use accord_storage::sim::random;
+use futures_util::future::join_all;
+
+use crate::check::Checker;
+use crate::clients;
+use crate::clients::pause;
+use crate::nemesis::Nemesis;
+use crate::run::storm_shape;
+use crate::world::Common;
+use crate::world::Shape;
+use crate::world::World;
+
+const TROUBLE_MS: u64 = 25_000;
+const RECOVERY_MS_MAX: u64 = 90_000;
+/// The author of posts, and the user whose reactions the subscribers mark.
+const USER: &str = "ann";
+/// The author of streams.
+const BOT: &str = "bot";
+
+#[test]
+fn subscribers_converge_whatever_goes_wrong() {
+    // A third of the seeds. By default, two of them have nodes without a replica, and two lack the fast path.
+    let seeds = crate::seeds();
+    for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
+        let mut world = World::new(shape(seed));
+        let result = storm(&mut world).and_then(|()| converge(&mut world));
+        assert_eq!(result, Ok(()), "seed {seed}");
+        let changes = world.common.changes.borrow();
+        eprintln!(
+            "seed {seed}: {} changes, {} replayed pages",
+            changes.by_position.len(),
+            changes.pages
+        );
+        assert!(
+            changes.by_position.len() > 20 && changes.pages > 0,
+            "seed {seed} did too little"
+        );
+    }
+}
+
+#[test]
+fn an_abandoned_stream_is_interrupted_in_a_sleeping_channel_without_its_leader() {
+    let mut world = World::new(Shape {
+        idle_ms: 400,
+        ..shape(1)
+    });
+    let is_streaming = |world: &World| {
+        let changes = world.common.changes.borrow();
+        let mut messages = changes
+            .subscribers
+            .values()
+            .flat_map(|it| it.client.messages.values());
+        messages.any(|message| {
+            message
+                .details
+                .as_ref()
+                .is_some_and(|details| details.is_streaming)
+        })
+    };
+    world
+        .until("a stream is open", RECOVERY_MS_MAX, |world| {
+            world.common.changes.borrow().abandoned > 0
+        })
+        .unwrap();
+    converge(&mut world).unwrap();
+    assert!(is_streaming(&world));
+    let group = world.common.channels.borrow()[0].group;
+    let leader = world.leader(group).unwrap_or(1);
+    world.common.changes.borrow_mut().is_idle = true;
+    world
+        .common
+        .changes
+        .borrow_mut()
+        .subscribers
+        .remove(&leader);
+    world.crash(leader, accord_storage::sim::Loss::Nothing);
+    let limit_ms = channel::STREAM_IDLE_MS_MAX + RECOVERY_MS_MAX;
+    world
+        .until("all streams are interrupted", limit_ms, |world| {
+            !is_streaming(world)
+        })
+        .unwrap();
+}
+
+fn shape(seed: u64) -> Shape {
+    Shape {
+        has_changes: true,
+        channels: 1,
+        clients_per_node: 0,
+        snapshot_after_entries: [40, 10_000][usize::from(seed % 4 == 2)],
+        ..storm_shape(seed)
+    }
+}
+
+fn storm(world: &mut World) -> Result<(), String> {
+    world.until("the channel exists", RECOVERY_MS_MAX, |world| {
+        !world.common.channels.borrow().is_empty()
+    })?;
+    let mut nemesis = Nemesis::default();
+    let end = world.now_ms() + TROUBLE_MS;
+    while world.now_ms() < end {
+        nemesis.act(world);
+        world.step()?;
+    }
+    nemesis.heal(world);
+    world.pass(5_000)
+}
+
+/// Stops the writers, and waits until every subscriber equals a fresh read at the same position, and all replicas
+/// have the same logical hash.
+fn converge(world: &mut World) -> Result<(), String> {
+    world.quieten(&world.ids());
+    world.until("all subscribers have converged", RECOVERY_MS_MAX, |world| {
+        let changes = world.common.changes.borrow();
+        let verified: Option<Vec<_>> = world
+            .ids()
+            .iter()
+            .map(|node| changes.subscribers.get(node)?.verified)
+            .collect();
+        verified.is_some_and(|verified| {
+            let hashes: Vec<_> = verified.iter().filter_map(|(_, hash)| *hash).collect();
+            let last = changes
+                .by_position
+                .keys()
+                .next_back()
+                .copied()
+                .unwrap_or_default();
+            verified
+                .iter()
+                .all(|(pos, _)| *pos == verified[0].0 && *pos >= last)
+                && hashes.len() == world.common.shape.replication
+                && hashes.iter().all(|hash| *hash == hashes[0])
+        })
+    })
+}
+
+/// The facts that the clients have learned.
+#[derive(Default)]
+pub struct Changes {
+    subscribers: BTreeMap<NodeId, Subscriber>,
+    /// The target and the kind of every change seen.
+    by_position: BTreeMap<Pos, (u64, Discriminant<ChangeKind>)>,
+    acknowledged: Acknowledged,
+    head: u64,
+    pages: u64,
+    /// The number of streams that were left open on purpose.
+    abandoned: u64,
+    /// Whether the subscribers have stopped reading, so that the channel can hibernate.
+    is_idle: bool,
+}
+
+/// The writes that a linearizable read must show, by `seq`.
+#[derive(Clone, Default)]
+struct Acknowledged {
+    /// The lowest possible `updated`.
+    updated: BTreeMap<u64, Pos>,
+    deleted: BTreeMap<u64, Pos>,
+    appends: BTreeMap<u64, u64>,
+}
+
+struct Subscriber {
+    client: Client,
+    /// The position up to which the node has served the client.
+    through: Pos,
+    /// The position at which the copy equalled a fresh read, and the logical hash of the node's replica then.
+    verified: Option<(Pos, Option<[u8; 32]>)>,
+}
+
+impl Changes {
+    /// Passes a batch to the node's subscriber, if it is the next one.
+    pub fn delivered(&mut self, node: NodeId, batch: &Committed, checker: &mut Checker) {
+        self.head = self.head.max(batch.through.seq);
+        for change in &batch.changes {
+            let seen = (change.seq, std::mem::discriminant(&change.kind));
+            if *self.by_position.entry(change.pos).or_insert(seen) != seen {
+                checker.violation(format!("two changes have the position {}", change.pos));
+            }
+        }
+        if let Some(subscriber) = self
+            .subscribers
+            .get_mut(&node)
+            .filter(|it| it.through == batch.after)
+        {
+            subscriber.client.apply(batch);
+            subscriber.through = batch.through;
+        }
+    }
+
+    fn subscriber(&mut self, node: NodeId) -> &mut Subscriber {
+        self.subscribers.entry(node).or_insert_with(|| Subscriber {
+            client: Client::new(USER),
+            through: Pos::default(),
+            verified: None,
+        })
+    }
+}
+
+impl Acknowledged {
+    /// Checks a message from a linearizable read that began after these writes were acknowledged.
+    fn check(&self, message: &Message) -> Result<(), String> {
+        let (seq, details) = (message.seq, message.details.clone().unwrap_or_default());
+        if self.deleted.contains_key(&seq) && !(details.is_deleted && message.body.is_empty()) {
+            return Err(format!("a deleted message is back: {message:?}"));
+        }
+        if details.updated < self.updated.get(&seq).copied() {
+            return Err(format!("an acknowledged edit is lost: {message:?}"));
+        }
+        if message.username == BOT && !details.is_deleted {
+            let count = message.body.matches(',').count() as u64;
+            let is_exact = message.body == *(0..count).map(token).collect::<String>();
+            if !is_exact || count < self.appends.get(&seq).copied().unwrap_or(0) {
+                return Err(format!(
+                    "a stream does not consist of its appends: {message:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn token(index: u64) -> String {
+    format!("{index:_>90},")
+}
+
+pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
+    for writer in 0..2 {
+        tokio::task::spawn_local(write(Rc::clone(common), node.clone(), writer));
+    }
+    tokio::task::spawn_local(subscribe(Rc::clone(common), node.clone()));
+}
+
+fn channel_of(common: &Common) -> Option<Arc<Channel>> {
+    common.channels.borrow().first().cloned()
+}
+
+async fn write(common: Rc<Common>, node: Node, writer: u64) {
+    loop {
+        pause(1 + random() % 200).await;
+        match channel_of(&common) {
+            None if node.id() == 1 && writer == 0 => clients::create(&common, &node).await,
+            Some(channel) if !common.is_quiet(node.id()) => {
+                write_once(&common, &node, &channel).await
+            }
+            _ => {}
+        }
+    }
+}
+
+async fn write_once(common: &Common, node: &Node, channel: &Arc<Channel>) {
+    let head = common.changes.borrow().head;
+    let (seq, text) = (head.saturating_sub(random() % 8), random().to_string());
+    let key = random().is_multiple_of(2).then_some(text.as_str());
+    match random() % 40 {
+        0..8 => drop(clients::send(common, node, channel, clients::draft(None)).await),
+        8..12 => {
+            let extras = DraftExtras {
+                thread: Some(seq),
+                data: Some("{}".to_owned()),
+                ..DraftExtras::default()
+            };
+            let draft = Draft {
+                extras: Some(Arc::new(extras)),
+                ..clients::draft(None)
+            };
+            drop(clients::send(common, node, channel, draft).await);
+        }
+        12..20 => {
+            let edit = channel::Edit {
+                seq,
+                author: USER,
+                text: Some(&text),
+                data: None,
+                key,
+                bytes_max: 4_096,
+            };
+            if let Ok(changed) = node.submit_change(channel, &edit, key.is_some()).await {
+                let updated = &mut common.changes.borrow_mut().acknowledged.updated;
+                let known = updated.entry(seq).or_default();
+                *known = changed.pos.max(*known);
+            }
+        }
+        20..23 => {
+            if let Ok(changed) = node
+                .submit_change(channel, &channel::Delete { seq, author: None }, true)
+                .await
+            {
+                common
+                    .changes
+                    .borrow_mut()
+                    .acknowledged
+                    .deleted
+                    .insert(seq, changed.pos);
+            }
+        }
+        23..34 => {
+            let pick = |names: [&'static str; 2]| names[usize::from(random().is_multiple_of(2))];
+            let (username, reaction) = (pick([USER, BOT]), pick(["a", "b"]));
+            let react = channel::React {
+                seq,
+                username,
+                reaction,
+                is_on: !random().is_multiple_of(3),
+                key,
+            };
+            drop(node.submit_change(channel, &react, key.is_some()).await);
+        }
+        34..39 => stream(common, node, channel).await,
+        _ => drop(
+            node.execute(
+                channel,
+                &channel::Trim {
+                    through: head.saturating_sub(40),
+                },
+            )
+            .await,
+        ),
+    }
+}
+
+/// Opens a stream and pipelines its appends. Each round repeats some that are already acknowledged.
+async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
+    let draft = Draft {
+        username: Username::parse(BOT).expect("letters are a name"),
+        body: MessageBody::parse_optional("", 0).expect("it is empty"),
+        extras: Some(Arc::new(DraftExtras {
+            is_streaming: true,
+            ..DraftExtras::default()
+        })),
+        ..clients::draft(None)
+    };
+    let Ok(posted) = node.submit(channel, draft).await else {
+        return;
+    };
+    let (seq, count, ends) = (posted.seq, 4 + random() % 12, !random().is_multiple_of(4));
+    let mut next = 0_u64;
+    for _ in 0..8 {
+        let indexes = next.saturating_sub(2)..count.min(next + 5);
+        let append = |index| {
+            let (text, is_end) = (&token(index), ends && index + 1 == count);
+            node.submit_change(
+                channel,
+                &channel::Append {
+                    seq,
+                    author: BOT,
+                    index,
+                    text,
+                    is_end,
+                },
+                true,
+            )
+        };
+        let results = join_all(indexes.clone().map(append)).await;
+        let acknowledged = indexes.zip(results).filter(|(_, result)| result.is_ok());
+        next = acknowledged
+            .map(|(index, _)| index + 1)
+            .fold(next, u64::max);
+        common
+            .changes
+            .borrow_mut()
+            .acknowledged
+            .appends
+            .insert(seq, next);
+        if next == count {
+            common.changes.borrow_mut().abandoned += u64::from(!ends);
+            return;
+        }
+    }
+}
+
+async fn subscribe(common: Rc<Common>, node: Node) {
+    {
+        // After a restart, the node knows only the client's own cursor.
+        let mut changes = common.changes.borrow_mut();
+        let subscriber = changes.subscriber(node.id());
+        (subscriber.through, subscriber.verified) = (subscriber.client.cursor, None);
+    }
+    loop {
+        pause(1 + random() % 500).await;
+        let Some(channel) = channel_of(&common).filter(|_| !common.changes.borrow().is_idle) else {
+            continue;
+        };
+        while replay(&common, &node, &channel).await {}
+        verify(&common, &node, &channel).await;
+    }
+}
+
+/// Replays one page. Returns whether more may follow.
+async fn replay(common: &Common, node: &Node, channel: &Arc<Channel>) -> bool {
+    let after = common.changes.borrow_mut().subscriber(node.id()).through;
+    let replay = Replay {
+        after,
+        has_changes: true,
+        included: None,
+        limit: 16,
+        bytes_max: 64 << 10,
+    };
+    let found = node
+        .query(
+            channel,
+            Query::Replay(replay),
+            Some(USER),
+            Consistency::Stale,
+        )
+        .await;
+    let mut changes = common.changes.borrow_mut();
+    match found.map(|found| found.into_replayed(after)) {
+        Ok(page) if page.through > after => {
+            changes.pages += 1;
+            changes.delivered(node.id(), &page, &mut common.checker.borrow_mut());
+            true
+        }
+        Err(ReadError::Trimmed { .. }) => changes.subscribers.remove(&node.id()).is_some(),
+        Ok(_) | Err(_) => false,
+    }
+}
+
+/// Checks a fresh read against the acknowledged writes, and against the subscriber if that is at the same position.
+async fn verify(common: &Common, node: &Node, channel: &Arc<Channel>) {
+    let acknowledged = common.changes.borrow().acknowledged.clone();
+    let query = Query::Range(Range::Latest { limit: 200 });
+    let Ok(found) = node
+        .query(channel, query, Some(USER), Consistency::Linearizable)
+        .await
+    else {
+        return;
+    };
+    let hash = match common.is_quiet(node.id()) && channel.replicas.contains(&node.id()) {
+        true => node
+            .state_hash(channel)
+            .await
+            .ok()
+            .flatten()
+            .map(|hash| hash.logical),
+        false => None,
+    };
+    let (mut changes, mut checker) = (common.changes.borrow_mut(), common.checker.borrow_mut());
+    if let Err(violation) = found
+        .messages
+        .iter()
+        .try_for_each(|message| acknowledged.check(message))
+    {
+        checker.violation(violation);
+    }
+    let subscriber = changes.subscriber(node.id());
+    if subscriber.through == found.extent.pos {
+        let copy = subscriber.client.messages.values().rev().take(200);
+        match copy.clone().eq(&found.messages) {
+            true => subscriber.verified = Some((found.extent.pos, hash)),
+            false => {
+                let differing = copy.zip(&found.messages).find(|(kept, read)| kept != read);
+                checker.violation(format!(
+                    "node {}'s subscriber has diverged: {differing:?}",
+                    node.id()
+                ));
+            }
+        }
+    }
+}
