@@ -360,4 +360,23 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn erasure_tasks_have_stable_bytes() {
+        let span = LogSpan {
+            first: 3,
+            last: 4,
+            index_hint: Some(vec![9]),
+        };
+        assert_eq!(encode_span(&span), [1, 3, 4, 1, 1, 9]);
+        assert_eq!(decode_span(&encode_span(&span)), Ok(span));
+        let range = StaleRange {
+            family: Family::Log,
+            from: vec![7],
+            to: vec![8],
+            is_empty: false,
+        };
+        assert_eq!(encode_stale(&range), [1, 1, 1, 7, 1, 8, 0]);
+        assert_eq!(decode_stale(&encode_stale(&range)), Ok(range));
+    }
 }
