@@ -14,6 +14,7 @@ pub mod health;
 pub mod jobs;
 pub mod messages;
 pub mod metrics;
+pub mod objects;
 pub mod paging;
 pub mod presence;
 mod process_metrics;

@@ -1,8 +1,10 @@
-//! `/api/servers`: lists and creates servers.
+//! `/api/servers`: lists, creates, shows and updates servers.
 
 use std::sync::Arc;
 
 use accord_raft::Server;
+use accord_raft::machine::directory::Object;
+use accord_raft::machine::directory::settings::Settings;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -16,12 +18,17 @@ use uuid::Uuid;
 use super::extract;
 use super::extract::Json;
 use super::json_of;
+use super::objects::SettingsView;
+use super::objects::with_settings;
 use super::paging::PageQuery;
 use super::paging::VisibleIds;
 use crate::access::audit::ActionDetails;
 use crate::delivery::encode::write_json;
 use crate::ops;
 use crate::ops::app::App;
+use crate::ops::objects::Fields;
+use crate::parse::query::Query;
+use crate::protocol::path::ServerId;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
@@ -34,6 +41,8 @@ pub struct Create {
 struct ServerView<'a> {
     id: Uuid,
     name: &'a str,
+    #[serde(flatten)]
+    settings: SettingsView<'a>,
 }
 
 pub async fn list(
@@ -46,13 +55,16 @@ pub async fn list(
     let read = move |after, limit, consistency| {
         let (app, listed) = (app.clone(), listed.clone());
         async move {
-            match listed {
+            let page = match listed {
                 None => app.node.servers(consistency, after, limit).await,
                 Some(ids) => app.node.servers_among(&ids, after, limit).await,
-            }
+            };
+            with_settings(&app, page?, |server| Object::Server(server.id))
         }
     };
-    let write = |out: &mut Vec<u8>, server: &Server| write_json(out, &view(server));
+    let write = |out: &mut Vec<u8>, (server, settings): &(Server, Settings)| {
+        write_json(out, &view(server, settings));
+    };
     let list = query.read("/api/servers", &responses, write, read).await;
     list.map_err(|error| Problem::of_read(error, Subject::Server))
 }
@@ -64,13 +76,47 @@ pub async fn create(
 ) -> Result<Response, Problem> {
     let key = extract::idempotency_key(&headers)?;
     let server = ops::create::server(&app, &create.name, key).await?;
-    let view = view(&server);
+    let settings = Settings::default();
+    let view = view(&server, &settings);
     Ok((Extension(ActionDetails::Id(view.id)), json_of(&view)).into_response())
 }
 
-fn view(server: &Server) -> ServerView<'_> {
+pub async fn show(
+    State(app): State<Arc<App>>,
+    ServerId(id): ServerId,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let consistency = Query::parse(query.as_deref())?.consistency()?;
+    let caught_up = app.node.catch_up_directory(consistency).await;
+    caught_up.map_err(|error| Problem::of_read(error, Subject::Server))?;
+    respond(&app, id).await
+}
+
+pub async fn update(
+    State(app): State<Arc<App>>,
+    ServerId(id): ServerId,
+    headers: HeaderMap,
+    Json(fields): Json<Fields>,
+) -> Result<Response, Problem> {
+    let object = Object::Server(id.into_bytes());
+    ops::objects::update(&app, object, fields, extract::idempotency_key(&headers)?).await?;
+    respond(&app, id).await
+}
+
+async fn respond(app: &App, id: Uuid) -> Result<Response, Problem> {
+    let of_read = |error| Problem::of_read(error, Subject::Server);
+    let server = app.node.server(id).await.map_err(of_read)?;
+    let settings = app
+        .node
+        .settings(Object::Server(server.id))
+        .map_err(of_read)?;
+    Ok(json_of(&view(&server, &settings)))
+}
+
+fn view<'a>(server: &'a Server, settings: &'a Settings) -> ServerView<'a> {
     ServerView {
         id: Uuid::from_bytes(server.id),
         name: &server.name,
+        settings: settings.into(),
     }
 }

@@ -289,6 +289,11 @@ impl Delivery for Hub {
         }
     }
 
+    fn deleted(&self, channel: GroupId) {
+        // Each subscriber then reads history, and finds that the channel is gone.
+        self.era_changed(channel);
+    }
+
     fn presence(&self, from: NodeId, update: &Bytes) -> bool {
         self.presence.receive(from, update)
     }

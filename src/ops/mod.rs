@@ -8,6 +8,7 @@ pub mod app;
 pub mod change;
 pub mod create;
 pub mod jobs;
+pub mod objects;
 pub mod post;
 pub mod read;
 pub mod rules;

@@ -295,6 +295,7 @@ impl Problem {
                     disks_of(&nodes)
                 ),
             ),
+            WriteError::Deleted => Problem::of_read(ReadError::NotFound, Subject::Channel),
             WriteError::Stopping => Problem::new(
                 Kind::UNAVAILABLE,
                 "This node is stopping; nothing was written. Try again, preferably on another node.",

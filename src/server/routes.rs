@@ -21,6 +21,7 @@ use crate::api::health;
 use crate::api::jobs;
 use crate::api::messages;
 use crate::api::metrics;
+use crate::api::objects;
 use crate::api::presence;
 use crate::api::reads;
 use crate::api::rules;
@@ -56,8 +57,14 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/agents", Need::List, agents::list)
         .add(Method::GET, "/api/servers", Need::List, servers::list)
         .add(Method::POST, "/api/servers", Need::Operate, servers::create)
+        .add(Method::GET, "/api/servers/{server}", Need::List, servers::show)
+        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update)
+        .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete)
         .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list)
         .add(Method::POST, "/api/servers/{server}/channels", Need::Operate, channels::create)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}", Need::Read, channels::show)
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update)
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}", Need::Administer, objects::delete)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages", Need::Read, messages::list)
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Read, reads::message)

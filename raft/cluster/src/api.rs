@@ -227,6 +227,9 @@ pub enum WriteError {
     /// Not written: too many replicas have nearly full disks to form a majority. Lists those nodes, if known.
     #[error("the disks of too many replicas are nearly full, on nodes {0:?}; nothing was written")]
     NoDiskSpace(Vec<NodeId>),
+    /// Not written: the channel was deleted.
+    #[error("the channel was deleted; nothing was written")]
+    Deleted,
     /// Not written: this node is shutting down.
     #[error("this node is stopping; nothing was written")]
     Stopping,
@@ -363,6 +366,9 @@ pub trait Delivery: Send + Sync + 'static {
     /// Reports that the channel's era has changed. Delivered messages may be lost and their sequence numbers
     /// reused, so every subscription to the channel must end.
     fn era_changed(&self, _channel: GroupId) {}
+
+    /// Reports that the channel was deleted, so every subscription to it must end.
+    fn deleted(&self, _channel: GroupId) {}
 
     /// Receives a broadcast event. Such events are unreplicated, unordered and best effort.
     fn ephemeral(&self, channel: GroupId, event: &Bytes);

@@ -1,7 +1,8 @@
 //! Derives the id of a server or channel from the idempotency key of the request that creates it.
 //!
 //! Creating an id that exists returns the existing record. A retry derives the same id, so it finds the
-//! original through any node, after any failover, with no time limit.
+//! original through any node, after any failover, with no time limit. Renaming or deleting the object releases
+//! the key, which then yields the id of its next generation (`directory/generations.rs`).
 //!
 //! Invariant: a key yields the same id in all versions of this program.
 
@@ -24,6 +25,11 @@ pub fn of_channel(server: Uuid, key: &IdempotencyKey) -> Uuid {
         server.as_bytes(),
         key.as_str().as_bytes(),
     ])
+}
+
+/// Derives the id that a key yields after it was released `generation` times. `first` is its original id.
+pub fn of_generation(first: [u8; 16], generation: u64) -> Uuid {
+    id(&[b"accord generation ", &first, &generation.to_be_bytes()])
 }
 
 /// Hashes `parts` into a version 8 (custom) UUID. Only the last part may vary in length, so that the

@@ -52,6 +52,10 @@ const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 
 /// Processes a group's due work. If `is_late` is set, this node does so even if another node is responsible.
 pub(super) async fn process(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> ProcessResult {
+    if groups.is_deleted(id) == Ok(true) {
+        groups.timers.set_due(id, None);
+        return ProcessResult::Elsewhere;
+    }
     if !is_late && !is_responsible(groups, id) {
         return ProcessResult::Elsewhere;
     }
@@ -71,7 +75,7 @@ pub(super) async fn process(groups: &Arc<Groups>, id: GroupId, is_late: bool) ->
 
 /// Whether this node is responsible for the group's due work, as far as it can determine without opening the
 /// group.
-fn is_responsible(groups: &Groups, id: GroupId) -> bool {
+pub(crate) fn is_responsible(groups: &Groups, id: GroupId) -> bool {
     let ctx = &groups.ctx;
     let open = groups.registry.look(id, Group::open_replica).flatten();
     let likely = open.and_then(|replica| replica.consensus.leadership().likely());

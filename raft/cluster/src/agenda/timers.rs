@@ -101,6 +101,11 @@ impl Timers {
         }
     }
 
+    /// Returns the groups that have dispatched jobs.
+    pub(crate) fn with_jobs(&self) -> Vec<GroupId> {
+        lock(&self.dispatched).keys().copied().collect()
+    }
+
     /// Releases jobs that a client has cancelled.
     pub(crate) fn cancelled(&self, group: GroupId, jobs: &[[u8; 16]]) {
         for job in jobs {

@@ -5,14 +5,16 @@
 //! | at least all | Normal operation. |
 //! | at least half | It replicates as a follower, transfers its leadership, and forwards its clients' writes to the new leaders. |
 //! | at least an eighth | It replicates only the directory, which is small and lists new channels. Channels treat it as down, and it forwards its clients' reads to peers. |
-//! | less | It only votes. The remaining space is reserved for flushes and compactions. |
+//! | less | It votes, and accepts entries but no snapshots of the directory, which may delete channels. The remaining space is reserved for flushes and compactions. |
 //!
 //! A group therefore accepts writes as long as a majority of its replicas has disk space. Otherwise every
-//! node rejects them: they could be appended, but committing them would fill a disk.
+//! node rejects them: they could be appended, but committing them would fill a disk. The exception is
+//! commands that free space (`freeing.rs`), which replicas accept at every level.
 //!
 //! A report expires after a few seconds unless it is renewed. So a node that was partitioned while low on
 //! disk space does not keep that status forever.
 
+pub(crate) mod freeing;
 pub(crate) mod known;
 pub(crate) mod run;
 mod sockets;

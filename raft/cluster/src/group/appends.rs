@@ -37,6 +37,14 @@ impl Append {
         }
     }
 
+    /// Returns the payload of the last non-blank entry, unless that is a membership change.
+    pub(crate) fn last_payload(&self) -> Option<&[u8]> {
+        match self {
+            Append::FullRaft(request) => accord_consensus::last_payload(request),
+            Append::Fast(request) => request.last_payload(),
+        }
+    }
+
     /// Whether the request has no entries: it is a heartbeat or a commit notification.
     pub(crate) fn is_empty(&self) -> bool {
         match self {

@@ -109,6 +109,8 @@ enum Message {
     },
     /// The replica has opened or the leader may have changed: retry without waiting for the backoff.
     CheckLeader,
+    /// The channel was deleted.
+    Deleted,
 }
 
 /// The sending side of a lane.
@@ -204,8 +206,8 @@ impl LaneHandle {
             is_post,
             _reservation: place,
         };
-        // The caller holds a group handle, so the lane ends only at shutdown. The dropped sender then wakes
-        // the caller.
+        // The caller holds a group handle, so the lane ends only at shutdown or with its channel. The dropped
+        // sender then wakes the caller.
         let _ = self.messages.send(Message::Command(PendingCommand {
             command,
             deadline: Instant::now() + self.request_timeout,
@@ -237,6 +239,11 @@ impl LaneHandle {
     /// Makes the lane resolve the leader again and retry immediately.
     pub(crate) fn check_leader(&self) {
         let _ = self.messages.send(Message::CheckLeader);
+    }
+
+    /// Ends the lane, because the channel was deleted.
+    pub(crate) fn end_deleted(&self) {
+        let _ = self.messages.send(Message::Deleted);
     }
 }
 
@@ -314,6 +321,7 @@ pub(crate) fn start(group: &GroupHandle, lane_resources: &LaneResources) -> Lane
         sequences: Arc::clone(&lane_resources.sequences),
         clocks: Arc::clone(&ctx.clocks),
         is_throttled: false,
+        is_deleted: false,
         sent_to: None,
         backoff: BACKOFF_MIN,
         resume_at: None,
@@ -350,6 +358,7 @@ struct Lane {
     clocks: Arc<Clocks>,
     /// Whether proposals are paused by back pressure from the local store.
     is_throttled: bool,
+    is_deleted: bool,
     /// The node to which the parts in flight were sent.
     sent_to: Option<NodeId>,
     backoff: Duration,
@@ -388,12 +397,20 @@ impl Lane {
                     }
                 }
             }
-            let Some(group) = self.group.upgrade() else {
+            if self.is_deleted {
                 break;
-            };
-            self.dispatch(&group).await;
+            }
+            // Once the group is dropped, the queue yields its last messages and then closes.
+            if let Some(group) = self.group.upgrade() {
+                self.dispatch(&group).await;
+            }
         }
-        let answers = self.outbox.close();
+        let mut answers = self.outbox.close();
+        for (_, outcome) in &mut answers {
+            if self.is_deleted && *outcome == CommandOutcome::NoLeader {
+                *outcome = CommandOutcome::Deleted;
+            }
+        }
         self.answer(answers);
         self.reject_forwarded(None);
     }
@@ -444,6 +461,7 @@ impl Lane {
                 }
             }
             Message::CheckLeader => self.resume_at = self.resume_at.map(|_| Instant::now()),
+            Message::Deleted => self.is_deleted = true,
         }
     }
 
@@ -482,7 +500,7 @@ impl Lane {
         }
         match destination {
             Destination::Leader(leader) if leader == this_node => {
-                match disk_space::accepts_entries(&group.ctx, group.id) {
+                match disk_space::accepts_entries(&group.ctx, group.id) || group.may_use_reserve() {
                     true => self.propose().await,
                     false => self.wait_for_successor(),
                 }

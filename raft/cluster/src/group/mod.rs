@@ -27,6 +27,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_machine::DIRECTORY;
+use accord_machine::EncodedCommand;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::ResponseFuture;
@@ -40,6 +41,7 @@ use crate::api::ReadError;
 use crate::api::WriteError;
 use crate::context::Context;
 use crate::disk_space;
+use crate::disk_space::freeing;
 use appends::Appends;
 use closing::Closing;
 use host::Host;
@@ -55,7 +57,7 @@ pub(crate) struct Group {
     host: Arc<dyn Host>,
     /// The number of live handles.
     handles: AtomicUsize,
-    /// The group's directory record. Set once a task on this node has read it.
+    /// The group's directory record. Set once a task on this node has read it, so its name may be outdated.
     record: OnceLock<Arc<Channel>>,
     replica: OnceCell<Arc<Replica>>,
     /// Whether the group's own marker shows that it has recovered. See [`Group::is_recovering`].
@@ -73,6 +75,8 @@ pub(crate) struct Group {
     searches: AtomicUsize,
     /// Whether the registry has stopped giving out handles.
     retired: AtomicBool,
+    /// Whether the channel is known to be deleted.
+    deleted: AtomicBool,
     /// The time of the last use, by [`Context::now_ms`], or 0 if the group is unused since it woke.
     /// Heartbeats, commit notifications and status requests do not count as use.
     used_ms: AtomicU64,
@@ -103,6 +107,7 @@ impl Group {
             wanted: Notify::new(),
             searches: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
+            deleted: AtomicBool::new(false),
             used_ms: AtomicU64::new(0),
             contact_ms: AtomicU64::new(ctx.now_ms()),
             ctx,
@@ -152,6 +157,11 @@ impl Group {
         self.record.get()
     }
 
+    /// Returns the record with its current name, if this node has looked the channel up before.
+    pub(crate) fn current_record(&self) -> Option<Arc<Channel>> {
+        self.record().and_then(|_| self.host.record(self.id))
+    }
+
     pub(crate) fn has_record(&self) -> bool {
         self.record.get().is_some()
     }
@@ -186,9 +196,30 @@ impl Group {
     /// Checks that the replicas have disk space for a write.
     ///
     /// # Errors
-    /// Returns `NoDiskSpace` with the nodes whose disks are full.
+    /// Returns `NoDiskSpace` with the nodes whose disks are full, or `Deleted`.
     pub(crate) fn admit(&self) -> Result<(), WriteError> {
+        if self.is_deleted() {
+            return Err(WriteError::Deleted);
+        }
         disk_space::admit(&self.ctx, || self.replicas())
+    }
+
+    /// Like [`Group::admit`], but also admits a command that frees space.
+    ///
+    /// # Errors
+    /// Returns `NoDiskSpace` or `Deleted`.
+    pub(crate) fn admit_command(&self, command: &EncodedCommand) -> Result<(), WriteError> {
+        match self.admit() {
+            Err(WriteError::NoDiskSpace(_)) if freeing::is_command(self.id, command) => Ok(()),
+            admitted => admitted,
+        }
+    }
+
+    /// Whether the replica may write to a full disk in order to free space: the directory always, and a channel
+    /// while it admits no other writes.
+    pub(crate) fn may_use_reserve(&self) -> bool {
+        self.load_record();
+        self.id == DIRECTORY || self.admit().is_err()
     }
 
     /// Picks a reachable replica in round-robin order. The first one campaigns first, and is the most likely
@@ -201,9 +232,9 @@ impl Group {
         up.get(turn % up.len().max(1)).copied()
     }
 
-    /// Returns the replica if it is already open.
+    /// Returns the replica if it is already open, and its channel is not deleted.
     pub(crate) fn open_replica(&self) -> Option<Arc<Replica>> {
-        self.replica.get().cloned()
+        self.replica.get().filter(|_| !self.is_deleted()).cloned()
     }
 
     /// Whether this node is discovering the leader or campaigning.
@@ -272,6 +303,29 @@ impl Group {
 
     pub(crate) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Acquire)
+    }
+
+    /// Makes all further requests fail, and completes the pending commands.
+    pub(crate) fn set_deleted(&self) {
+        self.deleted.store(true, Ordering::Release);
+        if let Some(lane) = self.lane.get() {
+            lane.end_deleted();
+        }
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.deleted.load(Ordering::Acquire)
+    }
+
+    /// Stops the replica of a deleted channel, also if it is still opening. Returns whether there was one.
+    pub(crate) async fn stop_replica(&self) -> bool {
+        self.mark_wanted();
+        // This waits for an opening in progress, and opens nothing itself.
+        let opened = self.replica.get_or_try_init(|| async { Err(()) }).await;
+        if let Ok(replica) = opened {
+            replica.consensus.stop().await;
+        }
+        opened.is_ok()
     }
 
     pub(crate) fn before(&self) -> Option<Closing> {

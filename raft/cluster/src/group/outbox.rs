@@ -63,6 +63,8 @@ pub(crate) enum CommandOutcome {
     NoDiskSpace,
     /// Not applied: clients offer more than the cluster can commit.
     Overloaded,
+    /// Not applied: the channel was deleted.
+    Deleted,
     Unknown,
 }
 

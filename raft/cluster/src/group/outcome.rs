@@ -22,6 +22,7 @@ impl CommandOutcome {
             CommandOutcome::Overloaded => WriteError::Busy,
             // Only the leader knows whose disks are full.
             CommandOutcome::NoDiskSpace => WriteError::NoDiskSpace(Vec::new()),
+            CommandOutcome::Deleted => WriteError::Deleted,
             CommandOutcome::Unknown => WriteError::OutcomeUnknown,
         };
         Some(Err(error.into()))

@@ -73,11 +73,13 @@ impl GroupHandle {
     /// - `Stopping` during shutdown.
     /// - `Recovering` if the replica lost its disk and has not recovered its vote yet.
     /// - `NoLeader` if the replica is empty and the channel's directory record does not arrive in time.
+    /// - `NotFound` if the channel was deleted.
     /// - `Storage` if the group's state cannot be read.
     pub(crate) async fn replica(&self) -> Result<Arc<Replica>, ReadError> {
-        if let Some(replica) = self.replica.get() {
-            return Ok(Arc::clone(replica));
+        if let Some(replica) = self.open_replica() {
+            return Ok(replica);
         }
+        self.check_exists()?;
         if self.is_recovering() {
             return Err(ReadError::Recovering);
         }
@@ -91,9 +93,10 @@ impl GroupHandle {
     /// Returns `Recovering` unless all peers respond, `Storage` if the group's state cannot be read, or
     /// `Stopping`.
     pub(crate) async fn open_replica_once(&self) -> Result<Arc<Replica>, ReadError> {
-        if let Some(replica) = self.replica.get() {
-            return Ok(Arc::clone(replica));
+        if let Some(replica) = self.open_replica() {
+            return Ok(replica);
         }
+        self.check_exists()?;
         // Spawn a task: the caller may be cancelled, and a half-opened replica would block the next attempt.
         let group = self.clone();
         let opening = tokio::spawn(async move {
@@ -132,7 +135,16 @@ impl GroupHandle {
     ) -> Result<Arc<Replica>, ReadError> {
         let timeout = self.ctx.options.timing.request_timeout;
         let caught_up = tokio::time::timeout(timeout, self.catch_up(consistency));
-        caught_up.await.unwrap_or(Err(ReadError::NoLeader))
+        let caught_up = caught_up.await.unwrap_or(Err(ReadError::NoLeader));
+        self.check_exists().and(caught_up)
+    }
+
+    /// Fails with `NotFound` if the channel was deleted.
+    pub(crate) fn check_exists(&self) -> Result<(), ReadError> {
+        match self.is_deleted() {
+            true => Err(ReadError::NotFound),
+            false => Ok(()),
+        }
     }
 
     /// Like [`GroupHandle::caught_up`] with linearizable consistency. Boxed because opening a replica may
@@ -174,6 +186,7 @@ impl GroupHandle {
                 _ = stopping.wait_for(|stopping| *stopping) => return Err(ReadError::Stopping),
                 () = pause(overdue_after) => {}
             }
+            self.check_exists()?;
             // On the fast path, this timeout is the replica's only way to detect lost requests. Entries
             // below `computed_next` have arrived, and only their rows are still being written.
             if replica.consensus.computed_next().load(Ordering::Acquire) < wanted {
@@ -209,6 +222,7 @@ impl GroupHandle {
             if let Some(index) = self.try_read_index().await {
                 return Ok(index);
             }
+            self.check_exists()?;
             self.doubt_leader();
             if self.ctx.is_stopping() {
                 return Err(ReadError::Stopping);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use accord_machine::DIRECTORY;
 use accord_machine::EncodedCommand;
@@ -10,6 +11,8 @@ use accord_machine::MachineError;
 use accord_machine::ToCommand;
 use accord_machine::View;
 use accord_machine::directory;
+use accord_machine::directory::deletion;
+use accord_runtime::pause;
 use accord_storage::GroupId;
 use uuid::Uuid;
 
@@ -20,14 +23,50 @@ use crate::api::Page;
 use crate::api::ReadError;
 use crate::api::Server;
 use crate::group::GroupHandle;
+use crate::group::Replica;
 use crate::group::storage_error;
 
 /// The maximum number of items in one page of a list.
 const PAGE_MAX: usize = 1_000;
+/// The interval at which background tasks check whether the directory has opened.
+const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Groups {
     pub(crate) fn directory(&self) -> GroupHandle {
         self.get(DIRECTORY)
+    }
+
+    /// Waits until another task has opened the directory's replica.
+    pub(crate) async fn opened_directory(&self) -> Arc<Replica> {
+        loop {
+            match self.directory().open_replica() {
+                Some(replica) => return replica,
+                None => pause(OPEN_POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Whether the local copy of the directory shows that the group's channel was deleted.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub(crate) fn is_deleted(&self, group: GroupId) -> Result<bool, ReadError> {
+        deletion::is_group_deleted(&self.ctx.directory_rows(), group.0).map_err(storage_error)
+    }
+
+    /// Waits until the groups of all deletions in the local copy of the directory have stopped.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read, or the node stops.
+    pub(crate) async fn wait_for_deletions(&self) -> Result<(), ReadError> {
+        let count = deletion::count(&self.ctx.directory_rows()).map_err(storage_error)?;
+        let mut stopped = self.deletions_stopped.subscribe();
+        let mut stopping = self.ctx.stopping.subscribe();
+        tokio::select! {
+            biased;
+            Ok(_) = stopped.wait_for(|stopped| *stopped >= count) => Ok(()),
+            _ = stopping.wait_for(|stopping| *stopping) => Err(ReadError::Stopping),
+        }
     }
 
     /// Looks up a group's channel in the local copy of the directory.
@@ -60,8 +99,9 @@ impl Groups {
             .await
     }
 
-    /// Runs `get` locally, and after a miss again with linearizable consistency. Records are never deleted,
-    /// so a local hit is always valid, but a miss may be a record that another node has just created.
+    /// Runs `get` locally, and after a miss again with linearizable consistency. A miss may be a record that
+    /// another node has just created. A hit may be a record that was deleted while this node was unreachable;
+    /// its group then has no quorum ([`crate::deletion::confirm`]).
     async fn find<T>(
         &self,
         get: impl Fn(&accord_consensus::GroupRows) -> Result<Option<T>, ReadError>,
@@ -141,9 +181,9 @@ impl Groups {
     /// cannot be read.
     pub(crate) fn channels_and_replicas(&self) -> Option<(u64, u64)> {
         let replica = self.directory().open_replica()?;
-        // Channels are numbered consecutively from 1.
-        let channels = directory::next_group(&replica.rows).ok()? - 1;
         let nodes = directory::nodes(&replica.rows).ok()?;
+        // Every channel has one preferred leader.
+        let channels = nodes.iter().map(|node| node.preferred).sum();
         Some((channels, nodes.iter().map(|node| node.channels).sum()))
     }
 

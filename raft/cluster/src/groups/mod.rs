@@ -5,16 +5,21 @@ mod open;
 pub(crate) mod openings;
 pub(crate) mod registry;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::Weak;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 
 use accord_consensus::ConsensusOptions;
 use accord_machine::DIRECTORY;
+use accord_machine::directory::deletion;
+use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::sync::watch;
 
 use crate::agenda::timers::Timers;
 use crate::api::Channel;
@@ -44,6 +49,10 @@ pub(crate) struct Groups {
     pub(crate) searches: Searches,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
+    /// The number of the directory's deletions whose groups have stopped on this node.
+    pub(crate) deletions_stopped: watch::Sender<u64>,
+    /// The groups that opened since the retention task last took this set. It does so every second.
+    recently_opened: Mutex<BTreeSet<GroupId>>,
     lane_resources: LaneResources,
     openings: OpeningQueue,
     recovery: Arc<Recovery>,
@@ -55,6 +64,8 @@ pub(crate) struct Groups {
     /// The number of replicas opened since the node started. `closed` counts those closed again.
     opened: AtomicU64,
     closed: AtomicU64,
+    /// The number of retention trims that this node has committed.
+    trims: AtomicU64,
 }
 
 impl Groups {
@@ -74,6 +85,8 @@ impl Groups {
             snapshot_keep_entries: options.snapshots.keep_entries,
             fast_path: options.fast_path,
         };
+        // No group is open yet, so the stored deletions need no stopping. Repeating them would be harmless.
+        let deletions = deletion::count(&ctx.directory_rows()).unwrap_or(0);
         Arc::new_cyclic(|this| Groups {
             this: Weak::clone(this),
             ctx: Arc::clone(ctx),
@@ -82,6 +95,8 @@ impl Groups {
             searches: Searches::default(),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),
+            deletions_stopped: watch::Sender::new(deletions),
+            recently_opened: Mutex::default(),
             lane_resources: LaneResources::new(&options.memory, sequences),
             openings: OpeningQueue::new(),
             recovery: Arc::clone(recovery),
@@ -90,6 +105,7 @@ impl Groups {
             bootstrapped_before: AtomicU64::new(u64::MAX),
             opened: AtomicU64::new(0),
             closed: AtomicU64::new(0),
+            trims: AtomicU64::new(0),
         })
     }
 
@@ -148,6 +164,18 @@ impl Groups {
         self.bootstrapped_before.fetch_min(next, Ordering::AcqRel);
     }
 
+    pub(crate) fn take_recently_opened(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut lock(&self.recently_opened))
+    }
+
+    pub(crate) fn record_trim(&self) {
+        self.trims.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn trims(&self) -> u64 {
+        self.trims.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn record_closed(&self) {
         self.closed.fetch_add(1, Ordering::Relaxed);
     }
@@ -168,6 +196,7 @@ impl Host for Groups {
     }
 
     fn opened(&self, group: &GroupHandle, replica: &Arc<Replica>) {
+        lock(&self.recently_opened).insert(group.id);
         self.elections.opened(group, replica);
     }
 

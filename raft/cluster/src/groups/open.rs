@@ -40,6 +40,11 @@ impl Groups {
             if ctx.is_stopping() {
                 return Err(ReadError::Stopping);
             }
+            // A deletion that is applied after this check waits for the replica to open, and then stops it.
+            if self.is_deleted(id)? {
+                group.set_deleted();
+                return Err(ReadError::NotFound);
+            }
             let stored = ctx.store.group(id).map_err(storage_error)?;
             if !stored.is_pristine() || id == DIRECTORY || group.has_record() {
                 break (turn, stored);

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A group is retired only while it has no handles, and under the lock that creating a handle also takes. A
-//!   retired group is therefore not in use.
+//!   retired group is therefore not in use, unless its channel was deleted.
 //! - A group that is requested while it closes gets a new instance, whose replica opens after the old one has
 //!   closed.
 
@@ -87,12 +87,26 @@ impl Registry {
     /// Retires a group if it has no handles, has no pending requests, and `may` returns true. The checks and
     /// the removal form one critical section, because creating a handle takes the same lock.
     pub(crate) fn retire(&self, id: GroupId, may: impl FnOnce(&Group) -> bool) -> Option<Retired> {
+        self.take_if(id, |group| {
+            !group.is_held() && group.is_quiet() && may(group)
+        })
+    }
+
+    /// Retires the group of a deleted channel, even if it is in use.
+    pub(crate) fn evict(&self, id: GroupId) -> Option<Retired> {
+        self.take_if(id, |group| {
+            group.set_deleted();
+            true
+        })
+    }
+
+    fn take_if(&self, id: GroupId, may: impl FnOnce(&Group) -> bool) -> Option<Retired> {
         let mut slots = lock(&self.slots);
         let slot = slots.get_mut(&id)?;
         let Slot::Awake(group) = slot else {
             return None;
         };
-        if group.is_held() || !group.is_quiet() || !may(group) {
+        if !may(group) {
             return None;
         }
         group.set_retired();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::directory::deletion;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_transport::NodeId;
@@ -33,6 +34,9 @@ pub(crate) async fn own(
             // recovery.
             let is_recovering = recovery.may_have_lost_state(*group);
             let position = ctx.store.position(*group).map_err(storage_error)?;
+            // The replica of a deleted channel must not count toward a majority either.
+            let is_deleted = deletion::is_group_deleted(&ctx.directory_rows(), group.0);
+            let is_recovering = is_recovering || is_deleted.map_err(storage_error)?;
             Ok(PositionReport {
                 position,
                 is_recovering,

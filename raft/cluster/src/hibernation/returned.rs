@@ -141,8 +141,7 @@ impl Hibernation {
         let scan = move || {
             let mut held = Vec::new();
             for group in groups {
-                // A local task has already found this channel in the directory, and channels are never
-                // deleted.
+                // A local task has already found this channel in the directory, so a miss means a deletion.
                 let found =
                     directory::channel_of_group(&replica.rows, group.0).map_err(storage_error)?;
                 let is_held = found.is_some_and(|channel| {
@@ -207,6 +206,9 @@ impl Hibernation {
     /// Wakes a group, catches up the local replica, and makes the leader catch up all reachable followers
     /// before the group hibernates again. Returns whether that succeeded.
     async fn wake_group(&self, id: GroupId) -> bool {
+        if self.groups.is_deleted(id) == Ok(true) {
+            return true;
+        }
         let group = self.groups.get(id);
         // A group that was hibernating has not loaded its replica list yet.
         group.load_record();

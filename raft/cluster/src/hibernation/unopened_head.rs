@@ -25,7 +25,7 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// Returns the bounds of the channel's history. Returns `None` if the local replica is open, or if the head
 /// cannot be confirmed without waking the channel.
 pub(crate) async fn of(group: &Group) -> Option<Extent> {
-    if group.open_replica().is_some() {
+    if group.open_replica().is_some() || group.is_deleted() {
         return None;
     }
     let store = &group.ctx.store;
@@ -36,7 +36,7 @@ pub(crate) async fn of(group: &Group) -> Option<Extent> {
     let row = store.state_row(group.id, &channel::head_key());
     let head = channel::decode_head(row.ok()?.as_deref()).ok()?;
     // If the replica has opened in the meantime, a snapshot may have replaced the state that was read.
-    group.open_replica().is_none().then_some(head.extent())
+    (group.open_replica().is_none() && !group.is_deleted()).then_some(head.extent())
 }
 
 /// Whether a majority of the replicas, including this one, has the same last log entry.

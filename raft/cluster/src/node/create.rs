@@ -1,12 +1,16 @@
 //! Creates servers and channels.
 
+use accord_machine::MachineError;
 use accord_machine::NoRejection;
 use accord_machine::Operation;
+use accord_machine::View;
+use accord_machine::directory;
 use accord_machine::directory::Avoided;
 use accord_machine::directory::CreateChannel;
 use accord_machine::directory::CreateChannelAvoiding;
 use accord_machine::directory::CreateChannelRejection;
 use accord_machine::directory::CreateServer;
+use accord_machine::directory::Object;
 use accord_machine::keyed_id;
 use accord_machine::names::ChannelName;
 use accord_machine::names::IdempotencyKey;
@@ -21,7 +25,6 @@ use crate::api::Channel;
 use crate::api::CreateRejection;
 use crate::api::ExecuteError;
 use crate::api::ExecuteResult;
-use crate::api::ReadError;
 use crate::api::Server;
 use crate::api::WriteError;
 use crate::leadership::standings;
@@ -42,11 +45,8 @@ impl Node {
             name: name.as_str(),
         };
         let recover = async {
-            let found = self.groups().find_server(id).await;
-            found
-                .ok()
-                .flatten()
-                .ok_or(WriteError::OutcomeUnknown.into())
+            let found = self.find_created(Object::Server(operation.id), directory::server);
+            Ok(found.await?.ok_or(WriteError::OutcomeUnknown)?)
         };
         let directory = self.groups().directory();
         let created = self
@@ -103,14 +103,15 @@ impl Node {
         &self,
         channel: CreateChannel<'a>,
     ) -> ExecuteResult<CreateChannel<'a>> {
-        let id = Uuid::from_bytes(channel.id);
+        let first = Object::Channel(channel.server, channel.id);
+        let server = Uuid::from_bytes(channel.server);
         let recover = async {
-            match self.groups().find_channel(id).await {
-                Ok(channel) => Ok(Channel::clone(&channel)),
-                Err(ReadError::NotFound) => {
+            match self.find_created(first, directory::channel).await? {
+                Some(channel) => Ok(channel),
+                None if self.groups().find_server(server).await == Ok(None) => {
                     Err(ExecuteError::Rejected(CreateChannelRejection::NoSuchServer))
                 }
-                Err(_) => Err(WriteError::OutcomeUnknown.into()),
+                None => Err(WriteError::OutcomeUnknown.into()),
             }
         };
         let (directory, avoided) = (self.groups().directory(), standings::avoided(self.ctx()));
@@ -120,5 +121,19 @@ impl Node {
         let operation = CreateChannelAvoiding { channel, avoided };
         self.execute_or_recover(&directory, &operation, recover)
             .await
+    }
+
+    /// Finds the record of a creation whose result was lost. Returns `None` if the creation was rejected, or
+    /// its key has been released since.
+    async fn find_created<T>(
+        &self,
+        first: Object,
+        get: impl Fn(&dyn View, &[u8; 16]) -> Result<Option<T>, MachineError>,
+    ) -> Result<Option<T>, WriteError> {
+        let caught_up = self.groups().directory().is_caught_up().await;
+        caught_up.map_err(|_| WriteError::OutcomeUnknown)?;
+        let rows = self.ctx().directory_rows();
+        let found = directory::current(&rows, first).and_then(|object| get(&rows, &object.id()));
+        found.map_err(|_| WriteError::OutcomeUnknown)
     }
 }

@@ -14,7 +14,6 @@ use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ExecuteResult;
 use crate::api::WriteError;
-use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::outbox::CommandOutcome;
 
@@ -67,10 +66,10 @@ impl Node {
         level: u32,
         recover: impl Future<Output = ExecuteResult<O>>,
     ) -> ExecuteResult<O> {
-        match O::RUNS_WHILE_DRAINING {
-            true => group.admit()?,
-            false => self.admit(group)?,
+        if !O::RUNS_WHILE_DRAINING {
+            self.check_serving()?;
         }
+        group.admit_command(&command)?;
         self.require_level(level).await?;
         group.wake();
         let response = group.lane().submit(command).ok_or(WriteError::Busy)?;
@@ -81,15 +80,15 @@ impl Node {
         recover.await
     }
 
-    /// Checks that this node and the group accept a new write.
-    pub(crate) fn admit(&self, group: &Group) -> Result<(), WriteError> {
+    /// Checks that this node accepts new writes.
+    pub(super) fn check_serving(&self) -> Result<(), WriteError> {
         if self.ctx().is_draining() {
             return Err(WriteError::Stopping);
         }
         if self.services().witness.is_left_behind() {
             return Err(WriteError::NoLeader);
         }
-        group.admit()
+        Ok(())
     }
 
     /// Checks that the cluster has reached a feature level. It never raises the level, because that would

@@ -6,6 +6,7 @@ mod create;
 mod execute;
 mod health;
 mod metrics;
+mod objects;
 pub(crate) mod pending;
 mod reads;
 mod ready;
@@ -158,7 +159,8 @@ impl Node {
         group: &GroupHandle,
         command: EncodedCommand,
     ) -> Result<oneshot::Receiver<CommandOutcome>, WriteError> {
-        self.admit(group)?;
+        self.check_serving()?;
+        group.admit_command(&command)?;
         if self.groups().is_opening_overloaded(group) {
             return Err(WriteError::Busy);
         }
@@ -254,6 +256,10 @@ impl Node {
 
     pub(crate) fn group(&self, channel: &Arc<Channel>) -> GroupHandle {
         let group = self.groups().get(GroupId(channel.group));
+        // The caller may have looked the record up before a deletion, which stops only the groups that are awake.
+        if !group.has_record() && self.groups().is_deleted(group.id) == Ok(true) {
+            group.set_deleted();
+        }
         group.set_record(channel);
         group.touch();
         group

@@ -250,7 +250,7 @@ impl Node {
     /// reads through one node are monotonic.
     async fn read_remote(
         &self,
-        group: &Group,
+        group: &GroupHandle,
         channel: &Arc<Channel>,
         query: Query,
         reader: Option<&str>,
@@ -270,6 +270,7 @@ impl Node {
         let least = self.0.heads_seen.of(group.id, era).max(own);
         let mut tries = 0;
         loop {
+            group.check_exists()?;
             let up = self.ctx().readable(group.id, &channel.replicas);
             let peer = up
                 .get(tries % up.len().max(1))

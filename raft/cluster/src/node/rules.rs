@@ -77,6 +77,8 @@ impl Node {
                 let users = (*seen + 1..=revision).map(|revision| rules::changed(&rows, revision));
                 let users: Result<Option<Vec<String>>, MachineError> = users.collect();
                 let users = users.map_err(storage_error)?;
+                // A deletion removes grants too. Its sockets must close as "not found", not as "forbidden".
+                self.groups().wait_for_deletions().await?;
                 *seen = revision;
                 return Ok(users);
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use accord_consensus::decode_append;
 use accord_consensus::wire::Malformed;
+use accord_machine::DIRECTORY;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use super::Request;
 use super::TOO_FULL;
 use crate::disk_space;
+use crate::disk_space::freeing;
 use crate::group;
 use crate::kind;
 use crate::services::Services;
@@ -52,7 +54,9 @@ pub(super) fn append(
     // Accept blank entries and duplicates even on a full disk. A new leader sends both, and serves no reads
     // until a majority has accepted them.
     let is_new = |index: u64| index > services.groups.get(group).status().last;
-    if !disk_space::accepts_entries(ctx, group) && request.last_payload_index().is_some_and(is_new)
+    if !disk_space::accepts_entries(ctx, group)
+        && request.last_payload_index().is_some_and(is_new)
+        && !may_free_space(services, group, &request)
     {
         reply.refuse(TOO_FULL);
         return Ok(());
@@ -64,4 +68,12 @@ pub(super) fn append(
     }
     services.groups.get(group).append(request, reply);
     Ok(())
+}
+
+/// Whether a full disk should accept the entries, because they may lead to free space. A request that ends
+/// with another kind of entry is part of a backlog of any size.
+fn may_free_space(services: &Services, id: GroupId, request: &group::Append) -> bool {
+    let frees = |payload| freeing::is_entry(id, payload);
+    services.groups.get(id).may_use_reserve()
+        && (id == DIRECTORY || request.last_payload().is_some_and(frees))
 }

@@ -16,6 +16,7 @@ mod agenda;
 mod append;
 mod caught_up;
 mod clock;
+mod confirm_deletions;
 mod differs;
 mod disk_space;
 mod disks_seen;
@@ -119,7 +120,8 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<vitals::Probe>()
     .with::<query::Query>()
     .with::<feed::Follow>()
-    .with::<erasure::Erasure>();
+    .with::<erasure::Erasure>()
+    .with::<confirm_deletions::ConfirmDeletions>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -253,6 +255,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=34).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=35).collect::<Vec<_>>());
     }
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::Request;
 use super::replica::serving_replica;
+use crate::disk_space::freeing;
 use crate::group::GroupHandle;
 use crate::group::submit::Submitted;
 use crate::kind;
@@ -38,7 +39,12 @@ impl Request for Submit {
             return Ok(());
         }
         let group = services.groups.get(group);
-        if group.admit().is_err() {
+        if group.is_deleted() {
+            // The sender learns of the deletion from its own directory.
+            reply.ok(Submitted::NotLeader(None).encode());
+            return Ok(());
+        }
+        if group.admit().is_err() && !freeing::is_part(group.id, &body) {
             reply.ok(Submitted::NoDiskSpace.encode());
             return Ok(());
         }

@@ -172,6 +172,9 @@ impl Rejoin {
     }
 
     async fn recover(&self, id: GroupId) -> Result<(), ReadError> {
+        if self.groups.is_deleted(id)? {
+            return Ok(());
+        }
         let group = &self.groups.get(id);
         group.load_record();
         if self.witness.sole_source().is_some() && others(&self.witness, group).is_empty() {
@@ -232,6 +235,8 @@ impl Rejoin {
                     continue;
                 }
                 Ok(Err(ReadError::Stopping)) => return Err(ReadError::Stopping),
+                // The channel was deleted, which the next attempt finds out.
+                Ok(Err(ReadError::NotFound)) => return Err(ReadError::Recovering),
                 Ok(Err(error)) => error,
                 Err(_) => ReadError::NoLeader,
             };

@@ -17,6 +17,7 @@ mod change_tests;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod client;
 mod erasure;
+mod expiry;
 mod head;
 mod history;
 mod index;
@@ -47,6 +48,7 @@ pub use agenda::{
     scheduled_until, stream_deadlines,
 };
 pub use erasure::{Blanker, Review, floor_row, leaves_text};
+pub use expiry::{expired_through, oldest_timestamp};
 pub use head::{Extent, Head, decode_head, head, head_key};
 pub use history::{History, PageLimit};
 pub use index::{

@@ -16,8 +16,19 @@
 //! | `19` scope, user | a ban |
 //! | `1a` | the revision of the last rule change |
 //! | `1b` revision u64 BE | the user whose rule changed |
+//! | `1c` object | topic and data |
+//! | `1d` object | retention policy |
+//! | `1e` object | the idempotency keys of the last updates |
+//! | `1f` object | the number of times that the key of this first id was released |
+//! | `20` object | the first id of the key that created the object, if that differs from its id |
+//! | `21` object | tombstone |
+//! | `22` object | an unfinished purge: the last key that it removed |
+//! | `23` | the number of deletions |
+//! | `24` number u64 BE | deletion |
+//! | `25` | the revision of the last retention change |
+//! | `26` revision u64 BE | the object whose retention policy changed |
 //!
-//! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids.
+//! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
 //! Keys that start with `00` are reserved for the Raft layer. Storage rewrites the rows with tags up to `02`
 //! on every change to the directory (`accord_storage::INLINE_TAG_MAX`).
@@ -28,6 +39,7 @@ use std::ops::Bound;
 
 use bincode::{Decode, Encode};
 
+use super::Object;
 use super::rules::{List, Scope};
 
 const HEAD_TAG: u8 = 0x01;
@@ -43,6 +55,42 @@ const GRANT_TAG: u8 = 0x18;
 const BAN_TAG: u8 = 0x19;
 const REVISION_TAG: u8 = 0x1a;
 const CHANGE_TAG: u8 = 0x1b;
+const DELETIONS_TAG: u8 = 0x23;
+const DELETION_TAG: u8 = 0x24;
+const RETENTION_REVISION_TAG: u8 = 0x25;
+const RETENTION_CHANGE_TAG: u8 = 0x26;
+
+/// The tags of the rows whose key is an [`Object`].
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ObjectRow {
+    Description = 0x1c,
+    Retention = 0x1d,
+    Requests = 0x1e,
+    Generation = 0x1f,
+    FirstId = 0x20,
+    Tombstone = 0x21,
+    Purge = 0x22,
+}
+
+impl ObjectRow {
+    pub(super) fn of(self, object: Object) -> Vec<u8> {
+        scoped(self as u8, object.scope(), &[])
+    }
+
+    /// Returns the key range of all such rows after that of `after`.
+    pub(super) fn after(self, after: Option<Object>) -> KeyRange {
+        let after = after.map(|object| self.of(object));
+        KeyRange::with_prefix(vec![self as u8], after.as_deref())
+    }
+}
+
+/// A row of a deleted object that a purge must remove.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Leftover<'a> {
+    Channel,
+    Rule(List, Scope, &'a str),
+    Other,
+}
 
 /// The primary key of a channel's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -58,6 +106,22 @@ pub(super) struct KeyRange {
 }
 
 impl KeyRange {
+    /// Returns the range of the keys that start with `prefix` and are greater than `after`.
+    pub(super) fn with_prefix(prefix: Vec<u8>, after: Option<&[u8]>) -> KeyRange {
+        let mut end = prefix.clone();
+        let last = end.iter().rposition(|byte| *byte < u8::MAX);
+        let last = last.expect("a prefix starts with a tag below 0xff");
+        end.truncate(last + 1);
+        end[last] += 1;
+        KeyRange {
+            from: match after.filter(|after| *after >= &prefix[..]) {
+                Some(after) => Bound::Excluded(after.min(&end[..]).to_vec()),
+                None => Bound::Included(prefix),
+            },
+            to: Bound::Excluded(end),
+        }
+    }
+
     pub(super) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let (from, to) = (self.from.as_ref(), self.to.as_ref());
         (from.map(Vec::as_slice), to.map(Vec::as_slice))
@@ -132,12 +196,7 @@ pub(super) fn listed(list: List, scope: Scope, user: &str) -> Vec<u8> {
         List::Grants => GRANT_TAG,
         List::Bans => BAN_TAG,
     };
-    let user = user.as_bytes();
-    match scope {
-        Scope::All => key(tag, &[&[0], user]),
-        Scope::Server(server) => key(tag, &[&[1], &server, user]),
-        Scope::Channel(server, channel) => key(tag, &[&[2], &server, &channel, user]),
-    }
+    scoped(tag, scope, user.as_bytes())
 }
 
 pub(super) fn revision() -> Vec<u8> {
@@ -146,6 +205,82 @@ pub(super) fn revision() -> Vec<u8> {
 
 pub(super) fn change(revision: u64) -> Vec<u8> {
     key(CHANGE_TAG, &[&revision.to_be_bytes()])
+}
+
+pub(super) fn deletions() -> Vec<u8> {
+    vec![DELETIONS_TAG]
+}
+
+pub(super) fn deletion(number: u64) -> Vec<u8> {
+    key(DELETION_TAG, &[&number.to_be_bytes()])
+}
+
+pub(super) fn retention_revision() -> Vec<u8> {
+    vec![RETENTION_REVISION_TAG]
+}
+
+pub(super) fn retention_change(revision: u64) -> Vec<u8> {
+    key(RETENTION_CHANGE_TAG, &[&revision.to_be_bytes()])
+}
+
+/// Parses the key of an [`ObjectRow`].
+pub(super) fn parse_object(key: &[u8]) -> Option<Object> {
+    let (scope, rest) = parse_scoped(key)?;
+    Object::of(scope).filter(|_| rest.is_empty())
+}
+
+/// Returns the prefixes of the rows that a deleted object leaves behind, in key order.
+pub(super) fn leftovers(object: Object) -> Vec<Vec<u8>> {
+    let own = [GRANT_TAG, BAN_TAG].map(|tag| scoped(tag, object.scope(), &[]));
+    let mut prefixes = own.to_vec();
+    if let Object::Server(server) = object {
+        let of_channels = [
+            GRANT_TAG,
+            BAN_TAG,
+            ObjectRow::Description as u8,
+            ObjectRow::Retention as u8,
+            ObjectRow::Requests as u8,
+            ObjectRow::Generation as u8,
+            ObjectRow::FirstId as u8,
+        ];
+        prefixes.extend(of_channels.map(|tag| key(tag, &[&[2], &server])));
+        prefixes.push(key(CHANNEL_TAG, &[&server]));
+    }
+    prefixes.sort();
+    prefixes
+}
+
+pub(super) fn parse_leftover(key: &[u8]) -> Option<Leftover<'_>> {
+    let list = match *key.first()? {
+        CHANNEL_TAG => return Some(Leftover::Channel),
+        GRANT_TAG => List::Grants,
+        BAN_TAG => List::Bans,
+        _ => return Some(Leftover::Other),
+    };
+    let (scope, user) = parse_scoped(key)?;
+    Some(Leftover::Rule(list, scope, str::from_utf8(user).ok()?))
+}
+
+fn scoped(tag: u8, scope: Scope, rest: &[u8]) -> Vec<u8> {
+    match scope {
+        Scope::All => key(tag, &[&[0], rest]),
+        Scope::Server(server) => key(tag, &[&[1], &server, rest]),
+        Scope::Channel(server, channel) => key(tag, &[&[2], &server, &channel, rest]),
+    }
+}
+
+/// Parses a key of a server's or channel's scope, and returns the bytes after the scope too.
+fn parse_scoped(key: &[u8]) -> Option<(Scope, &[u8])> {
+    let ([_, ids], rest) = key.split_first_chunk()?;
+    let (server, rest) = rest.split_first_chunk()?;
+    match ids {
+        1 => Some((Scope::Server(*server), rest)),
+        2 => {
+            let (channel, rest) = rest.split_first_chunk()?;
+            Some((Scope::Channel(*server, *channel), rest))
+        }
+        _ => None,
+    }
 }
 
 fn key(tag: u8, rest: &[&[u8]]) -> Vec<u8> {
@@ -197,6 +332,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn scoped_keys_round_trip(server: [u8; 16], channel: [u8; 16], user: String) {
+            for object in [Object::Server(server), Object::Channel(server, channel)] {
+                prop_assert_eq!(parse_object(&ObjectRow::Purge.of(object)), Some(object));
+                let ban = listed(List::Bans, object.scope(), &user);
+                prop_assert_eq!(parse_leftover(&ban), Some(Leftover::Rule(List::Bans, object.scope(), &user)));
+            }
+        }
+
         #[test]
         fn round_trip_in_order(a: u64, b: u64, id: [u8; 16], other: [u8; 16], bytes in proptest::collection::vec(any::<u8>(), 0..30)) {
             let place = |ordinal| ChannelKey { server: id, ordinal };

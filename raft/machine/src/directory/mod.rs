@@ -1,16 +1,22 @@
-//! The state machine of the directory: servers, channels and their replica placement, nodes, grants and bans.
+//! The state machine of the directory: servers, channels and their replica placement, nodes, grants and bans,
+//! settings, and deletions.
 //!
 //! Invariants:
 //! - Ordinals and group numbers are assigned in log order and never reused. A list sorted by ordinal is in
 //!   order of creation, and new items appear at its end.
-//! - An id always refers to the same server or channel. Creating it again returns the existing record.
+//! - An id always refers to the same server or channel. Creating it again returns the existing record, until
+//!   a rename or deletion releases the id's key (`generations.rs`).
+//! - No lookup returns a deleted server or channel, or a channel of a deleted server.
 //! - Each node's counts of replicas and preferred leaderships match the channel records, even after the node
 //!   is removed.
 
+pub mod deletion;
+mod generations;
 mod keys;
 mod ops;
 mod placement;
 pub mod rules;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -19,13 +25,16 @@ use std::collections::BTreeMap;
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use super::batch::Batch;
 use super::cluster::NODES_MAX;
 use super::session::Sessions;
 use super::{Applied, MachineError, Overlay, View, codec};
 use keys::ChannelKey;
+use rules::Scope;
 
+pub use generations::current;
 pub use ops::*;
 pub use placement::Avoided;
 pub use rules::RuleRejection;
@@ -76,6 +85,62 @@ pub struct Channel {
     pub replicas: Vec<u64>,
     /// The creation time, in Unix milliseconds by the directory's clock.
     pub created_ms: u64,
+}
+
+/// Identifies a server or a channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Object {
+    Server([u8; 16]),
+    /// A channel, given as the server id and the channel id.
+    Channel([u8; 16], [u8; 16]),
+}
+
+impl Object {
+    /// Returns the object of a scope, or `None` for the whole cluster.
+    #[must_use]
+    pub fn of(scope: Scope) -> Option<Object> {
+        match scope {
+            Scope::All => None,
+            Scope::Server(server) => Some(Object::Server(server)),
+            Scope::Channel(server, channel) => Some(Object::Channel(server, channel)),
+        }
+    }
+
+    #[must_use]
+    pub fn scope(self) -> Scope {
+        match self {
+            Object::Server(server) => Scope::Server(server),
+            Object::Channel(server, channel) => Scope::Channel(server, channel),
+        }
+    }
+
+    #[must_use]
+    pub fn id(self) -> [u8; 16] {
+        match self {
+            Object::Server(id) | Object::Channel(_, id) => id,
+        }
+    }
+
+    /// Returns the server itself, or the server that contains the channel.
+    #[must_use]
+    pub fn server(self) -> Object {
+        match self {
+            Object::Server(server) | Object::Channel(server, _) => Object::Server(server),
+        }
+    }
+}
+
+impl Channel {
+    #[must_use]
+    pub fn object(&self) -> Object {
+        Object::Channel(self.server, self.id)
+    }
+}
+
+/// The record of an object, with its ordinal.
+enum Record {
+    Server(u64, Server),
+    Channel(ChannelKey, Channel),
 }
 
 /// A cluster member and the number of channels assigned to it.
@@ -251,6 +316,19 @@ pub fn channels(
     after: Option<u64>,
     limit: usize,
 ) -> Result<Vec<(u64, Channel)>, MachineError> {
+    match has_server(view, server)? {
+        true => channel_rows(view, server, after, limit),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// Like [`channels`], but also returns the channels of a deleted server that are not purged yet.
+fn channel_rows(
+    view: &dyn View,
+    server: &[u8; 16],
+    after: Option<u64>,
+    limit: usize,
+) -> Result<Vec<(u64, Channel)>, MachineError> {
     let range = keys::channels_after(server, after);
     let parse = |key: &[u8]| keys::parse_channel(server, key);
     scan(view, &range, limit, parse, CHANNEL_VERSION, "channel")
@@ -313,9 +391,52 @@ fn node_rows(view: &dyn View) -> Result<BTreeMap<u64, NodeRow>, MachineError> {
 
 fn channel_at(view: &dyn View, place: Option<ChannelKey>) -> Result<Option<Channel>, MachineError> {
     match place {
-        Some(place) => get(view, &keys::channel(&place), CHANNEL_VERSION, "channel"),
-        None => Ok(None),
+        Some(place) if has_server(view, &place.server)? => {
+            get(view, &keys::channel(&place), CHANNEL_VERSION, "channel")
+        }
+        Some(_) | None => Ok(None),
     }
+}
+
+fn has_server(view: &dyn View, id: &[u8; 16]) -> Result<bool, MachineError> {
+    Ok(view.get(Table::State, &keys::server_id(id))?.is_some())
+}
+
+fn record(view: &dyn View, object: Object) -> Result<Option<Record>, MachineError> {
+    Ok(match object {
+        Object::Server(id) => {
+            numbered_server(view, &id)?.map(|(ordinal, server)| Record::Server(ordinal, server))
+        }
+        Object::Channel(server, id) => numbered_channel(view, &id)?
+            .filter(|(_, channel)| channel.server == server)
+            .map(|(ordinal, channel)| Record::Channel(ChannelKey { server, ordinal }, channel)),
+    })
+}
+
+/// Adds a channel to the counts of its replicas' nodes if `change` is 1, and removes it if `change` is -1.
+fn count_replicas(
+    rows: &mut Overlay<'_>,
+    replicas: &[u64],
+    change: i64,
+) -> Result<(), MachineError> {
+    for (position, id) in replicas.iter().enumerate() {
+        let row: Option<NodeRow> = get(rows, &keys::node(*id), NODE_VERSION, "node")?;
+        let mut row = row.ok_or(MachineError::Row("node"))?;
+        row.channels = row.channels.saturating_add_signed(change);
+        if position == 0 {
+            row.preferred = row.preferred.saturating_add_signed(change);
+        }
+        put(rows, keys::node(*id), NODE_VERSION, &row);
+    }
+    Ok(())
+}
+
+/// Hashes an idempotency key or a request, for a row that must recognize it later.
+fn fingerprint(value: &impl Encode) -> [u8; 16] {
+    let hash: [u8; 32] = Sha256::digest(codec::encode(value)).into();
+    *hash
+        .first_chunk()
+        .expect("a SHA-256 hash has at least 16 bytes")
 }
 
 fn get<T: Decode<()>>(
@@ -331,14 +452,14 @@ fn get<T: Decode<()>>(
     Ok(Some(row))
 }
 
-fn scan<T: Decode<()>>(
+fn scan<K, T: Decode<()>>(
     view: &dyn View,
     range: &keys::KeyRange,
     limit: usize,
-    parse: impl Fn(&[u8]) -> Option<u64>,
+    parse: impl Fn(&[u8]) -> Option<K>,
     version: u8,
     what: &'static str,
-) -> Result<Vec<(u64, T)>, MachineError> {
+) -> Result<Vec<(K, T)>, MachineError> {
     let (from, to) = range.bounds();
     let rows = view.scan(Table::State, from, to, Order::Ascending, limit)?;
     let decode = |(key, row): (Vec<u8>, Vec<u8>)| {

@@ -138,6 +138,12 @@ impl<'a> Command<'a> {
         dispatch!(self, operation => operation.message())
     }
 
+    /// See [`Operation::frees_space`].
+    #[must_use]
+    pub fn frees_space(&self) -> bool {
+        dispatch!(self, operation => operation.frees_space())
+    }
+
     pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Response, MachineError> {
         dispatch!(self, operation => respond(operation, state))
     }

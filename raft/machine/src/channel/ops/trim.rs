@@ -35,6 +35,10 @@ impl Operation for Trim {
     const LEVEL: u32 = CHANGES_LEVEL;
     type Output = Trimmed;
     type Rejection = NoRejection;
+
+    fn frees_space(&self) -> bool {
+        true
+    }
 }
 
 impl ChannelOp for Trim {

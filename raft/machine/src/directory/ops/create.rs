@@ -1,16 +1,17 @@
-//! Creates servers and channels. Creating an id that exists returns the existing record.
+//! Creates servers and channels. Creating an id that exists returns the existing record. An id whose key was
+//! released stands for the id of the key's current generation.
 
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{DirectoryOp, State};
 use crate::directory::keys::{self, ChannelKey};
 use crate::directory::{
-    Avoided, CHANNEL_VERSION, Channel, NAME_BYTES_MAX, NODE_VERSION, NodeRow, PLACEMENT_LEVEL,
-    POINTER_VERSION, SERVER_VERSION, Server, channel, get, nodes, placement, put, server,
+    Avoided, CHANNEL_VERSION, Channel, NAME_BYTES_MAX, Object, PLACEMENT_LEVEL, POINTER_VERSION,
+    SERVER_VERSION, Server, channel, count_replicas, generations, nodes, placement, put, server,
 };
 use crate::operation::ALWAYS;
 use crate::response::tag;
-use crate::{ApplyResult, MachineError, NoRejection, Operation, Overlay, View};
+use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
 
 /// Creates a server.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
@@ -33,20 +34,19 @@ impl DirectoryOp for CreateServer<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        if let Some(existing) = server(state.rows, &self.id)? {
+        let first = Object::Server(self.id);
+        let current = generations::current(state.rows, first)?;
+        let id = current.id();
+        if let Some(existing) = server(state.rows, &id)? {
             return Ok(Ok(existing));
         }
+        generations::record_creation(state.rows, first, current);
         let ordinal = take_number(&mut state.head.next_ordinal);
         let server = Server {
-            id: self.id,
+            id,
             name: self.name.to_owned(),
         };
-        put(
-            state.rows,
-            keys::server_id(&self.id),
-            POINTER_VERSION,
-            &ordinal,
-        );
+        put(state.rows, keys::server_id(&id), POINTER_VERSION, &ordinal);
         put(state.rows, keys::server(ordinal), SERVER_VERSION, &server);
         Ok(Ok(server))
     }
@@ -113,7 +113,10 @@ impl DirectoryOp for CreateChannelAvoiding<'_> {
 
 impl CreateChannel<'_> {
     fn create(&self, state: &mut State<'_, '_>, avoided: &Avoided) -> ApplyResult<Self> {
-        if let Some(existing) = channel(state.rows, &self.id)? {
+        let first = Object::Channel(self.server, self.id);
+        let current = generations::current(state.rows, first)?;
+        let id = current.id();
+        if let Some(existing) = channel(state.rows, &id)? {
             return Ok(Ok(existing));
         }
         if server(state.rows, &self.server)?.is_none() {
@@ -128,21 +131,17 @@ impl CreateChannel<'_> {
             ordinal: take_number(&mut state.head.next_ordinal),
         };
         let channel = Channel {
-            id: self.id,
+            id,
             server: self.server,
             name: self.name.to_owned(),
             group: take_number(&mut state.head.next_group),
             replicas,
             created_ms: state.head.clock_ms,
         };
-        count_replicas(state.rows, &channel.replicas)?;
+        generations::record_creation(state.rows, first, current);
+        count_replicas(state.rows, &channel.replicas, 1)?;
         put(state.rows, keys::channel(&key), CHANNEL_VERSION, &channel);
-        put(
-            state.rows,
-            keys::channel_id(&self.id),
-            POINTER_VERSION,
-            &key,
-        );
+        put(state.rows, keys::channel_id(&id), POINTER_VERSION, &key);
         put(
             state.rows,
             keys::group(channel.group),
@@ -151,18 +150,6 @@ impl CreateChannel<'_> {
         );
         Ok(Ok(channel))
     }
-}
-
-/// Adds a new channel to the replica counts of its nodes.
-fn count_replicas(rows: &mut Overlay<'_>, replicas: &[u64]) -> Result<(), MachineError> {
-    for (position, id) in replicas.iter().enumerate() {
-        let row: Option<NodeRow> = get(rows, &keys::node(*id), NODE_VERSION, "node")?;
-        let mut row = row.ok_or(MachineError::Row("node"))?;
-        row.channels += 1;
-        row.preferred += u64::from(position == 0);
-        put(rows, keys::node(*id), NODE_VERSION, &row);
-    }
-    Ok(())
 }
 
 fn take_number(next: &mut u64) -> u64 {

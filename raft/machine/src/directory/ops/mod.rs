@@ -2,11 +2,15 @@
 
 mod cluster;
 mod create;
+mod delete;
 mod rule;
+mod update;
 
 pub use cluster::*;
 pub use create::*;
+pub use delete::*;
 pub use rule::*;
+pub use update::*;
 
 use super::Head;
 use crate::operation::commands;
@@ -22,6 +26,9 @@ commands! {
         RaiseLevel(RaiseLevel),
         ChangeRule(ChangeRule<'a>),
         CreateChannelAvoiding(CreateChannelAvoiding<'a>),
+        Update(Update<'a>),
+        Delete(Delete<'a>),
+        Purge(Purge),
     }
 }
 
@@ -51,6 +58,12 @@ pub struct State<'s, 'v> {
 }
 
 impl Command<'_> {
+    /// See [`Operation::frees_space`].
+    #[must_use]
+    pub fn frees_space(&self) -> bool {
+        dispatch!(self, operation => operation.frees_space())
+    }
+
     pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Response, MachineError> {
         dispatch!(self, operation => respond(operation, state))
     }

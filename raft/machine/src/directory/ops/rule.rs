@@ -4,7 +4,7 @@ use bincode::{BorrowDecode, Encode};
 
 use super::{DirectoryOp, State};
 use crate::directory::rules::{self, Change, RuleRejection, Scope};
-use crate::directory::{NAME_BYTES_MAX, RULES_LEVEL};
+use crate::directory::{NAME_BYTES_MAX, Object, RULES_LEVEL, deletion};
 use crate::response::tag;
 use crate::{ApplyResult, MachineError, Operation, View};
 
@@ -29,6 +29,12 @@ impl DirectoryOp for ChangeRule<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        // The deletion has removed the scope's rules, or will. A rule added now would stay forever.
+        if let Some(object) = Object::of(self.scope)
+            && deletion::is_deleted(state.rows, object)?
+        {
+            return Ok(Ok(()));
+        }
         rules::change(state.rows, self.user, self.scope, self.change)
     }
 }

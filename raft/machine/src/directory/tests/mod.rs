@@ -1,5 +1,7 @@
 //! The directory's machine against a simple model.
 
+mod lifecycle;
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;

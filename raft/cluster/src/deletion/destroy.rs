@@ -1,0 +1,83 @@
+//! Destroys the local data of deleted channels, once their groups have stopped.
+
+use accord_machine::directory::deletion;
+use accord_machine::directory::deletion::Deletion;
+use accord_runtime::pause;
+use accord_storage as storage;
+use accord_storage::GroupId;
+use futures_util::future::try_join_all;
+use tokio::sync::oneshot;
+
+use super::RETRY_DELAY;
+use super::persist;
+use crate::api::ReadError;
+use crate::context::Context;
+use crate::group::storage_error;
+use crate::groups::Groups;
+use crate::kind;
+
+/// The number of deletions whose data this node has destroyed.
+const DESTROYED_FACT: &str = "deletions destroyed";
+/// The maximum number of groups that are destroyed at once. They share an fsync.
+const PAGE_GROUPS: u64 = 256;
+
+pub(super) async fn run(groups: &Groups) -> Result<(), ReadError> {
+    let ctx = &groups.ctx;
+    let mut stopped = groups.deletions_stopped.subscribe();
+    let mut done = destroyed(ctx)?;
+    loop {
+        let waited = stopped
+            .wait_for(|stopped| *stopped > done)
+            .await
+            .map(|it| *it);
+        let last = waited.map_err(|_| ReadError::Stopping)?;
+        let last = last.min(done + PAGE_GROUPS);
+        let mut page = Vec::new();
+        for number in done + 1..=last {
+            let found = deletion::at(&ctx.directory_rows(), number).map_err(storage_error)?;
+            if let Deletion::Group(group) = found {
+                page.push(destroy(groups, GroupId(group)));
+            }
+        }
+        try_join_all(page).await?;
+        persist(ctx, DESTROYED_FACT, last).await?;
+        done = last;
+    }
+}
+
+/// Returns the number of deletions in the local directory whose data may still exist on this node. A server
+/// counts as one until its channels are in the log.
+///
+/// # Errors
+/// If the store cannot be read.
+pub(crate) fn pending(groups: &Groups) -> Result<u64, ReadError> {
+    // Check the purge first, because its last step adds to the log.
+    let unpurged = match groups.directory().open_replica() {
+        Some(directory) => deletion::unpurged(&directory.rows).map_err(storage_error)?,
+        None => None,
+    };
+    let count = deletion::count(&groups.ctx.directory_rows()).map_err(storage_error)?;
+    Ok(count.saturating_sub(destroyed(&groups.ctx)?) + u64::from(unpurged.is_some()))
+}
+
+fn destroyed(ctx: &Context) -> Result<u64, ReadError> {
+    let fact = ctx.store.fact(DESTROYED_FACT).map_err(storage_error)?;
+    Ok(fact.and_then(|fact| kind::number(&fact)).unwrap_or(0))
+}
+
+async fn destroy(groups: &Groups, id: GroupId) -> Result<(), ReadError> {
+    loop {
+        let (sender, durable) = oneshot::channel();
+        // The receiver is dropped only when the node stops.
+        let done = move |result| drop(sender.send(result));
+        groups.ctx.store.destroy(id, Box::new(done));
+        match durable.await.map_err(|_| ReadError::Stopping)? {
+            // A request or an election that began before the deletion still holds the group. Both time out.
+            Err(storage::Error::GroupOpen(_)) => pause(RETRY_DELAY).await,
+            result => {
+                groups.timers.set_due(id, None);
+                return result.map_err(storage_error);
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Carries out the deletions that the directory records (docs/adr/0039).
+//!
+//! ```text
+//! directory: Delete ─▶ log of deletions ─▶ every node: stop the group, fsync ─▶ destroy its data
+//!                │                                         ╰─▶ confirm to the deleting node ─▶ acknowledge
+//!                ╰─▶ the directory's leader: Purge, until no row is left
+//! ```
+//!
+//! No deleted channel is woken. Every step follows from the directory's rows alone, so it continues after a
+//! crash, and on a node that was down.
+//!
+//! Invariants:
+//! - A replica never opens once the local directory shows its channel as deleted (`groups/open.rs`).
+//! - A node confirms a deletion, or destroys a replica, only after the deletion is fsynced in its directory
+//!   rows. The replica therefore stays closed after a restart.
+
+pub(crate) mod confirm;
+mod destroy;
+mod purge;
+mod stop;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_runtime::pause;
+
+use crate::api::ReadError;
+use crate::context::Context;
+use crate::group::storage_error;
+use crate::groups::Groups;
+
+pub(crate) use destroy::pending;
+
+/// The delay before a failed or blocked step is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The delay after a storage error, which is logged each time.
+const ERROR_DELAY: Duration = Duration::from_secs(10);
+
+/// Runs until the node stops.
+pub(crate) async fn run(groups: Arc<Groups>) {
+    let mut stopping = groups.ctx.stopping.subscribe();
+    let steps = async {
+        let directory = groups.opened_directory().await;
+        tokio::join!(
+            persevere(|| stop::run(&groups, &directory)),
+            persevere(|| destroy::run(&groups)),
+            persevere(|| purge::run(&groups, &directory)),
+        )
+    };
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+        _ = steps => {}
+    }
+}
+
+/// Restarts a step whenever it fails. Each step returns only with an error.
+async fn persevere<F: Future<Output = Result<(), ReadError>>>(step: impl Fn() -> F) {
+    while let Err(error) = step().await {
+        if error != ReadError::Stopping {
+            tracing::error!(%error, "a deletion could not continue");
+        }
+        pause(ERROR_DELAY).await;
+    }
+}
+
+/// Stores a number as a fact. The fsync also covers every earlier write to the store.
+async fn persist(ctx: &Context, name: &'static str, number: u64) -> Result<(), ReadError> {
+    let store = ctx.store.clone();
+    blocking(move || {
+        store
+            .set_fact(name, &number.to_le_bytes())
+            .map_err(storage_error)
+    })
+    .await
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+) -> Result<T, ReadError> {
+    let result = accord_runtime::blocking(work).await;
+    result.unwrap_or(Err(ReadError::Stopping))
+}

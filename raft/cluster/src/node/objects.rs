@@ -1,0 +1,88 @@
+//! Reads the settings of servers and channels, and updates and deletes them.
+
+use accord_machine::directory::Delete;
+use accord_machine::directory::DeleteRejection;
+use accord_machine::directory::Object;
+use accord_machine::directory::Update;
+use accord_machine::directory::deletion;
+use accord_machine::directory::settings;
+use accord_machine::directory::settings::Settings;
+
+use super::Node;
+use crate::api::Consistency;
+use crate::api::ExecuteError;
+use crate::api::ExecuteResult;
+use crate::api::ReadError;
+use crate::api::WriteError;
+use crate::deletion::confirm;
+use crate::group::storage_error;
+
+impl Node {
+    /// Waits until this node's lookups of servers, channels and settings have the given consistency.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub async fn catch_up_directory(&self, consistency: Consistency) -> Result<(), ReadError> {
+        let directory = self.groups().directory();
+        directory.caught_up(consistency).await.map(drop)
+    }
+
+    /// Returns an object's settings by a stale, local read.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn settings(&self, object: Object) -> Result<Settings, ReadError> {
+        settings::of(&self.ctx().directory_rows(), object).map_err(storage_error)
+    }
+
+    /// Updates a server or channel. Later lookups on this node see the result.
+    ///
+    /// # Errors
+    /// The operation's rejection, or a [`WriteError`].
+    pub async fn update<'a>(&self, update: &Update<'a>) -> ExecuteResult<Update<'a>> {
+        let directory = self.groups().directory();
+        let recover = async {
+            match update.key {
+                // The repeat changes nothing, and has the result of the original.
+                Some(_) => self.execute_in(&directory, update).await.map_err(unknown),
+                // Only a missing object rejects it, which the caller's next lookup shows.
+                None => Ok(()),
+            }
+        };
+        self.execute_or_recover(&directory, update, recover).await?;
+        let applied = directory.is_caught_up().await;
+        applied.map_err(|_| WriteError::OutcomeUnknown.into())
+    }
+
+    /// Deletes a channel, or a server with its channels. On success, those channels can commit no further
+    /// write, and every reachable node knows of the deletion.
+    ///
+    /// # Errors
+    /// `NotFound`, or a [`WriteError`]. With `OutcomeUnknown` the deletion may be recorded, and then finishes
+    /// by itself.
+    pub async fn delete<'a>(&self, delete: &Delete<'a>) -> ExecuteResult<Delete<'a>> {
+        let directory = self.groups().directory();
+        let recover = async {
+            let caught_up = directory.is_caught_up().await;
+            let rows = caught_up.ok().map(|()| self.ctx().directory_rows());
+            match rows.and_then(|rows| deletion::has_tombstone(&rows, delete.object).ok()) {
+                Some(true) => Ok(()),
+                Some(false) => Err(ExecuteError::Rejected(DeleteRejection::NotFound)),
+                None => Err(WriteError::OutcomeUnknown.into()),
+            }
+        };
+        self.execute_or_recover(&directory, delete, recover).await?;
+        match confirm::everywhere(self.groups(), delete.object).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(WriteError::OutcomeUnknown.into()),
+        }
+    }
+}
+
+/// Converts the failure of a repeat, whose original was applied.
+fn unknown<R>(error: ExecuteError<R>) -> ExecuteError<R> {
+    match error {
+        ExecuteError::Rejected(_) => error,
+        ExecuteError::Write(_) => WriteError::OutcomeUnknown.into(),
+    }
+}

@@ -1,0 +1,89 @@
+//! The parts that the routes of servers and channels share: settings, updates and deletion.
+
+use std::sync::Arc;
+
+use accord_raft::Page;
+use accord_raft::ReadError;
+use accord_raft::machine::directory::Object;
+use accord_raft::machine::directory::settings::Retention;
+use accord_raft::machine::directory::settings::Settings;
+use axum::Extension;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::http::StatusCode;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::extract;
+use crate::access::rights::Scope;
+use crate::ops;
+use crate::ops::app::App;
+use crate::protocol::problem::Problem;
+
+/// The optional fields of a server or channel.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct SettingsView<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retention: Option<RetentionView>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct RetentionView {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_age_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_messages: Option<u64>,
+}
+
+impl<'a> From<&'a Settings> for SettingsView<'a> {
+    fn from(settings: &'a Settings) -> Self {
+        let data = settings.description.data.as_deref();
+        SettingsView {
+            topic: settings.description.topic.as_deref(),
+            // The data was validated before it was stored.
+            data: data.and_then(|data| serde_json::from_str(data).ok()),
+            retention: settings.retention.map(RetentionView::from),
+        }
+    }
+}
+
+impl From<Retention> for RetentionView {
+    fn from(retention: Retention) -> Self {
+        RetentionView {
+            max_age_ms: retention.max_age_ms,
+            max_messages: retention.max_messages,
+        }
+    }
+}
+
+/// Deletes the server or channel in the path.
+pub async fn delete(
+    State(app): State<Arc<App>>,
+    Extension(scope): Extension<Scope>,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
+    let object = Object::of(scope).ok_or_else(Problem::unknown_server)?;
+    ops::objects::delete(&app, object, extract::idempotency_key(&headers)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Adds the settings to each item of a page.
+pub(super) fn with_settings<T>(
+    app: &App,
+    page: Page<T>,
+    object: impl Fn(&T) -> Object,
+) -> Result<Page<(T, Settings)>, ReadError> {
+    let add = |item| {
+        app.node
+            .settings(object(&item))
+            .map(|settings| (item, settings))
+    };
+    Ok(Page {
+        items: page.items.into_iter().map(add).collect::<Result<_, _>>()?,
+        next: page.next,
+    })
+}

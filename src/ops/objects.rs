@@ -1,0 +1,167 @@
+//! Updates and deletes servers and channels.
+
+use accord_raft::ExecuteError;
+use accord_raft::ReadError;
+use accord_raft::machine::directory::Delete;
+use accord_raft::machine::directory::DeleteRejection;
+use accord_raft::machine::directory::Object;
+use accord_raft::machine::directory::Patch;
+use accord_raft::machine::directory::Update;
+use accord_raft::machine::directory::UpdateRejection;
+use accord_raft::machine::directory::settings::DATA_BYTES_MAX;
+use accord_raft::machine::directory::settings::Retention;
+use accord_raft::machine::directory::settings::TOPIC_CHARS_MAX;
+use accord_raft::names::ChannelName;
+use accord_raft::names::IdempotencyKey;
+use accord_raft::names::ServerName;
+use serde::Deserialize;
+use serde::Deserializer;
+use serde_json::value::RawValue;
+
+use super::app::App;
+use super::post;
+use crate::parse::data::parse_data;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::RetryAdvice;
+use crate::protocol::problem::Subject;
+
+/// The highest limit in a retention policy: the largest integer that JavaScript represents exactly.
+const LIMIT_MAX: u64 = (1 << 53) - 1;
+
+/// The fields of an update as the client sent them. `None` is an absent field, and `Some(None)` is `null`.
+#[derive(Debug, Deserialize)]
+pub struct Fields {
+    #[serde(default, deserialize_with = "present")]
+    name: Option<Option<String>>,
+    #[serde(default, deserialize_with = "present")]
+    topic: Option<Option<String>>,
+    #[serde(default, deserialize_with = "present")]
+    data: Option<Option<Box<RawValue>>>,
+    #[serde(default, deserialize_with = "present")]
+    retention: Option<Option<serde_json::Value>>,
+}
+
+pub async fn update(
+    app: &App,
+    object: Object,
+    fields: Fields,
+    key: Option<&str>,
+) -> Result<(), Problem> {
+    let key = key.map(IdempotencyKey::parse).transpose()?;
+    let name = fields
+        .name
+        .map(|name| parse_name(object, name))
+        .transpose()?;
+    let topic = parse_set(fields.topic, parse_topic)?;
+    let data = parse_set(fields.data, |data| parse_object(&data))?;
+    let update = Update {
+        object,
+        key: key.as_ref().map(IdempotencyKey::as_str),
+        patch: Patch {
+            name: name.as_deref(),
+            topic: topic
+                .as_ref()
+                .map(|topic| topic.as_deref().filter(|it| !it.is_empty())),
+            data: data.as_ref().map(Option::as_deref),
+            retention: parse_set(fields.retention, |policy| parse_retention(&policy))?,
+        },
+    };
+    app.node.update(&update).await.map_err(|error| match error {
+        ExecuteError::Rejected(UpdateRejection::NotFound) => not_found(object),
+        ExecuteError::Rejected(UpdateRejection::KeyReused) => post::key_reused(),
+        ExecuteError::Write(error) => Problem::of_write(error, advice(key.as_ref())),
+    })
+}
+
+pub async fn delete(app: &App, object: Object, key: Option<&str>) -> Result<(), Problem> {
+    let key = key.map(IdempotencyKey::parse).transpose()?;
+    let delete = Delete {
+        object,
+        key: key.as_ref().map(IdempotencyKey::as_str),
+    };
+    app.node.delete(&delete).await.map_err(|error| match error {
+        ExecuteError::Rejected(DeleteRejection::NotFound) => not_found(object),
+        ExecuteError::Write(error) => Problem::of_write(error, advice(key.as_ref())),
+    })
+}
+
+fn not_found(object: Object) -> Problem {
+    let subject = match object {
+        Object::Server(_) => Subject::Server,
+        Object::Channel(..) => Subject::Channel,
+    };
+    Problem::of_read(ReadError::NotFound, subject)
+}
+
+fn advice(key: Option<&IdempotencyKey>) -> RetryAdvice {
+    key.map_or(RetryAdvice::Idempotent, |key| {
+        RetryAdvice::of_key(Some(key))
+    })
+}
+
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}
+
+/// Parses a field's value, unless the field is absent or `null`.
+fn parse_set<T, U>(
+    field: Option<Option<T>>,
+    parse: impl FnOnce(T) -> Result<U, Problem>,
+) -> Result<Option<Option<U>>, Problem> {
+    field.map(|value| value.map(parse).transpose()).transpose()
+}
+
+fn parse_name(object: Object, name: Option<String>) -> Result<String, Problem> {
+    let name = name.ok_or_else(|| Problem::bad_request("The field \"name\" must not be null."))?;
+    Ok(match object {
+        Object::Server(_) => ServerName::parse(&name)?.as_str().to_owned(),
+        Object::Channel(..) => ChannelName::parse(&name)?.as_str().to_owned(),
+    })
+}
+
+fn parse_topic(topic: String) -> Result<String, Problem> {
+    match topic.chars().count() <= TOPIC_CHARS_MAX {
+        true => Ok(topic),
+        false => Err(Problem::bad_request(format!(
+            "The field \"topic\" must not have more than {TOPIC_CHARS_MAX} characters."
+        ))),
+    }
+}
+
+fn parse_object(data: &RawValue) -> Result<String, Problem> {
+    let data = parse_data(data)?;
+    match data.len() <= DATA_BYTES_MAX {
+        true => Ok(data),
+        false => Err(Problem::bad_request(format!(
+            "The field \"data\" must not have more than {DATA_BYTES_MAX} bytes."
+        ))),
+    }
+}
+
+/// Rejects unknown limits, because a misspelled one would silently keep messages forever.
+fn parse_retention(policy: &serde_json::Value) -> Result<Retention, Problem> {
+    let malformed = || {
+        Problem::bad_request(
+            "The field \"retention\" must be null, or an object with only \"max_age_ms\" and \"max_messages\".",
+        )
+    };
+    let mut retention = Retention::default();
+    for (name, value) in policy.as_object().ok_or_else(malformed)? {
+        let limit = match name.as_str() {
+            "max_age_ms" => &mut retention.max_age_ms,
+            "max_messages" => &mut retention.max_messages,
+            _ => return Err(malformed()),
+        };
+        *limit = value
+            .as_u64()
+            .filter(|limit| (1..=LIMIT_MAX).contains(limit));
+        if limit.is_none() && !value.is_null() {
+            return Err(Problem::bad_request(format!(
+                "The field \"retention.{name}\" must be an integer from 1 to {LIMIT_MAX}."
+            )));
+        }
+    }
+    Ok(retention)
+}
