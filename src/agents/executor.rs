@@ -764,7 +764,7 @@ impl WriteKind {
             // After `Stopping`, another node takes over. The other errors do not apply to these writes.
             (
                 WriteKind::Claim | WriteKind::AttemptResult,
-                WriteError::Stopping | WriteError::LevelTooLow { .. },
+                WriteError::Stopping | WriteError::LevelTooLow { .. } | WriteError::Deleted,
             ) => 1,
         }
     }

@@ -46,6 +46,7 @@ mod logical_hash;
 mod memory;
 mod multiplex;
 mod names;
+mod objects;
 mod operating;
 mod paging;
 mod peer_port;

@@ -64,6 +64,8 @@ pub(crate) const QUERY: u8 = 32;
 pub(crate) const FOLLOW: u8 = 33;
 /// Exchanges the progress of erasure, or lists the groups that have text to erase.
 pub(crate) const ERASURE: u8 = 34;
+/// Waits until the receiver has stopped the groups of all deleted channels. Sent from feature level 5.
+pub(crate) const CONFIRM_DELETIONS: u8 = 35;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

@@ -19,6 +19,7 @@ mod api;
 mod budget;
 mod clocks;
 mod context;
+mod deletion;
 mod disk_space;
 mod elections;
 mod erasure;
@@ -42,6 +43,7 @@ pub mod planted;
 mod query;
 mod readmission;
 mod recovery;
+mod retention;
 mod sequence;
 mod services;
 #[cfg(feature = "sim")]

@@ -46,6 +46,7 @@ pub use crate::opening::Opening;
 pub use crate::openraft::wire::AppendRequest;
 pub use crate::openraft::wire::decode_append;
 pub use crate::openraft::wire::decode_vote_request;
+pub use crate::openraft::wire::last_payload;
 pub use crate::openraft::wire::last_payload_index;
 pub use crate::proposal::Proposal;
 pub use crate::proposal::ProposeError;

@@ -27,6 +27,11 @@ pub trait Operation: ToCommand {
     /// An enum of the reasons for which the state machine rejects the operation.
     type Rejection: Encode + Decode<()>;
 
+    /// Whether the operation deletes data or makes that possible. Only such operations run on full disks.
+    fn frees_space(&self) -> bool {
+        false
+    }
+
     /// Returns the output to report if the operation was applied but its result was lost in a failover.
     /// With `None`, the caller learns that the outcome is unknown.
     fn output_if_lost(&self) -> Option<Self::Output> {

@@ -60,6 +60,12 @@ impl EncodedCommand {
         Self(part.slice(place))
     }
 
+    /// Decodes the command. Returns `None` if it is not a `C`.
+    #[must_use]
+    pub fn decode<'a, C: bincode::BorrowDecode<'a, ()>>(&'a self) -> Option<C> {
+        Some(codec::decode_first(&self.0).ok()?.0)
+    }
+
     /// Returns the encoded size.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
@@ -263,7 +269,9 @@ impl<'a> PartRef<'a> {
         rest.is_empty().then_some(commands)
     }
 
-    pub(super) fn read(part: &'a [u8]) -> Self {
+    /// Parses the header of an encoded part.
+    #[must_use]
+    pub fn read(part: &'a [u8]) -> Self {
         match PartHeader::read(part) {
             Ok((header, commands)) => Self {
                 header: Some(header),

@@ -44,7 +44,7 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 elections.log.push(LeaderChange {
                     at_ms: elections.ctx.clocks.now_ms(),
                     group: id.0,
-                    channel: group.upgrade().and_then(|group| group.record().cloned()),
+                    channel: group.upgrade().and_then(|group| group.current_record()),
                     leader,
                 });
             }

@@ -127,6 +127,18 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         true,
         slept,
     );
+    put(
+        "deletions_pending",
+        "Deleted channels whose data this node has not destroyed yet.",
+        false,
+        crate::deletion::pending(&services.groups).unwrap_or(0),
+    );
+    put(
+        "trims_total",
+        "Retention trims that this node has committed.",
+        true,
+        services.groups.trims(),
+    );
     let (deliveries, late_ms) = services.groups.timers.deliveries();
     put(
         "scheduled_delivered_total",

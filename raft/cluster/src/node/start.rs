@@ -35,6 +35,7 @@ use crate::api::ReadError;
 use crate::api::StartError;
 use crate::clocks;
 use crate::context::Context;
+use crate::deletion;
 use crate::disk_space;
 use crate::group::storage_error;
 use crate::hibernation;
@@ -44,6 +45,7 @@ use crate::peer::PeerService;
 use crate::peer::links;
 use crate::recovery;
 use crate::recovery::state::Recovery;
+use crate::retention;
 use crate::sequence::Sequences;
 use crate::services::Services;
 use crate::vitals;
@@ -136,6 +138,8 @@ fn begin(services: &Arc<Services>) {
     ctx.lifelong("hibernation", hibernation::sweep::run(hibernation));
     ctx.lifelong("agenda", agenda::run::run(groups()));
     services.erasure.begin();
+    ctx.lifelong("deletion", deletion::run(groups()));
+    ctx.lifelong("retention", retention::run(groups()));
 }
 
 /// Rejects a configuration whose nodes differ from those in the stored directory, before any write.

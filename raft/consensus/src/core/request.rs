@@ -32,6 +32,12 @@ impl FastAppend {
         last.map(|offset| self.prev.index + 1 + offset as u64)
     }
 
+    /// Returns the request's last batch of commands.
+    pub fn last_payload(&self) -> Option<&[u8]> {
+        let last = self.payloads.iter().rfind(|payload| **payload != BLANK);
+        last.map(|payload| &payload[..])
+    }
+
     /// The last entry in it.
     pub(crate) fn last(&self) -> Option<LogId> {
         (!self.is_empty()).then(|| LogId {

@@ -30,6 +30,15 @@ pub fn last_payload_index(request: &AppendRequest) -> Option<u64> {
     last.map(|entry| entry.log_id.index)
 }
 
+/// Returns the request's last batch of commands.
+pub fn last_payload(request: &AppendRequest) -> Option<&[u8]> {
+    let mut entries = request.entries.iter().rev();
+    entries.find_map(|entry| match &entry.payload {
+        openraft::EntryPayload::Normal(batch) => Some(&batch.0[..]),
+        _ => None,
+    })
+}
+
 pub(crate) fn term_of(request: &AppendRequest) -> u64 {
     types::stored_vote(&request.vote).term
 }

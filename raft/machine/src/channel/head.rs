@@ -107,6 +107,12 @@ impl Head {
         self.extension.trimmed + 1
     }
 
+    /// Whether rows of trimmed messages remain, which a further trim deletes.
+    #[must_use]
+    pub fn has_unfinished_trim(&self) -> bool {
+        self.extension.swept < self.extension.trimmed
+    }
+
     /// Returns the lowest position that a read can need. The index rows and log entries before the row that
     /// covers it may be deleted.
     #[must_use]

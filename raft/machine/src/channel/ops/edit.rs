@@ -118,6 +118,10 @@ impl Operation for Delete<'_> {
     const LEVEL: u32 = CHANGES_LEVEL;
     type Output = Changed;
     type Rejection = ChangeRejection;
+
+    fn frees_space(&self) -> bool {
+        true
+    }
 }
 
 impl ChannelOp for Delete<'_> {
