@@ -1,0 +1,85 @@
+"""Settings, retention and deletion of channels and servers."""
+
+import asyncio
+from uuid import uuid4
+
+import pytest
+from support import caught_up, take_messages, until
+
+from accord_client import Accord, Gap, GoneError, NotFoundError, Retention, Trimmed
+
+
+def test_settings_are_read_changed_and_inherited(cluster):
+    name, day = uuid4().hex, Retention(max_age_ms=86_400_000)
+    with Accord(cluster.urls, username="ada") as accord:
+        old = accord.channel(name, "general", create=True)
+        server = accord.update_server(name, retention=day, data={"plan": "free"})
+        assert (server.retention, server.data) == (day, {"plan": "free"})
+        assert accord.get_server(name) == server
+        info = accord.update_channel(name, "general", topic="News")
+        assert (info.topic, info.retention, info.effective_retention) == ("News", None, day)
+        info = accord.update_channel(name, old.id, name="archive", retention=Retention())
+        assert (info.topic, info.retention, info.effective_retention) == ("News", Retention(), None)
+        assert accord.channels(name) == [accord.get_channel(name, "archive")] == [info]
+        assert accord.update_channel(name, old.id, topic=None).topic is None
+
+        renamed = accord.channel(name, "general", create=True)
+        accord.delete_channel(name, "general")
+        assert len({old.id, renamed.id, accord.channel(name, "general", create=True).id}) == 3
+        accord.delete_server(name)
+        with pytest.raises(NotFoundError):
+            accord.get_server(server.id)
+
+
+async def test_a_deleted_channel_ends_only_its_own_readers_and_writers(accord, channel):
+    other = await accord.channel(channel.server_id, uuid4().hex, create=True)
+
+    async def stream_through_the_deletion():
+        async with channel.stream() as stream:
+            await stream.write("early")
+            await stream.flush()
+            await accord.delete_channel(channel.server_id, channel.id)
+
+    async with channel.subscribe() as events, channel.watch() as watch, other.watch() as lasting:
+        with pytest.raises(NotFoundError):
+            await stream_through_the_deletion()
+        for reader in (events, watch):
+            with pytest.raises(NotFoundError):
+                await until(reader, lambda event: False)
+        with pytest.raises(NotFoundError):
+            await channel.send("late")
+        await other.send("still open")
+        await caught_up(lasting, other)
+
+
+async def test_readers_learn_what_retention_has_removed(accord, channel):
+    async def retain(oldest, **limits):
+        await accord.update_channel(channel.server_id, channel.id, retention=Retention(**limits))
+        await until(live, lambda event: isinstance(event, Trimmed) and event.oldest == oldest)
+
+    sent = await asyncio.gather(*(channel.send(str(number)) for number in range(10)))
+    async with channel.watch(history=10) as live:
+        await retain(8, max_messages=3)
+        assert live.messages == await channel.history() == sent[7:]
+
+        for read in (channel.get(2), anext(channel.messages(after=2))):
+            with pytest.raises(GoneError) as gone:
+                await read
+            assert gone.value.oldest == 8
+        async with channel.subscribe(after=0) as events:
+            assert await take_messages(events, 3) == sent[7:]
+        async with channel.watch(after="2", era=live.era) as late:
+            assert await until(late, lambda event: isinstance(event, Gap)) == Gap("/problems/gone")
+            await caught_up(late, channel)
+
+        await retain(11, max_age_ms=1)
+        await accord.update_channel(channel.server_id, channel.id, retention=None)
+        assert live.messages == await channel.history() == []
+    async with (
+        channel.subscribe() as new,
+        channel.subscribe(after=0) as everything,
+        channel.subscribe(after=10) as resumed,
+    ):
+        last = await channel.send("last")
+        for events in (new, everything, resumed):
+            assert await take_messages(events, 1) == [last]
