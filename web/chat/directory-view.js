@@ -15,8 +15,8 @@ export function directoryView(app) {
   const { servers = [], channels = [], server, serverInfo, isServerGone } = app.directory;
   const settings = serverInfo && iconButton("settings", "Server settings", () => openServerSettings(app, serverInfo));
   const serverLinks = servers.map(
-    ({ id, name }) => html`
-    <li><a class="server" href="#/chat/${id}" aria-current=${id === server ? "true" : nothing}>
+    ({ id, name, topic }) => html`
+    <li><a class="server" href="#/chat/${id}" title=${topic ?? nothing} aria-current=${id === server ? "true" : nothing}>
       ${avatar(name)}<span class="grow clip">${name}</span>${id === server ? icon("check") : nothing}
     </a></li>`,
   );
@@ -52,7 +52,7 @@ export function welcomeView(app) {
 export function goneView(app, { info, unsent }) {
   const texts = [...unsent.refused.map(({ pending }) => pending.message), ...unsent.drafts.values()];
   const title = info ? html`#<bdi>${info.name}</bdi> was deleted` : "No such channel";
-  const kept = html`<div class="unsent stack"><h3 class="caption">You had not sent</h3>${texts.map((text) => html`<pre>${text}</pre>`)}</div>`;
+  const kept = html`<div class="unsent stack"><h3 class="caption">Your unsent text</h3>${texts.map((text) => html`<pre>${text}</pre>`)}</div>`;
   return html`
     <div class="scroll"><div class="welcome stack">
       ${gone(app, title, info ? "Its messages were deleted with it." : "It was deleted, or the link is wrong.")}

@@ -56,7 +56,7 @@ export function formDialog({ title, verb, body, aside = nothing, tone = "primary
   /** @param {string} error */
   function draw(error) {
     const form = html`
-      <form class="stack" @submit=${submitted(submit)} @input=${() => draw(error)}>
+      <form class="stack" @submit=${submitted(submit)} @input=${() => draw("")}>
         <h2>${title}</h2>
         ${body()}
         ${failure(error)}
