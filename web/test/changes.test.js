@@ -11,6 +11,7 @@ import {
   browse,
   click,
   committed,
+  DESKTOP,
   editor,
   gone,
   inspect,
@@ -176,5 +177,63 @@ test("search continues, jumps to old messages and replies, and drops deleted tex
     await result("another").last().click();
     await reached(message(page, 134));
     assert.equal(await page.locator("[onerror]").count(), 0);
+  });
+});
+
+test("channels and servers are renamed, trimmed and deleted, here and elsewhere", async () => {
+  const channel = await cluster.channel();
+  const server = `/api/servers/${channel.server}`;
+  await cluster.request(`${server}/channels`, { name: "random" });
+  for (const text of ["one", "two", "three"]) await post(channel, { message: text });
+  await browse(browser, linkTo(channel), async (page) => {
+    const dialog = page.getByRole("dialog");
+    await click(page, "Channel settings");
+    await dialog.getByLabel("Topic").fill(MARKUP);
+    await dialog.getByLabel("Retention").selectOption("Delete old messages");
+    await click(dialog, "Save");
+    await see(dialog, "Enter a maximum age");
+    await dialog.getByLabel("Maximum age").fill("36");
+    await dialog.getByLabel("Unit").selectOption("hours");
+    await dialog.getByLabel("Maximum messages").fill("2");
+    await inspect(page, "settings");
+    const problem = { type: "/problems/not-finalized", message: "This needs feature level 5." };
+    await page.route(`**${channel.path}`, (route) => route.fulfill({ status: 501, json: problem }), { times: 1 });
+    await click(dialog, "Save");
+    await see(dialog, "not available until the cluster's upgrade is finalized");
+    // Saving must not revert this.
+    await cluster.request(channel.path, { name: "releases" }, "PATCH");
+    await click(dialog, "Save");
+    await see(page.getByRole("log"), "renamed from #general to #releases");
+    await see(page.getByRole("log"), "Older messages have expired. The newest 2 messages are kept for 36 hours.");
+    assert.deepEqual(await committed(page).allTextContents(), ["two", "three"]);
+    await see(page.getByRole("heading", { level: 1 }), MARKUP);
+    assert.equal(await page.title(), "#releases · Accord");
+    await inspect(page, "trimmed", [DESKTOP]);
+
+    await editor(page).fill("my draft");
+    await cluster.request(channel.path, undefined, "DELETE");
+    await see(page, "#releases was deleted");
+    await see(page, "my draft");
+    assert.equal(await committed(page).count(), 0);
+    await inspect(page, "deleted", [PHONE]);
+    await page.setViewportSize(DESKTOP);
+    await click(page, "Continue");
+    await see(page, "Welcome to #random");
+    await click(page, "Channel settings");
+    await click(dialog, "Delete channel…");
+    await click(dialog, "Delete");
+    await see(page, "No channels yet");
+
+    await click(page, "Server settings");
+    await dialog.getByLabel("Name").fill("Old team");
+    await page.keyboard.press("Enter");
+    await see(page.getByRole("navigation"), "Old team");
+    await click(page, "Server settings");
+    await click(dialog, "Delete server…");
+    await click(dialog, "Delete");
+    await gone(page, "Old team");
+    await assert.rejects(cluster.request(server), /unknown-server/);
+    await page.goto(`${cluster.urls[0]}/#/chat/${channel.server}`);
+    await see(page, "No such server");
   });
 });

@@ -5,7 +5,7 @@ import { after, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { WEB_SECTION } from "./support/dev.js";
-import { browse, click, follow, inspect, say, see } from "./support/page.js";
+import { act, browse, click, DESKTOP, follow, inspect, message, say, see } from "./support/page.js";
 
 let browser;
 let cluster;
@@ -41,6 +41,31 @@ test("a token signs in, and holds on the next node", () =>
     await see(page, "Serving, with less redundancy");
   }));
 
+test("a user without the right is told so, and nothing changes", async () => {
+  const channel = await cluster.channel();
+  await cluster.post(channel, "not yours");
+  await browse(browser, `${cluster.urls[0]}/#/chat/${channel.server}/${channel.id}`, async (page) => {
+    const dialog = page.getByRole("dialog");
+    await signIn(page, cluster.token("ada", { allow: ["read"] }));
+    await act(message(page, 1), "React with 👍");
+    await see(page.locator(".alerts"), /write/);
+    await click(page, "Sign out");
+    await signIn(page, cluster.token("ada"));
+    await act(message(page, 1), "Delete…");
+    await click(dialog, "Delete");
+    await see(dialog.getByRole("alert"), "Another user wrote this message");
+    await click(dialog, "Cancel");
+    await click(page, "Channel settings");
+    await dialog.getByLabel("Name").fill("mine");
+    await click(dialog, "Save");
+    await see(dialog.getByRole("alert"), /manage/);
+    await inspect(page, "no-right", [DESKTOP]);
+    assert.equal((await cluster.request(channel.path)).name, "general");
+    const [{ message: text, reactions }] = await cluster.messages(channel);
+    assert.deepEqual([text, reactions], ["not yours", undefined]);
+  });
+});
+
 test("the cookie signs in without a form", () =>
   browse(browser, cluster.urls[0], async (page) => {
     await see(page, "Sign in to");
@@ -70,6 +95,11 @@ test("/docs sends requests, carries ids over, and opens streams and sockets", ()
     await tryOut("postMessage");
     await see(response, '"seq": 1');
     await inspect(page, "docs-operation");
+    await tryOut("addReaction");
+    await see(page.getByRole("status"), "204");
+    await tryOut("editMessage");
+    await see(response, '"edited_at": ');
+    await see(response, '"key": "👍"');
     await tryOut("streamEvents");
     await see(response, "hello");
     await tryOut("connect", "Connect");
