@@ -223,6 +223,7 @@ fn every_node_delivers_and_replays_changes_with_or_without_a_replica() {
                     .retain(|field, _| field != "type" && field != "pos");
             }
             assert_eq!(replayed, page);
+            assert_eq!(until(&mut resumed, "4.2").await, frames[8..]);
             let (mut resumed, _) = connect(api, channel, "username=old&after=1").await;
             assert_eq!(resumed.message().await.unwrap().message, "");
             let (mut resumed, _) =

@@ -526,6 +526,7 @@ proptest! {
         channel.replicas.catch_up();
         resuming.resume(&channel, usize::MAX, 3);
         prop_assert_eq!(&resuming.messages, &live.messages);
+        prop_assert_eq!(resuming.cursor, live.cursor);
 
         let mut newest_first = channel.history().page(u64::MAX, Order::Descending, ALL).unwrap();
         newest_first.reverse();

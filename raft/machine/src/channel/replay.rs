@@ -9,6 +9,7 @@
 //! - A replay contains no text that has been deleted, replaced or trimmed.
 //! - A client that applies the replay, and ignores the changes at or below a message's `updated`, ends with what
 //!   a fresh read returns.
+//! - The event at the head is never skipped, so a client's cursor shows when it has caught up.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -79,7 +80,8 @@ impl History<'_> {
             through: self.head.pos(),
         };
         let is_included = |record: &ChangeRecord| {
-            in_this_page.has(record) || included.is_some_and(|it| it.has(record))
+            let has = |included: Included| included.has(record);
+            record.pos != self.head.pos() && (has(in_this_page) || included.is_some_and(has))
         };
         let first_seq = after.seq.saturating_add(1).max(self.head.oldest());
         // Collect the changes first. They and the messages are then cut to one page together.
