@@ -264,7 +264,7 @@ impl Problem {
             WriteError::LevelTooLow { needed } => Problem::new(
                 Kind::NOT_FINALIZED,
                 format!(
-                    "This needs feature level {needed}; nothing was written. The cluster finalizes its upgrade ten \
+                    "This needs feature level {needed}; nothing was done. The cluster finalizes its upgrade ten \
                      minutes after all nodes run this version, or at once with POST /api/cluster/upgrade."
                 ),
             ),
