@@ -203,7 +203,7 @@ impl Default for StorageSection {
 /// of `[[agent]]` are excluded because there may be several agents. Access, TLS and `[web]` are excluded so
 /// that a stray variable cannot weaken security.
 #[cfg(test)]
-pub const KEYS: [&str; 25] = [
+pub const KEYS: [&str; 26] = [
     "cluster.name",
     "cluster.replication",
     "node.api",
