@@ -237,20 +237,82 @@ fn a_node_that_missed_a_deletion_and_a_request_erases_when_it_returns() {
         let channel = api.new_channel().await.unwrap();
         let secret = post(&api, &channel, json!({ "message": text("deleted") })).await;
         api.post(&channel, "ann", &text("kept")).await.unwrap();
-        read_whole(&cluster.api(3), &channel).await;
+        let doomed = api.new_channel().await.unwrap();
+        api.post(&doomed, "ann", &text("in a deleted channel"))
+            .await
+            .unwrap();
+        for (channel, name) in [(&doomed, "deleted name"), (&channel, "old name")] {
+            let settings = json!({ "topic": text(name) });
+            call(&api, "PATCH", &path_of(channel), settings, 200).await;
+            read_whole(&cluster.api(3), channel).await;
+        }
+        cluster.api(3).servers().await.unwrap();
         cluster.stop(3, SOON).await.unwrap();
         read_whole(&api, &channel).await;
+        api.servers().await.unwrap();
         delete(&api, &secret).await;
+        delete(&api, &path_of(&doomed)).await;
+        call(
+            &api,
+            "PATCH",
+            &path_of(&channel),
+            json!({ "topic": null }),
+            200,
+        )
+        .await;
+        let removed = [
+            "deleted",
+            "in a deleted channel",
+            "deleted name",
+            "old name",
+        ];
         request_erasure(&api).await;
         wait_erased(&api, 2).await;
-        assert_erased(&cluster, 2, &["deleted"]);
-        wait_for_files(&cluster, 3, &["deleted"], true).await;
+        assert_erased(&cluster, 2, &removed);
+        wait_for_files(&cluster, 3, &removed, true).await;
 
         // After these restarts the channel sleeps, and no node remembers what node 3 has missed.
         for node in [1, 2, 3] {
             cluster.restart(node).await.unwrap();
         }
         wait_erased(&api, 3).await;
-        assert_erased(&cluster, 3, &["deleted"]);
+        assert_erased(&cluster, 3, &removed);
+    });
+}
+
+#[test]
+fn trimmed_text_is_erased_unasked_and_a_follower_behind_the_floor_catches_up() {
+    run(240, async {
+        let cluster = started(ClusterOptions {
+            environment: vec![("ACCORD_ERASE_WITHIN_MS".into(), "2000".into())],
+            ..options(3)
+        })
+        .await;
+        let api = cluster.api(1);
+        let channel = api.new_channel().await.unwrap();
+        api.post(&channel, "ann", &text("trimmed")).await.unwrap();
+        let streamed = post(&api, &channel, json!({ "streaming": true })).await;
+        read_whole(&cluster.api(3), &channel).await;
+        cluster.stop(3, SOON).await.unwrap();
+        fill(&cluster.apis(&[1]), &channel, "missed", 20).await;
+        api.post(&channel, "ann", &text("kept")).await.unwrap();
+        // This entry follows the floor, although its message is trimmed.
+        let append = json!({ "index": 0, "text": text("trimmed append") });
+        call(&api, "POST", &format!("{streamed}/append"), append, 200).await;
+        let removed = ["trimmed", "trimmed append"];
+        wait_for_files(&cluster, 1, &removed, true).await;
+        wait_for_files(&cluster, 3, &removed[..1], true).await;
+        let retention = json!({ "retention": { "max_messages": 2 } });
+        call(&api, "PATCH", &path_of(&channel), retention, 200).await;
+        for node in [1, 2] {
+            wait_for_files(&cluster, node, &removed, false).await;
+        }
+
+        cluster.restart(3).await.unwrap();
+        wait_for_files(&cluster, 3, &removed, false).await;
+        wait_for_files(&cluster, 3, &["kept"], true).await;
+        let page = api.messages(&channel, "").await.unwrap();
+        assert_eq!(page.len(), 2);
+        agreed_hashes(&cluster, &channel, page[0].seq).await;
     });
 }

@@ -22,12 +22,16 @@ use super::replica::Pacer;
 use super::wire;
 use super::wire::Requests;
 use crate::api::ReadError;
+use crate::deletion;
 use crate::group::storage_error;
 
 const PROGRESS_FACT: &str = "erasure progress";
 /// Bounds of the exponential backoff after an incomplete round.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A round waits for at most five seconds until deleted channels are destroyed.
+const DELETION_CHECKS_MAX: usize = 100;
+const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of old groups after which their examination saves its progress.
 const SAVE_EVERY_GROUPS: u64 = 256;
 
@@ -133,6 +137,7 @@ impl Rounds {
             erasure.ctx.clocks.now_ms(),
         );
         let mut result = erasure.catch_up(&mut self.cursors).await;
+        result = result.and(self.wait_for_deletions().await);
         let mut pacer = Pacer::default();
         result = result.and(self.review_old_groups(&mut pacer).await);
         let cutoff = store.erasure_cutoff().await.map_err(storage_error)?;
@@ -153,6 +158,17 @@ impl Rounds {
         (self.progress.completed, self.progress.began_ms) = (requested, began_ms);
         self.save();
         Ok(())
+    }
+
+    /// Waits until the replicas of all deleted channels are destroyed, which queues them for erasure.
+    async fn wait_for_deletions(&self) -> Result<(), ReadError> {
+        for _ in 0..DELETION_CHECKS_MAX {
+            if deletion::pending(&self.erasure.groups)? == 0 {
+                return Ok(());
+            }
+            pause(DELETION_CHECK_INTERVAL).await;
+        }
+        Err(ReadError::Busy)
     }
 
     /// Reviews the whole log of every group, once after an upgrade, and queues a compaction of everything.
