@@ -37,6 +37,8 @@ const TRIES: u64 = 3;
 const RATE: f64 = 60.0;
 /// So few that a channel is idle now and then.
 const DOZING_RATE: f64 = 12.0;
+/// For episodes that run only the `changes` workload, which uses a quarter of it.
+const CHANGES_RATE: f64 = 240.0;
 /// A bound on one episode with all its waits.
 const EPISODE_WITHIN: Duration = Duration::from_secs(240);
 
@@ -99,6 +101,7 @@ fn channels_that_doze() {
             Workload::Sockets,
             Workload::Streams,
             Workload::Retries,
+            Workload::Changes,
         ],
         rate: DOZING_RATE,
         ..Settings::new(71)
@@ -129,6 +132,19 @@ fn commands_while_nodes_are_killed_and_paused() {
     };
     let kinds = [Kill, KillLeader, PauseLeader];
     survives_as(&settings, &kinds, NetworkKind::Plain, 20);
+}
+
+/// With five nodes, two of them have no replica of a channel and serve it through a feed.
+#[test]
+fn changes_through_nodes_without_a_replica() {
+    use FaultKind::{Kill, PartitionOne};
+    let settings = Settings {
+        nodes: 5,
+        workloads: vec![Workload::Changes],
+        rate: CHANGES_RATE,
+        ..Settings::new(101)
+    };
+    survives_as(&settings, &[Kill, PartitionOne], NetworkKind::Proxy, 12);
 }
 
 #[test]

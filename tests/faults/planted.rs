@@ -10,9 +10,10 @@ use accord_jepsen::nemesis::{self, FaultKind};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::run::episode::{self, Episode};
 use accord_jepsen::run::settings::{Nemesis, Settings};
+use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
 
-use super::{EPISODE_WITHIN, TURN};
+use super::{CHANGES_RATE, EPISODE_WITHIN, TURN};
 
 /// Seeds that are tried until the bug is seen. Whether it can be depends on what clients do in the
 /// moment of a fault, which no seed decides.
@@ -85,6 +86,42 @@ fn planted_reads_under_an_endless_lease_are_caught() {
     .is_failed(|settings| one_lasts(settings, CUT_OFF_MIN));
 }
 
+#[test]
+fn planted_changes_skipped_on_resume_are_caught() {
+    Trial {
+        bug: "change_skipped_on_resume",
+        kinds: &[FaultKind::Kill],
+        seed: 151,
+        seconds: 8,
+        expected: &[Property::P18],
+    }
+    .is_failed(|_| true);
+}
+
+#[test]
+fn planted_doubled_appends_are_caught() {
+    Trial {
+        bug: "append_doubled",
+        kinds: &[],
+        seed: 161,
+        seconds: 3,
+        expected: &[Property::P22],
+    }
+    .is_failed(|_| true);
+}
+
+#[test]
+fn planted_revival_of_deleted_messages_by_a_snapshot_is_caught() {
+    Trial {
+        bug: "deleted_revived_by_snapshot",
+        kinds: &[FaultKind::Kill],
+        seed: 171,
+        seconds: 8,
+        expected: &[Property::P21],
+    }
+    .is_failed(|settings| snapshots_often(settings) && one_lasts(settings, AWAY_MIN));
+}
+
 /// Whether a node that was away is likely to get a snapshot.
 fn snapshots_often(settings: &Settings) -> bool {
     settings.raft().snapshot_after_entries == Some(40)
@@ -138,11 +175,19 @@ impl Trial<'_> {
     }
 
     fn settings(&self, seed: u64) -> Settings {
+        // Only the workloads that the expected properties check.
+        let needs_changes = self
+            .expected
+            .iter()
+            .any(|property| *property >= Property::P18);
+        let mut workloads = Workload::USUAL.to_vec();
+        workloads.retain(|workload| (*workload == Workload::Changes) == needs_changes);
         Settings {
+            workloads,
             nemesis: Nemesis::These(self.kinds.to_vec()),
             time: Duration::from_secs(self.seconds),
             network: NetworkKind::Best,
-            rate: 100.0,
+            rate: if needs_changes { CHANGES_RATE } else { 100.0 },
             out: std::env::temp_dir().join("accord-planted"),
             binary: option_env!("CARGO_BIN_EXE_accord").map(PathBuf::from),
             environment: vec![("ACCORD_PLANTED".to_owned(), self.bug.to_owned())],

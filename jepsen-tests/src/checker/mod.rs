@@ -1,6 +1,7 @@
 //! Decides whether a history keeps the promises.
 //!
-//! One file for each property, P1 to P17; [`Property::statement`] says them in words. `F` is the
+//! One file for each property, P1 to P17, and `changes/` for P18 to P24.
+//! [`Property::statement`] says them in words. `F` is the
 //! final log of a channel, as read from every node after healing.
 //!
 //! Invariants:
@@ -12,6 +13,7 @@
 //! - O(n log n) in operations, events and messages. A million operations with 1.3 million events
 //!   and 670,000 messages on each of three nodes took ten seconds of processor time, unoptimised.
 
+mod changes;
 mod facts;
 mod figures;
 mod p01_kept;
@@ -33,6 +35,7 @@ mod p16_asked;
 mod p17_live;
 mod report;
 
+pub use changes::View;
 pub use figures::{Counts, FaultCounts, Figures, Gap, Spread};
 pub use report::{ANOMALIES_KEPT_MAX, Anomaly, Property, Report, WITNESSES_MAX};
 
@@ -85,6 +88,7 @@ pub fn check(history: &History) -> Report {
     p15_answered::check(&facts, &mut report);
     p16_asked::check(&facts, &mut report);
     p17_live::check(&facts, &mut report);
+    changes::check(history, &mut report);
     report
 }
 

@@ -18,7 +18,7 @@ pub const WITNESSES_MAX: usize = 10;
 /// What a check found in a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// At most [`ANOMALIES_KEPT_MAX`] of each property, by property, then as they were found.
+    /// At most [`ANOMALIES_KEPT_MAX`] of each property, as they were found.
     pub anomalies: Vec<Anomaly>,
     /// How often each property was broken, those left out of `anomalies` included. A property that
     /// held is absent.
@@ -129,10 +129,17 @@ pub enum Property {
     P15,
     P16,
     P17,
+    P18,
+    P19,
+    P20,
+    P21,
+    P22,
+    P23,
+    P24,
 }
 
 impl Property {
-    pub const ALL: [Property; 17] = [
+    pub const ALL: [Property; 24] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -150,6 +157,13 @@ impl Property {
         Property::P15,
         Property::P16,
         Property::P17,
+        Property::P18,
+        Property::P19,
+        Property::P20,
+        Property::P21,
+        Property::P22,
+        Property::P23,
+        Property::P24,
     ];
 
     /// The promise in words.
@@ -180,6 +194,13 @@ impl Property {
                 "a channel with a healthy majority is never 15 s without an append that is \
                  acknowledged within 3 s"
             }
+            Property::P18 => "a follower that applies every frame to its page equals a fresh read",
+            Property::P19 => "positions strictly increase, and one position is one change",
+            Property::P20 => "an acknowledged write is never lost or undone, and no other is shown",
+            Property::P21 => "deleted text is never read or replayed",
+            Property::P22 => "a streamed message is exactly its appends, once each and in order",
+            Property::P23 => "retention removes the oldest messages for good, and no others",
+            Property::P24 => "a deleted channel acknowledges nothing and stays deleted",
         }
     }
 }

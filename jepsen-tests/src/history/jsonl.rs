@@ -2,8 +2,8 @@
 //!
 //! The first line is the header: format, version, seed, nodes, channels. Every other line is one
 //! record in order of time: an operation (at its invocation, with its outcome), a stream (at its
-//! opening, with its end), an event of a stream, or a fault. The last lines are the ending and the
-//! messages of its final logs. `grep` and `jq` are enough to look into it.
+//! opening, with its end), an event of a stream, or a fault. Then come the records of the `changes`
+//! workload, the ending and the messages of its final logs. `grep` and `jq` are enough to look into it.
 //!
 //! Invariants:
 //! - reading what was written gives the equal history, even one whose times are out of order;
@@ -14,7 +14,9 @@ use std::io::{self, BufRead, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ending, FaultRecord, FinalLog, History, Nanos, Operation, Seen, Stream, StreamEvent};
+use super::{
+    Ending, FaultRecord, FinalLog, History, Nanos, Operation, Seen, Stream, StreamEvent, changes,
+};
 
 const FORMAT: &str = "accord-history";
 const VERSION: u32 = 1;
@@ -51,6 +53,9 @@ pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
             }
             Entry::Fault(fault) => line(&mut out, &Written::Fault(fault))?,
         }
+    }
+    for entry in &history.changes {
+        line(&mut out, &Written::Change(entry))?;
     }
     if let Some(ending) = &history.ending {
         let bare = Ending {
@@ -115,6 +120,7 @@ fn take(history: &mut History, record: Record) -> Result<(), &'static str> {
             .events
             .push(line.event),
         Record::Fault(fault) => history.faults.push(fault),
+        Record::Change(entry) => history.changes.push(entry),
         Record::Ending(ending) => history.ending = Some(ending),
         Record::Final(line) => history
             .ending
@@ -144,6 +150,7 @@ enum Written<'h> {
     Stream(&'h Stream),
     Event(&'h EventLine<&'h StreamEvent>),
     Fault(&'h FaultRecord),
+    Change(&'h changes::Entry),
     Ending(&'h Ending),
     Final(&'h FinalLine<&'h Seen>),
 }
@@ -155,6 +162,7 @@ enum Record {
     Stream(Stream),
     Event(EventLine<StreamEvent>),
     Fault(FaultRecord),
+    Change(changes::Entry),
     Ending(Ending),
     Final(FinalLine<Seen>),
 }

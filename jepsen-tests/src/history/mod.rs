@@ -4,6 +4,7 @@
 //! either works. Times are nanoseconds of the harness's monotonic clock since the run began; all
 //! clients share that clock, so "returned before it was invoked" means what it says.
 
+pub mod changes;
 pub mod clock;
 pub mod edn;
 pub mod jsonl;
@@ -40,6 +41,9 @@ pub struct History {
     pub faults: Vec<FaultRecord>,
     /// What every node holds after everything was healed; absent if the run ended before.
     pub ending: Option<Ending>,
+    /// The records of the `changes` workload. Writes are in order of their invocation.
+    #[serde(default)]
+    pub changes: Vec<changes::Entry>,
 }
 
 /// One request of one client.

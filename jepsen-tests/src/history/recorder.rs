@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
     Action, ChannelIx, Ending, FaultRecord, History, Operation, Outcome, RunClock, Seen, Stream,
-    StreamEnd, StreamEvent, Via,
+    StreamEnd, StreamEvent, Via, changes,
 };
 
 /// Why an operation is unknown that has no answer when the run ends.
@@ -35,6 +35,7 @@ struct Record {
     /// A stream's id is its place.
     streams: Vec<Stream>,
     faults: Vec<FaultRecord>,
+    changes: Vec<changes::Entry>,
     processes: u32,
     subscribers: u32,
 }
@@ -167,6 +168,20 @@ impl Recorder {
         self.record().faults.push(fault);
     }
 
+    /// Adds a record of the `changes` workload, and returns its place.
+    pub fn change(&self, entry: changes::Entry) -> usize {
+        let mut record = self.record();
+        record.changes.push(entry);
+        record.changes.len() - 1
+    }
+
+    /// Replaces a request's record once its outcome is known.
+    pub fn amend_change(&self, place: usize, event: changes::Event) {
+        if let Some(entry) = self.record().changes.get_mut(place) {
+            entry.event = event;
+        }
+    }
+
     /// How many operations have begun.
     pub fn operations(&self) -> u64 {
         self.record().operations.len() as u64
@@ -185,6 +200,7 @@ impl Recorder {
             streams: std::mem::take(&mut record.streams),
             faults,
             ending,
+            changes: std::mem::take(&mut record.changes),
         }
     }
 

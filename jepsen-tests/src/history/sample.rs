@@ -24,6 +24,7 @@ pub fn history() -> impl Strategy<Value = History> {
             streams,
             faults,
             ending,
+            changes: Vec::new(),
         },
     )
 }
@@ -43,6 +44,7 @@ pub fn small() -> History {
         seed: 7,
         nodes: vec![1, 2, 3],
         channels: vec!["s/c".to_owned()],
+        changes: Vec::new(),
         operations: vec![
             Operation {
                 id: 0,

@@ -41,6 +41,13 @@ pub fn lines(history: &History, report: &Report) -> Vec<String> {
         "streams: {} with {} messages; state hashes compared: {}",
         figures.streams, figures.stream_events, figures.state_hashes_compared
     ));
+    let changes = figures.operations.iter().filter_map(|(name, counts)| {
+        Some(format!("{} {}", name.strip_prefix("changes_")?, counts.ok))
+    });
+    let changes: Vec<String> = changes.collect();
+    if !changes.is_empty() {
+        lines.push(format!("changes that succeeded: {}", changes.join(", ")));
+    }
     for fault in &history.faults {
         let seconds = |at: u64| at as f64 / 1e9;
         let until = fault.ended.map_or_else(

@@ -99,6 +99,9 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
         true => settings.commands,
         false => 0,
     };
+    if settings.upgrade.is_none() {
+        context.changes.enable();
+    }
     let context = Arc::new(context);
     say(&format!(
         "{} nodes, {} channels, faults: {}",
@@ -117,6 +120,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     let _ = phase.send(Phase::Settling);
     let Clients {
         mut askers,
+        mut finishers,
         mut subscribers,
     } = clients;
     let mut reasons = drained(&mut askers, "a client").await;
@@ -125,6 +129,8 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     let healed = recorder.clock().now();
     world.heal().await?;
     let ending = ending::look(&world, &context, healed, settings.seed, say).await;
+    reasons.extend(drained(&mut finishers, "a writer of changes").await);
+    Box::pin(ending::changes::look(&context, &ending, settings.seed)).await;
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
 

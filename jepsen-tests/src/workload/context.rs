@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Phase;
+use super::changes::Board;
 use crate::client::access::Access;
 use crate::client::api::Api;
 use crate::client::http::Http;
@@ -42,6 +43,7 @@ pub struct Context {
     pub phase: watch::Receiver<Phase>,
     /// How many commands the clients of that workload make together.
     pub commands: u64,
+    pub changes: Board,
     /// Until when each node is avoided, in the order of `nodes`.
     shunned: Vec<AtomicU64>,
     /// The last seq that each subscriber got.
@@ -74,6 +76,7 @@ impl Context {
             channels,
             phase,
             commands: 0,
+            changes: Board::default(),
             reached: Mutex::new(BTreeMap::new()),
             oddities: Mutex::new(Oddities::default()),
         }

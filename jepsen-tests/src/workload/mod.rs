@@ -9,6 +9,7 @@
 //! - what an answer proves is decided in [`outcome`] alone.
 
 pub mod append;
+pub mod changes;
 pub mod commands;
 pub mod conditional;
 pub mod context;
@@ -85,10 +86,12 @@ pub enum Workload {
     /// Commands to an agent whose server fails on demand. Not among the usual ones: the nodes must reach that server,
     /// which needs a plain network.
     Commands,
+    /// Edits, deletes, reactions, streams, retention and channel deletion, in channels of their own.
+    Changes,
 }
 
 impl Workload {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -98,9 +101,10 @@ impl Workload {
         Self::Listing,
         Self::Linearizable,
         Self::Commands,
+        Self::Changes,
     ];
     /// Those of an episode for which none are named.
-    pub const USUAL: [Self; 8] = [
+    pub const USUAL: [Self; 9] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -109,6 +113,7 @@ impl Workload {
         Self::Conditional,
         Self::Listing,
         Self::Linearizable,
+        Self::Changes,
     ];
 
     pub fn name(self) -> &'static str {
@@ -122,6 +127,7 @@ impl Workload {
             Self::Listing => "listing",
             Self::Linearizable => "linearizable",
             Self::Commands => "commands",
+            Self::Changes => "changes",
         }
     }
 
@@ -135,6 +141,8 @@ impl Workload {
             Self::Retries | Self::Linearizable => 6,
             Self::Conditional | Self::Listing => 2,
             Self::Commands => commands::CLIENTS,
+            // This one starts several kinds of client.
+            Self::Changes => 1,
         }
     }
 
@@ -146,7 +154,7 @@ impl Workload {
             Self::Retries => 3.0,
             Self::Conditional => 1.0,
             Self::Commands => 2.0,
-            Self::Stale | Self::Streams | Self::Listing | Self::Linearizable => 0.0,
+            Self::Stale | Self::Streams | Self::Listing | Self::Linearizable | Self::Changes => 0.0,
         }
     }
 }
@@ -170,6 +178,8 @@ impl FromStr for Workload {
 pub struct Clients {
     /// End when the load ends.
     pub askers: JoinSet<()>,
+    /// End when their last write has a result, which may be after the healing.
+    pub finishers: JoinSet<()>,
     /// Stay until the run is done.
     pub subscribers: JoinSet<()>,
 }
@@ -213,6 +223,10 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
                 Workload::Listing => askers.spawn(listing::run(client)),
                 Workload::Linearizable => askers.spawn(sessions::linearizable(client)),
                 Workload::Commands => askers.spawn(commands::run(client)),
+                Workload::Changes => {
+                    changes::start(context, rate, client.rng, &mut clients);
+                    continue;
+                }
             };
         }
     }

@@ -30,7 +30,8 @@ fn every_planted_anomaly_is_caught_and_nothing_else_is_reported() {
         assert_eq!(found, case.properties, "{}: {reported}", case.name);
         caught.extend(found);
     }
-    for property in Property::ALL {
+    // changes.rs has the cases for the others.
+    for property in Property::ALL.into_iter().filter(|property| *property < P18) {
         assert!(caught.contains(&property), "no case breaks {property}");
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ATTEMPT_PAUSE;
 use crate::client::api::Api;
-use crate::client::wire::Message;
+use crate::client::wire::{ChannelView, Message};
 use crate::history::{ChannelIx, Seen};
 use crate::workload::context::{Context, NodeAddress};
 use crate::workload::rest::{PAGE_MAX, seen};
@@ -28,15 +28,27 @@ pub async fn replicas(
     channel: ChannelIx,
     within: Duration,
 ) -> (Vec<u64>, Hashes) {
+    let (holders, views) = views(context, &context.channel(channel).channel, within).await;
+    let hashes = views
+        .into_iter()
+        .filter_map(|(node, view)| Some((node, (view.applied, view.state_hash?))));
+    (holders, hashes.collect())
+}
+
+/// As [`replicas`], by the channel's id and with each replica's whole report.
+pub async fn views(
+    context: &Context,
+    id: &str,
+    within: Duration,
+) -> (Vec<u64>, BTreeMap<u64, ChannelView>) {
     let until = Instant::now() + within;
     let apis = apis(context);
-    let id = &context.channel(channel).channel;
     let holders = timeout_at(until, Box::pin(holders(&apis, id))).await;
     let holders = holders.unwrap_or_default();
     loop {
         let asked = apis.iter().map(|api| state_hash(api, id, within));
-        let hashes: Hashes = join_all(asked).await.into_iter().flatten().collect();
-        let mut indexes: Vec<u64> = hashes.values().map(|(applied, _)| *applied).collect();
+        let hashes: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let mut indexes: Vec<u64> = hashes.values().map(|view| view.applied).collect();
         indexes.dedup();
         let complete = holders.iter().all(|node| hashes.contains_key(node));
         if (complete && indexes.len() <= 1) || Instant::now() > until {
@@ -55,10 +67,10 @@ async fn holders(apis: &[Api], channel: &str) -> Vec<u64> {
     Vec::new()
 }
 
-async fn state_hash(api: &Api, channel: &str, within: Duration) -> Option<(u64, (u64, String))> {
+async fn state_hash(api: &Api, channel: &str, within: Duration) -> Option<(u64, ChannelView)> {
     let asked = timeout(within, Box::pin(api.channel_hash(channel))).await;
     let view = asked.ok()?.ok()?;
-    Some((api.node(), (view.applied, view.state_hash?)))
+    view.state_hash.is_some().then_some((api.node(), view))
 }
 
 /// Every message that a node's own state holds, oldest first; none if it cannot be read.

@@ -3,6 +3,7 @@
 //! What is waited for has a bound, and what did not come within it stands in the [`Ending`] as
 //! absent. Nothing here judges; that is the checker's part.
 
+pub mod changes;
 mod logs;
 mod patience;
 

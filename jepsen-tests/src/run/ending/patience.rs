@@ -16,6 +16,10 @@ pub struct Patience {
     pub hashes: Duration,
     /// For the next page of a log.
     pub page: Duration,
+    /// For retention to take effect. The contract allows a minute.
+    pub trimmed: Duration,
+    /// For a requested erasure to finish on all nodes.
+    pub erased: Duration,
 }
 
 impl Patience {
@@ -25,6 +29,8 @@ impl Patience {
         streams: Duration::from_secs(30),
         hashes: Duration::from_secs(15),
         page: super::logs::LOG_WITHIN,
+        trimmed: Duration::from_secs(60),
+        erased: Duration::from_secs(60),
     };
     pub const SHORT_WAIT: Self = {
         let short_wait = Duration::from_secs(5);
@@ -34,6 +40,8 @@ impl Patience {
             streams: short_wait,
             hashes: short_wait,
             page: short_wait,
+            trimmed: short_wait,
+            erased: short_wait,
         }
     };
 

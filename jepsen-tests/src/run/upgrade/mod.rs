@@ -16,6 +16,7 @@ use crate::client::wire::ChannelRef;
 use crate::cluster::Cluster;
 use crate::history::{Bite, FaultRecord};
 use crate::wait::{moment, wait_until};
+use crate::workload::changes;
 use crate::workload::context::Context;
 use crate::world::{PROBE_SERVER, World};
 use library::Library;
@@ -26,6 +27,15 @@ const SERVES_WITHIN: Duration = Duration::from_secs(15);
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 /// The metric that counts a node's groups on the fast path.
 const FAST_PATH_GROUPS: &str = "accord_groups_steady";
+/// Method, path below a channel, and body of the writes that need a finalized upgrade.
+const NEW_ROUTES: [(&str, &str, &str); 6] = [
+    ("PATCH", "/messages/1", r#"{"message":"edited"}"#),
+    ("PUT", "/messages/1/reactions/yes", ""),
+    ("POST", "/messages/1/append", r#"{"index":0,"text":"more"}"#),
+    ("DELETE", "/messages/1", ""),
+    ("PATCH", "", r#"{"retention":{"max_messages":1}}"#),
+    ("DELETE", "", ""),
+];
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -110,6 +120,7 @@ impl Operator<'_> {
         if self.finalize().await? > old_level {
             self.check_refused(old, new).await?;
         }
+        self.context.changes.enable();
         self.roll("restart", Stop::Kill, new).await?;
 
         for library in libraries {
@@ -161,6 +172,7 @@ impl Operator<'_> {
         self.start(node, program)?;
         self.cluster.wait_ready(node).await?;
         self.check_serving(&self.cluster.ids()).await?;
+        self.check_new_routes_refused(node).await?;
         if program.no_fast_path && self.cluster.api(node).metric(FAST_PATH_GROUPS).await? > 0.0 {
             return Err("it uses the fast path, which is disabled".into());
         }
@@ -188,6 +200,31 @@ impl Operator<'_> {
                     shows(&api, channel, seq)
                 })
                 .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Below their feature level, the routes that change messages must answer 501, or not exist.
+    ///
+    /// If one of them wrote to the log, the old program would fail on that entry after the rollback.
+    async fn check_new_routes_refused(&self, node: u64) -> Result<(), Failure> {
+        let api = self.cluster.api(node);
+        if api.cluster().await?.feature_level >= changes::LEVEL {
+            return Ok(());
+        }
+        let channel = self.probes[0].path();
+        let json = [("content-type", "application/json")];
+        for (method, path, body) in NEW_ROUTES {
+            let target = format!("{channel}{path}?username=probe");
+            let answer = api.send(method, &target, &json, body).await?;
+            if !matches!(answer.status, 404 | 405 | 501) {
+                return Err(format!(
+                    "{method} {target} answered {} {}",
+                    answer.status,
+                    answer.text()
+                )
+                .into());
             }
         }
         Ok(())

@@ -1,0 +1,278 @@
+//! The versions that a channel's messages went through, derived from the writes alone.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::history::Nanos;
+use crate::history::changes::{Connection, Event, Frame, Message, Op, Outcome, Pos, Read, Write};
+
+pub struct Channel<'h> {
+    pub events: Vec<&'h Event>,
+    pub max_messages: Option<u64>,
+    /// Whether a deletion was requested, and when it was acknowledged.
+    pub is_doomed: bool,
+    pub deleted_at: Option<Nanos>,
+    /// By `seq`.
+    pub messages: BTreeMap<u64, Versions<'h>>,
+    /// Posts with an unknown outcome, and so with an unknown `seq`. Nobody changes them.
+    pub uncertain: Vec<Versions<'h>>,
+    /// The highest position that any client had seen, by time. Both rise.
+    frontier: Vec<(Nanos, Pos)>,
+}
+
+/// Everything that was written to one message.
+pub struct Versions<'h> {
+    pub author: &'h str,
+    pub thread: Option<u64>,
+    pub contents: Vec<Step<Content>>,
+    /// By key and user. Each list begins with "off".
+    pub reactions: BTreeMap<&'h str, BTreeMap<&'h str, Vec<Step<bool>>>>,
+    /// The text of each append, by index.
+    pub appends: BTreeMap<u64, &'h str>,
+    /// The acknowledged replies.
+    pub replies: Vec<u64>,
+}
+
+/// A value that a write has set, or may have set.
+pub struct Step<T> {
+    pub value: T,
+    pub invoked: Nanos,
+    /// The write took effect at or before this position. None if its outcome is unknown.
+    pub pos: Option<Pos>,
+}
+
+/// The part of a message that its author controls.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Content {
+    pub text: String,
+    pub data: Option<Value>,
+    pub edited: bool,
+    pub deleted: bool,
+    pub streaming: bool,
+    pub interrupted: bool,
+}
+
+impl<'h> Channel<'h> {
+    pub fn new(events: Vec<&'h Event>) -> Self {
+        let mut channel = Self {
+            events: events.clone(),
+            max_messages: None,
+            is_doomed: false,
+            deleted_at: None,
+            messages: BTreeMap::new(),
+            uncertain: Vec::new(),
+            frontier: Vec::new(),
+        };
+        for event in events {
+            match event {
+                Event::Created { max_messages, .. } => channel.max_messages = *max_messages,
+                Event::Write(write) if write.outcome != Outcome::Fail => channel.add(write),
+                Event::Deletion { acknowledged } => {
+                    channel.is_doomed = true;
+                    channel.deleted_at = *acknowledged;
+                }
+                _ => {}
+            }
+        }
+        channel.frontier = channel.sightings();
+        channel
+    }
+
+    pub fn writes(&self) -> impl Iterator<Item = &'h Write> {
+        self.events.iter().filter_map(|event| match event {
+            Event::Write(write) => Some(write),
+            _ => None,
+        })
+    }
+
+    /// All reads, including the pages of followers.
+    pub fn reads(&self) -> impl Iterator<Item = &'h Read> {
+        self.events.iter().filter_map(|event| match event {
+            Event::Read(read) => Some(read),
+            Event::Reload { page, .. } => page.as_ref(),
+            _ => None,
+        })
+    }
+
+    pub fn connections(&self) -> impl Iterator<Item = &'h Connection> {
+        self.events.iter().filter_map(|event| match event {
+            Event::Connection(connection) => Some(connection),
+            _ => None,
+        })
+    }
+
+    pub fn frames(&self) -> impl Iterator<Item = &'h Frame> {
+        self.connections().flat_map(|connection| &connection.frames)
+    }
+
+    /// The highest position that any client had seen before `time`.
+    pub fn seen_before(&self, time: Nanos) -> Pos {
+        let until = self.frontier.partition_point(|(at, _)| *at < time);
+        self.frontier[..until]
+            .last()
+            .map(|(_, pos)| *pos)
+            .unwrap_or_default()
+    }
+
+    fn add(&mut self, write: &'h Write) {
+        if let Op::Post {
+            text,
+            data,
+            thread,
+            streaming,
+        } = &write.op
+        {
+            let content = Content {
+                text: text.clone(),
+                data: data.clone(),
+                streaming: *streaming,
+                ..Content::default()
+            };
+            self.add_post(write, *thread, content);
+        } else if let Some(versions) = write
+            .op
+            .target()
+            .and_then(|seq| self.messages.get_mut(&seq))
+        {
+            versions.add_change(write);
+        }
+    }
+
+    fn add_post(&mut self, write: &'h Write, thread: Option<u64>, content: Content) {
+        let versions = Versions {
+            author: &write.user,
+            thread,
+            contents: vec![Step::new(content, write)],
+            reactions: BTreeMap::new(),
+            appends: BTreeMap::new(),
+            replies: Vec::new(),
+        };
+        let Some(ack) = write.ack() else {
+            return self.uncertain.push(versions);
+        };
+        self.messages.insert(ack.seq, versions);
+        if let Some(root) = thread.and_then(|root| self.messages.get_mut(&root)) {
+            root.replies.push(ack.seq);
+        }
+    }
+
+    fn sightings(&self) -> Vec<(Nanos, Pos)> {
+        let acks = self
+            .writes()
+            .filter_map(Write::ack)
+            .map(|ack| (ack.received, ack.pos));
+        let reads = self
+            .reads()
+            .filter_map(|read| Some((read.returned, read.pos?)));
+        let frames = self.frames().map(|frame| (frame.at, frame.pos));
+        let mut all: Vec<_> = acks.chain(reads).chain(frames).collect();
+        all.sort_unstable();
+        all.dedup_by(|later, kept| later.1 <= kept.1);
+        all
+    }
+}
+
+impl<'h> Versions<'h> {
+    pub fn is_stream(&self) -> bool {
+        self.contents[0].value.streaming
+    }
+
+    /// Whether the deletion is acknowledged, at or before `pos`.
+    pub fn is_deleted_at(&self, pos: Pos) -> bool {
+        self.contents
+            .last()
+            .is_some_and(|last| last.value.deleted && last.is_within(pos))
+    }
+
+    /// Whether every change that was invoked by `time` lies at or before `pos`.
+    pub fn is_settled(&self, pos: Pos, time: Nanos) -> bool {
+        let mut reactions = self.reactions.values().flat_map(BTreeMap::values);
+        possible(&self.contents, pos, time).len() == 1
+            && reactions.all(|steps| possible(steps, pos, time).len() == 1)
+    }
+
+    fn add_change(&mut self, write: &'h Write) {
+        let mut content = self
+            .contents
+            .last()
+            .expect("the post is a version")
+            .value
+            .clone();
+        match &write.op {
+            Op::Post { .. } => return,
+            Op::React { key, on, .. } => {
+                let off = Step {
+                    value: false,
+                    invoked: 0,
+                    pos: Some(Pos::default()),
+                };
+                let steps = self.reactions.entry(key).or_default().entry(&write.user);
+                return steps
+                    .or_insert_with(|| vec![off])
+                    .push(Step::new(*on, write));
+            }
+            Op::Edit {
+                text,
+                data,
+                keeps_data,
+                ..
+            } => {
+                content.edited = true;
+                content.text = text.clone().unwrap_or(content.text);
+                if !keeps_data {
+                    content.data.clone_from(data);
+                }
+            }
+            Op::Delete { .. } => {
+                content = Content {
+                    deleted: true,
+                    ..Content::default()
+                }
+            }
+            Op::Append {
+                index, text, end, ..
+            } => {
+                self.appends.insert(*index, text);
+                content.text.push_str(text);
+                content.streaming = !end;
+            }
+            Op::Stop { .. } => (content.streaming, content.interrupted) = (false, true),
+        }
+        self.contents.push(Step::new(content, write));
+    }
+}
+
+impl<T> Step<T> {
+    fn new(value: T, write: &Write) -> Self {
+        Self {
+            value,
+            invoked: write.invoked,
+            pos: write.ack().map(|ack| ack.pos),
+        }
+    }
+
+    fn is_within(&self, pos: Pos) -> bool {
+        self.pos.is_some_and(|own| own <= pos)
+    }
+}
+
+impl Content {
+    pub fn of(message: &Message) -> Self {
+        Self {
+            text: message.message.clone(),
+            data: message.data.clone(),
+            edited: message.edited_at.is_some(),
+            deleted: message.deleted,
+            streaming: message.streaming,
+            interrupted: message.interrupted,
+        }
+    }
+}
+
+/// The steps that a state may show if it includes everything up to `floor` and was seen by `time`.
+pub fn possible<T>(steps: &[Step<T>], floor: Pos, time: Nanos) -> &[Step<T>] {
+    let invoked = &steps[..steps.partition_point(|step| step.invoked <= time)];
+    let oldest = invoked.iter().rposition(|step| step.is_within(floor));
+    &invoked[oldest.unwrap_or(0)..]
+}

@@ -1,0 +1,704 @@
+//! P18 to P24: one correct history with every kind of change, and many ways to break it.
+
+use accord_jepsen::checker::{Property, Property::*, check};
+use accord_jepsen::history::changes::{
+    Ack, Change, Connection, Entry, Event, Frame, Message, Op, Outcome, Pos, Query, Read,
+    Transport, Write,
+};
+use accord_jepsen::history::{History, Nanos, jsonl};
+use serde_json::{Value, json};
+
+use crate::sketch::{NODES, broken, holding};
+
+const PERMANENT: u32 = 0;
+const TRIMMED: u32 = 1;
+const DELETED: u32 = 2;
+/// Writes begin at multiples of 10 and take 5. Everything that is read begins after them, at this time.
+const LATER: Nanos = 500;
+
+type Case = (&'static str, fn(&mut History), &'static [Property]);
+
+const CASES: &[Case] = &[
+    (
+        "a resumed follower misses an edit",
+        |it| drop_frame(it, "1.1"),
+        &[P18],
+    ),
+    (
+        "a resumed follower misses a reaction",
+        |it| drop_frame(it, "2.1"),
+        &[P18],
+    ),
+    (
+        "a follower misses a message",
+        |it| drop_frame(it, "2"),
+        &[P18],
+    ),
+    ("a follower stops early", |it| drop_frame(it, "4"), &[P18]),
+    (
+        "a follower misses a trim",
+        |it| {
+            connection(it, TRIMMED)
+                .frames
+                .retain(|frame| frame.pos.change == 0)
+        },
+        &[P18],
+    ),
+    (
+        "a follower misses an edit, and then reloads",
+        |it| {
+            drop_frame(it, "1.1");
+            let page = Some(latest("4", permanent_messages(), false));
+            add(
+                it,
+                PERMANENT,
+                Event::Reload {
+                    user: "ann".into(),
+                    page,
+                },
+            );
+        },
+        &[P18],
+    ),
+    (
+        "a frame is sent twice",
+        |it| {
+            let frames = &mut connection(it, PERMANENT).frames;
+            frames.insert(1, frames[0].clone());
+        },
+        &[P19],
+    ),
+    (
+        "two writes get one position",
+        |it| ack(it, "3.3").pos = pos("3.2"),
+        &[P19],
+    ),
+    (
+        "a position is another change for a follower",
+        |it| {
+            let stray = frame("1.1", json!({"type": "deleted", "seq": 9}));
+            let stray = Connection {
+                user: "bea".into(),
+                ..connected("4", vec![stray])
+            };
+            add(it, PERMANENT, Event::Connection(stray));
+        },
+        &[P19],
+    ),
+    (
+        "the era changes",
+        |it| connection(it, PERMANENT).era = "1-0".into(),
+        &[P19],
+    ),
+    (
+        "an edit is undone",
+        |it| read_changed(it, |all| all[0].message = "first".into()),
+        &[P20],
+    ),
+    (
+        "an edit loses the data",
+        |it| read_changed(it, |all| all[0].data = None),
+        &[P20],
+    ),
+    (
+        "a reaction is lost",
+        |it| read_changed(it, |all| all[0].reactions.clear()),
+        &[P20],
+    ),
+    (
+        "a reaction counts twice",
+        |it| read_changed(it, |all| all[0].reactions[0].count = 2),
+        &[P20],
+    ),
+    (
+        "a reaction is another user's",
+        |it| read_changed(it, |all| all[0].reactions[0].me = false),
+        &[P20],
+    ),
+    (
+        "a reply is not counted",
+        |it| read_changed(it, |all| all[0].replies.count = 0),
+        &[P20],
+    ),
+    (
+        "a page has a gap",
+        |it| read_changed(it, |all| drop(all.remove(1))),
+        &[P20],
+    ),
+    (
+        "a linearizable read is behind",
+        |it| {
+            add(
+                it,
+                PERMANENT,
+                Event::Read(latest("1", vec![original()], false)),
+            );
+        },
+        &[P20],
+    ),
+    (
+        "a rejected edit takes effect",
+        |it| write(it, "1.1").outcome = Outcome::Fail,
+        &[P20],
+    ),
+    (
+        "a node gives no final read",
+        |it| {
+            it.changes
+                .retain(|entry| !matches!(&entry.event, Event::Read(read) if read.node == 2));
+        },
+        &[P20],
+    ),
+    (
+        "replicas differ",
+        |it| {
+            for (node, hash) in [(1, "a"), (2, "b")] {
+                add(
+                    it,
+                    PERMANENT,
+                    Event::Hash {
+                        node,
+                        index: 9,
+                        hash: hash.into(),
+                    },
+                );
+            }
+        },
+        &[P20],
+    ),
+    (
+        "a deleted message is revived",
+        |it| read_changed(it, |all| all[1] = secret()),
+        &[P21],
+    ),
+    (
+        "a deleted message keeps its text",
+        |it| read_changed(it, |all| all[1].message = "secret".into()),
+        &[P21],
+    ),
+    (
+        "deleted text is replayed",
+        |it| replay_secret(it, "4"),
+        &[P21],
+    ),
+    (
+        "a search finds deleted text",
+        |it| {
+            let query = Query::Search {
+                word: "secret".into(),
+            };
+            let found = vec![permanent_messages().remove(1)];
+            add(
+                it,
+                PERMANENT,
+                Event::Read(Read {
+                    query,
+                    ..latest("4", found, false)
+                }),
+            );
+        },
+        &[P21],
+    ),
+    (
+        "an append is doubled",
+        |it| read_changed(it, |all| all[2].message = "aab".into()),
+        &[P22],
+    ),
+    (
+        "appends are reordered",
+        |it| read_changed(it, |all| all[2].message = "ba".into()),
+        &[P22],
+    ),
+    (
+        "an append has two positions",
+        |it| {
+            let again = frame(
+                "3.4",
+                json!({"type": "appended", "seq": 3, "index": 0, "text": "a"}),
+            );
+            let again = Connection {
+                user: "bea".into(),
+                ..connected("4", vec![again])
+            };
+            add(it, PERMANENT, Event::Connection(again));
+        },
+        &[P22],
+    ),
+    (
+        "messages vanish without retention",
+        |it| read_changed(it, |all| drop(all.remove(0))),
+        &[P23],
+    ),
+    (
+        "retention removes too much",
+        |it| set_max_messages(it, 3),
+        &[P23],
+    ),
+    (
+        "retention removes too little",
+        |it| set_max_messages(it, 1),
+        &[P23],
+    ),
+    (
+        "a trimmed message returns",
+        |it| {
+            add(
+                it,
+                TRIMMED,
+                Event::Read(latest("4", (1..=4).map(plain).collect(), true)),
+            );
+        },
+        &[P23],
+    ),
+    (
+        "a deleted channel acknowledges a post",
+        |it| add(it, DELETED, posted(200, 1)),
+        &[P24],
+    ),
+    (
+        "a deleted channel is read",
+        |it| add(it, DELETED, Event::Read(latest("0", Vec::new(), false))),
+        &[P24],
+    ),
+    (
+        "a node keeps a deleted channel",
+        |it| {
+            it.changes
+                .retain(|entry| entry.event != Event::Absent { node: 3 })
+        },
+        &[P24],
+    ),
+    (
+        "a socket outlives its channel",
+        |it| add(it, DELETED, Event::Connection(connected("0", Vec::new()))),
+        &[P24],
+    ),
+    (
+        "an id is used again",
+        |it| it.changes[0].event = created(DELETED, None),
+        &[P24],
+    ),
+];
+
+/// What a correct cluster may also do.
+const ALLOWED: &[Case] = &[
+    ("nothing else", |_| {}, &[]),
+    (
+        "a stale read is behind",
+        |it| {
+            add(
+                it,
+                PERMANENT,
+                Event::Read(latest("1", vec![original()], true)),
+            )
+        },
+        &[],
+    ),
+    (
+        "a node that has not learned of a deletion sends the text",
+        |it| replay_secret(it, "2"),
+        &[],
+    ),
+    (
+        "an uncertain edit takes effect",
+        |it| write(it, "1.1").outcome = Outcome::Info,
+        &[],
+    ),
+    (
+        "an uncertain post takes effect",
+        |it| write(it, "4").outcome = Outcome::Info,
+        &[],
+    ),
+    (
+        "an uncertain delete has no effect",
+        |it| {
+            let write = Write {
+                user: "ann".into(),
+                op: Op::Delete { seq: 1 },
+                invoked: 200,
+                outcome: Outcome::Info,
+            };
+            add(it, PERMANENT, Event::Write(write));
+        },
+        &[],
+    ),
+    (
+        "a retry is acknowledged with a later position",
+        |it| {
+            let ack = ack(it, "3.2");
+            (ack.pos, ack.is_exact) = (pos("3.3"), false);
+        },
+        &[],
+    ),
+    (
+        "a post races with the channel's deletion",
+        |it| add(it, DELETED, posted(98, 1)),
+        &[],
+    ),
+];
+
+#[test]
+fn each_anomaly_breaks_its_property_and_no_other() {
+    for (name, change, expected) in CASES.iter().chain(ALLOWED) {
+        let mut history = correct();
+        change(&mut history);
+        let (found, reported) = broken(&history);
+        assert_eq!(found, *expected, "{name}: {reported}");
+    }
+    for property in Property::ALL
+        .into_iter()
+        .filter(|property| *property >= P18)
+    {
+        assert!(
+            CASES.iter().any(|case| case.2.contains(&property)),
+            "no case breaks {property}"
+        );
+    }
+}
+
+#[test]
+fn a_workload_that_achieved_nothing_proves_nothing() {
+    let mut history = holding(&[]);
+    add(&mut history, PERMANENT, created(PERMANENT, None));
+    let mut unchecked: Vec<_> = check(&history)
+        .unchecked
+        .into_iter()
+        .map(|(property, _)| property)
+        .collect();
+    unchecked.sort_unstable();
+    unchecked.dedup();
+    assert_eq!(unchecked, [P18, P20, P21, P22, P23, P24]);
+}
+
+#[test]
+fn a_saved_history_is_read_back_whole() {
+    let history = correct();
+    let mut file = Vec::new();
+    jsonl::write(&history, &mut file).unwrap();
+    assert_eq!(jsonl::read(&file[..]).unwrap(), history);
+}
+
+fn correct() -> History {
+    let mut history = holding(&[]);
+    add_permanent(&mut history);
+    add_trimmed(&mut history);
+    add(&mut history, DELETED, created(DELETED, None));
+    add(
+        &mut history,
+        DELETED,
+        Event::Deletion {
+            acknowledged: Some(100),
+        },
+    );
+    for node in NODES {
+        add(&mut history, DELETED, Event::Absent { node });
+    }
+    history
+}
+
+/// Message 1 is edited and gets a reaction and a reply, 2 is deleted, and 3 is streamed.
+fn add_permanent(history: &mut History) {
+    add(history, PERMANENT, created(PERMANENT, None));
+    let post = |text: &str, thread, streaming| Op::Post {
+        text: text.into(),
+        data: None,
+        thread,
+        streaming,
+    };
+    let append = |index, text: &str, end| Op::Append {
+        seq: 3,
+        index,
+        text: text.into(),
+        end,
+    };
+    let edit = Op::Edit {
+        seq: 1,
+        text: Some("second".into()),
+        data: Some(json!({"n": 1})),
+        keeps_data: false,
+    };
+    let writes = [
+        ("1", post("first", None, false)),
+        ("1.1", edit),
+        ("2", post("secret", None, false)),
+        (
+            "2.1",
+            Op::React {
+                seq: 1,
+                key: "yes".into(),
+                on: true,
+            },
+        ),
+        ("3", post("", None, true)),
+        ("3.1", Op::Delete { seq: 2 }),
+        ("3.2", append(0, "a", false)),
+        ("3.3", append(1, "b", true)),
+        ("4", post("reply", Some(1), false)),
+    ];
+    for (number, (at, op)) in (1..).zip(writes) {
+        add(history, PERMANENT, acknowledged(number * 10, op, pos(at)));
+    }
+    let page = Some(latest("1", vec![original()], true));
+    add(
+        history,
+        PERMANENT,
+        Event::Reload {
+            user: "ann".into(),
+            page,
+        },
+    );
+    // A replay: later messages come in their current form, without their changes.
+    let all = permanent_messages();
+    let frames = vec![
+        frame(
+            "1.1",
+            json!({"type": "edited", "seq": 1, "message": "second", "data": {"n": 1}, "edited_at": 7}),
+        ),
+        message_frame(&all[1]),
+        frame(
+            "2.1",
+            json!({"type": "reaction", "seq": 1, "key": "yes", "username": "ann", "on": true, "count": 1}),
+        ),
+        message_frame(&all[2]),
+        // The message already includes this one.
+        frame(
+            "3.3",
+            json!({"type": "appended", "seq": 3, "index": 1, "text": "b", "end": true}),
+        ),
+        message_frame(&all[3]),
+    ];
+    add(
+        history,
+        PERMANENT,
+        Event::Connection(connected("4", frames)),
+    );
+    add_finals(history, PERMANENT, &all);
+}
+
+/// Of four messages, the first is trimmed under `max_messages = 2`.
+fn add_trimmed(history: &mut History) {
+    add(history, TRIMMED, created(TRIMMED, Some(2)));
+    for seq in 1..=4 {
+        add(history, TRIMMED, posted(seq * 10, seq));
+    }
+    add(
+        history,
+        TRIMMED,
+        Event::Reload {
+            user: "ann".into(),
+            page: None,
+        },
+    );
+    let mut frames: Vec<Frame> = (1..=4).map(|seq| message_frame(&plain(seq))).collect();
+    frames.insert(3, frame("3.1", json!({"type": "trimmed", "oldest": 2})));
+    add(history, TRIMMED, Event::Connection(connected("0", frames)));
+    add_finals(history, TRIMMED, &[plain(2), plain(3), plain(4)]);
+}
+
+fn add_finals(history: &mut History, channel: u32, messages: &[Message]) {
+    for node in NODES {
+        let read = Read {
+            node,
+            query: Query::Final,
+            ..latest("4", messages.to_vec(), false)
+        };
+        add(history, channel, Event::Read(read));
+    }
+}
+
+fn permanent_messages() -> Vec<Message> {
+    let fields = [
+        json!({"message": "second", "data": {"n": 1}, "edited_at": 7, "updated": "2.1",
+               "reactions": [{"key": "yes", "count": 1, "me": true}], "replies": {"count": 1, "last_seq": 4}}),
+        json!({"message": "", "deleted": true, "updated": "3.1"}),
+        json!({"message": "ab", "updated": "3.3"}),
+        json!({"message": "reply", "thread": 1}),
+    ];
+    (1..)
+        .zip(fields)
+        .map(|(seq, fields)| message(seq, fields))
+        .collect()
+}
+
+fn original() -> Message {
+    message(1, json!({"message": "first"}))
+}
+
+fn secret() -> Message {
+    message(2, json!({"message": "secret"}))
+}
+
+fn plain(seq: u64) -> Message {
+    message(seq, json!({"message": format!("m{seq}")}))
+}
+
+fn message(seq: u64, mut fields: Value) -> Message {
+    fields["seq"] = json!(seq);
+    fields["id"] = json!(format!("id {seq}"));
+    fields["timestamp"] = json!(seq);
+    fields["username"] = json!("ann");
+    serde_json::from_value(fields).unwrap()
+}
+
+fn pos(text: &str) -> Pos {
+    text.parse().unwrap()
+}
+
+fn add(history: &mut History, channel: u32, event: Event) {
+    history.changes.push(Entry { channel, event });
+}
+
+fn created(channel: u32, max_messages: Option<u64>) -> Event {
+    Event::Created {
+        id: format!("channel {channel}"),
+        max_messages,
+    }
+}
+
+fn posted(invoked: Nanos, seq: u64) -> Event {
+    let op = Op::Post {
+        text: plain(seq).message,
+        data: None,
+        thread: None,
+        streaming: false,
+    };
+    acknowledged(invoked, op, Pos::of_message(seq))
+}
+
+fn acknowledged(invoked: Nanos, op: Op, pos: Pos) -> Event {
+    let seq = op.target().unwrap_or(pos.seq);
+    let ack = Ack {
+        node: 1,
+        via: Transport::Rest,
+        sent: invoked,
+        received: invoked + 5,
+        seq,
+        pos,
+        is_exact: true,
+    };
+    Event::Write(Write {
+        user: "ann".into(),
+        op,
+        invoked,
+        outcome: Outcome::Ok(ack),
+    })
+}
+
+fn latest(at: &str, messages: Vec<Message>, is_stale: bool) -> Read {
+    Read {
+        node: 1,
+        user: "ann".into(),
+        invoked: LATER,
+        returned: LATER + 5,
+        query: Query::Latest {
+            limit: 40,
+            is_stale,
+        },
+        era: Some("0-0".into()),
+        pos: Some(pos(at)),
+        messages,
+    }
+}
+
+fn connected(head: &str, frames: Vec<Frame>) -> Connection {
+    Connection {
+        user: "ann".into(),
+        node: 2,
+        via: Transport::RichSocket,
+        era: "0-0".into(),
+        head: pos(head),
+        frames,
+        ended: LATER + 20,
+        stayed_open: true,
+    }
+}
+
+fn frame(at: &str, change: Value) -> Frame {
+    Frame {
+        at: LATER + 10,
+        pos: pos(at),
+        change: serde_json::from_value(change).unwrap(),
+    }
+}
+
+fn message_frame(message: &Message) -> Frame {
+    Frame {
+        at: LATER + 10,
+        pos: Pos::of_message(message.seq),
+        change: Change::Message(Box::new(message.clone())),
+    }
+}
+
+fn connection(history: &mut History, channel: u32) -> &mut Connection {
+    let found = history
+        .changes
+        .iter_mut()
+        .find_map(|entry| match &mut entry.event {
+            Event::Connection(connection) if entry.channel == channel => Some(connection),
+            _ => None,
+        });
+    found.unwrap()
+}
+
+/// The write of the permanent channel that was acknowledged at this position.
+fn write<'h>(history: &'h mut History, at: &str) -> &'h mut Write {
+    let found = history
+        .changes
+        .iter_mut()
+        .find_map(|entry| match &mut entry.event {
+            Event::Write(write) if write.ack().is_some_and(|ack| ack.pos == pos(at)) => Some(write),
+            _ => None,
+        });
+    found.unwrap()
+}
+
+fn ack<'h>(history: &'h mut History, at: &str) -> &'h mut Ack {
+    match &mut write(history, at).outcome {
+        Outcome::Ok(ack) => ack,
+        other => panic!("{other:?} has no position"),
+    }
+}
+
+fn drop_frame(history: &mut History, at: &str) {
+    connection(history, PERMANENT)
+        .frames
+        .retain(|frame| frame.pos != pos(at));
+}
+
+/// Adds a read of the permanent channel's last state, with this difference.
+fn read_changed(history: &mut History, change: fn(&mut Vec<Message>)) {
+    let mut messages = permanent_messages();
+    change(&mut messages);
+    add(
+        history,
+        PERMANENT,
+        Event::Read(latest("4", messages, false)),
+    );
+}
+
+/// Adds a follower that gets the deleted text from a node whose greeting had this position.
+fn replay_secret(history: &mut History, head: &str) {
+    let edited = connection(history, PERMANENT).frames[0].clone();
+    let frames = vec![message_frame(&original()), edited, message_frame(&secret())];
+    add(
+        history,
+        PERMANENT,
+        Event::Reload {
+            user: "bea".into(),
+            page: None,
+        },
+    );
+    let replay = Connection {
+        user: "bea".into(),
+        ..connected(head, frames)
+    };
+    add(history, PERMANENT, Event::Connection(replay));
+}
+
+fn set_max_messages(history: &mut History, max: u64) {
+    let first = history
+        .changes
+        .iter_mut()
+        .find(|entry| entry.channel == TRIMMED);
+    first.unwrap().event = created(TRIMMED, Some(max));
+}
