@@ -17,6 +17,7 @@ mod overload;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod recovery;
 mod scenario;
 mod slow_nodes;
 

@@ -132,9 +132,8 @@ pub struct Ack {
     pub received: Nanos,
     /// The message that was posted or changed.
     pub seq: u64,
+    /// The write's position, or a later one: see [`Op::has_exact_ack`].
     pub pos: Pos,
-    /// Whether `pos` is the write's own position. The response to a retry may name a later one.
-    pub is_exact: bool,
 }
 
 /// A read that succeeded.
@@ -283,6 +282,15 @@ impl Op {
             Self::Append { .. } => "append",
             Self::Stop { .. } => "stop",
         }
+    }
+
+    /// Whether an acknowledgement names the write's own position, which its idempotency key has stored. The others
+    /// name the head if the client or a node repeated them.
+    pub fn has_exact_ack(&self) -> bool {
+        matches!(
+            self,
+            Self::Post { .. } | Self::Edit { .. } | Self::React { .. }
+        )
     }
 
     /// The message that this changes; none for a post.

@@ -8,7 +8,7 @@ use accord_jepsen::history::changes::{
 use accord_jepsen::history::{History, Nanos, jsonl};
 use serde_json::{Value, json};
 
-use crate::sketch::{NODES, broken, holding};
+use crate::sketch::{NODES, holding};
 
 const PERMANENT: u32 = 0;
 const TRIMMED: u32 = 1;
@@ -325,8 +325,8 @@ const ALLOWED: &[Case] = &[
     (
         "a retry is acknowledged with a later position",
         |it| {
-            let ack = ack(it, "3.2");
-            (ack.pos, ack.is_exact) = (pos("3.3"), false);
+            write(it, "3.3").invoked = 70;
+            ack(it, "3.2").pos = pos("3.3");
         },
         &[],
     ),
@@ -339,12 +339,20 @@ const ALLOWED: &[Case] = &[
 
 #[test]
 fn each_anomaly_breaks_its_property_and_no_other() {
+    let mut wrong = Vec::new();
     for (name, change, expected) in CASES.iter().chain(ALLOWED) {
         let mut history = correct();
         change(&mut history);
-        let (found, reported) = broken(&history);
-        assert_eq!(found, *expected, "{name}: {reported}");
+        let report = check(&history);
+        let found: Vec<Property> = report.counts.into_keys().collect();
+        if found != *expected {
+            wrong.push(format!(
+                "{name}: expected {expected:?}, found {:?}",
+                report.anomalies
+            ));
+        }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     for property in Property::ALL
         .into_iter()
         .filter(|property| *property >= P18)
@@ -358,6 +366,7 @@ fn each_anomaly_breaks_its_property_and_no_other() {
 
 #[test]
 fn a_workload_that_achieved_nothing_proves_nothing() {
+    assert_eq!(check(&correct()).unchecked, []);
     let mut history = holding(&[]);
     add(&mut history, PERMANENT, created(PERMANENT, None));
     let mut unchecked: Vec<_> = check(&history)
@@ -574,7 +583,6 @@ fn acknowledged(invoked: Nanos, op: Op, pos: Pos) -> Event {
         received: invoked + 5,
         seq,
         pos,
-        is_exact: true,
     };
     Event::Write(Write {
         user: "ann".into(),

@@ -26,22 +26,25 @@ pub(super) fn check(channel: &Channel<'_>, findings: &mut Findings<'_>) {
     let mut sightings = Vec::new();
     let mut acknowledged = BTreeSet::new();
     for write in channel.writes() {
-        let Some(ack) = write.ack().filter(|ack| ack.is_exact) else {
+        let Some(ack) = write.ack() else {
             continue;
         };
         let seen = channel.seen_before(write.invoked);
-        if !acknowledged.insert(ack.pos) || ack.pos <= seen {
+        let is_exact = write.op.has_exact_ack();
+        if ack.pos <= seen || (is_exact && !acknowledged.insert(ack.pos)) {
             let what = format!(
                 "node {} acknowledged {:?} at {}, which was already in use (seen before: {seen})",
                 ack.node, write.op, ack.pos
             );
             findings.add(Property::P19, ack.received, &what);
         }
-        sightings.push((
-            ack.pos,
-            of_op(&write.op, &write.user, ack.seq),
-            ack.received,
-        ));
+        if is_exact {
+            sightings.push((
+                ack.pos,
+                of_op(&write.op, &write.user, ack.seq),
+                ack.received,
+            ));
+        }
     }
     sightings.extend(
         channel

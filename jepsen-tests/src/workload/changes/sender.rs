@@ -45,8 +45,7 @@ struct Pending {
     /// Its place in the history. A deliberate repetition has none, because it must change nothing.
     record: Option<usize>,
     invoked: Nanos,
-    /// The number of attempts, and the time of the last one.
-    attempts: u32,
+    /// The time of the last attempt.
     sent: Nanos,
     may_have_applied: bool,
 }
@@ -116,7 +115,6 @@ impl Sender {
                             received: self.context.clock.now(),
                             seq,
                             pos,
-                            is_exact: pending.attempts == 1,
                         };
                         self.acknowledge(pending, ack);
                         last = Some(ack);
@@ -153,7 +151,7 @@ impl Sender {
         let needs_rest =
             matches!(queue[0].op, Op::Stop { .. }) || !self.context.changes.is_enabled();
         if needs_rest || (self.link.is_none() && via == Transport::Rest) {
-            queue[0].begin(self.context.clock.now());
+            queue[0].sent = self.context.clock.now();
             let answer = self.send_rest(node, &queue[0]).await;
             queue[0].note(&answer);
             return (node, Transport::Rest, vec![answer]);
@@ -190,7 +188,7 @@ impl Sender {
         let mut answers: Vec<Option<Answer>> = vec![None; queue.len()];
         let exchange = async {
             for pending in queue.iter_mut() {
-                pending.begin(self.context.clock.now());
+                pending.sent = self.context.clock.now();
                 let mut frame = frame(pending);
                 if link.via == Transport::MultiplexedSocket {
                     frame["channel"] = json!(self.target.channel.channel);
@@ -252,8 +250,10 @@ impl Sender {
                 node.id, first.op, self.user
             ));
         }
-        // An append may also have taken effect through its double.
-        let may_have_applied = queue.iter().any(|pending| pending.may_have_applied);
+        // An append may also have taken effect through its double. A node may have repeated a write
+        // after a failover, and found its message trimmed.
+        let may_have_applied =
+            rejection.status() == Some(410) || queue.iter().any(|pending| pending.may_have_applied);
         for pending in &queue {
             self.finish(
                 pending,
@@ -281,7 +281,6 @@ impl Sender {
             key: format!("{}-{}", self.user, self.keys),
             record: None,
             invoked: self.context.clock.now(),
-            attempts: 0,
             sent: 0,
             may_have_applied: false,
         }
@@ -298,11 +297,6 @@ impl Sender {
 }
 
 impl Pending {
-    fn begin(&mut self, now: Nanos) {
-        self.attempts += 1;
-        self.sent = now;
-    }
-
     fn note(&mut self, answer: &Answer) {
         self.may_have_applied |= matches!(
             answer,
