@@ -139,7 +139,7 @@ const CASES: &[Case] = &[
     (
         "a rejected edit takes effect",
         |it| write(it, "1.1").outcome = Outcome::Fail,
-        &[P20],
+        &[P18, P20],
     ),
     (
         "a node gives no final read",
@@ -214,7 +214,7 @@ const CASES: &[Case] = &[
         |it| {
             let again = frame(
                 "3.4",
-                json!({"type": "appended", "seq": 3, "index": 0, "text": "a"}),
+                json!({"type": "appended", "seq": 3, "index": 1, "text": "b"}),
             );
             let again = Connection {
                 user: "bea".into(),
