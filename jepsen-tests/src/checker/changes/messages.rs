@@ -86,9 +86,9 @@ pub fn check_change(channel: &Channel<'_>, change: &Change, sight: Sight<'_>) ->
             format!("text of the deleted message {seq}: {change:?}"),
         ));
     }
+    let mut steps = possible(&versions.contents, sight.floor, sight.at).iter();
     match change {
         Change::Edited { message, data, .. } => {
-            let mut steps = possible(&versions.contents, sight.floor, sight.at).iter();
             match steps.any(|step| (&step.value.text, &step.value.data) == (message, data)) {
                 true => Ok(()),
                 false => Err((
@@ -97,6 +97,10 @@ pub fn check_change(channel: &Channel<'_>, change: &Change, sight: Sight<'_>) ->
                 )),
             }
         }
+        // A replay omits the text that an edit has replaced, but still ends the stream.
+        Change::Appended {
+            text, end: true, ..
+        } if text.is_empty() && steps.any(|step| step.value.edited) => Ok(()),
         Change::Appended { index, text, .. }
             if versions.appends.get(index) != Some(&text.as_str()) =>
         {

@@ -68,8 +68,6 @@ fn update(target: &mut Message, change: &Change, reader: &str) {
             target.message.clone_from(message);
             target.data.clone_from(data);
             target.edited_at = Some(*edited_at);
-            // Only a finished stream can be edited, and a replay skips the appends that the edit replaced.
-            target.streaming = false;
         }
         Change::Deleted { .. } => {
             target.deleted = true;
