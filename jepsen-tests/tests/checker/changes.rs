@@ -1,5 +1,8 @@
 //! P18 to P24: one correct history with every kind of change, and many ways to break it.
 
+// Tests may unwrap: a panic is how they fail.
+#![allow(clippy::unwrap_used)]
+
 use accord_jepsen::checker::{Property, Property::*, check};
 use accord_jepsen::history::changes::{
     Ack, Change, Connection, Entry, Event, Frame, Message, Op, Outcome, Pos, Query, Read,
