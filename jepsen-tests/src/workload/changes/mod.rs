@@ -34,6 +34,8 @@ pub const LEVEL: u32 = 5;
 pub const USERS: [&str; 3] = ["ann", "bea", "cem"];
 /// The writers' actions per second, as a share of the run's rate. One action may be a whole stream.
 const RATE_SHARE: f64 = 0.25;
+/// One writer's lowest rate. With less, a short run may never edit, delete or trim.
+const PER_SECOND_MIN: f64 = 0.7;
 /// Clients react to, reply to and read this many of the newest messages.
 const RECENT_MAX: usize = 16;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -88,7 +90,7 @@ pub(super) fn start(context: &Arc<Context>, rate: f64, mut seeds: Rng, clients: 
         rng: Rng::new(seeds.next_u64()),
         name: USERS[index as usize].to_owned(),
         index,
-        per_second,
+        per_second: per_second.max(PER_SECOND_MIN),
     };
     for slot in slots {
         clients.finishers.spawn(manager::run(client(0), slot));
