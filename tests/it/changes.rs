@@ -43,12 +43,12 @@ pub async fn post(api: &Api, channel: &ChannelRef, mut body: Value) -> Value {
     ok(api, channel, "POST", "messages", body).await
 }
 
-async fn get(api: &Api, channel: &ChannelRef, path: &str) -> Value {
+pub async fn get(api: &Api, channel: &ChannelRef, path: &str) -> Value {
     ok(api, channel, "GET", path, Value::Null).await
 }
 
 /// Opens a rich socket, and returns it with its `hello` frame.
-async fn connect(api: &Api, channel: &ChannelRef, query: &str) -> (Socket, Value) {
+pub async fn connect(api: &Api, channel: &ChannelRef, query: &str) -> (Socket, Value) {
     let target = format!("{}?{query}", channel.connect());
     let headers = [("sec-websocket-protocol", "accord.v1")];
     let mut socket = Socket::open(&Access::default(), api.address(), &target, &headers)
@@ -59,7 +59,7 @@ async fn connect(api: &Api, channel: &ChannelRef, query: &str) -> (Socket, Value
 }
 
 /// Returns the frames with a position, up to the one at `last`.
-async fn until(socket: &mut Socket, last: &str) -> Vec<Value> {
+pub async fn until(socket: &mut Socket, last: &str) -> Vec<Value> {
     let mut frames: Vec<Value> = Vec::new();
     while frames.last().is_none_or(|frame| frame["pos"] != last) {
         let frame = socket.frame().await.unwrap().raw;
@@ -75,7 +75,7 @@ async fn response_to(socket: &mut Socket, nonce: &str) -> Value {
     found.await.unwrap()
 }
 
-fn column(items: &[Value], field: &str) -> Value {
+pub fn column(items: &[Value], field: &str) -> Value {
     items.iter().map(|item| item[field].clone()).collect()
 }
 

@@ -3,7 +3,9 @@
 use std::process::Command;
 
 use accord_jepsen::{ChannelRef, Cluster, post_until_acknowledged};
+use serde_json::{Value, json};
 
+use crate::changes::{call, column, connect, get, ok, until};
 use crate::erasure::files::Files;
 use crate::erasure::{request_erasure, wait_erased};
 use crate::support::{SOON, assert_problem, options, run};
@@ -13,6 +15,13 @@ use crate::writer::read_whole;
 const FORMAT_5: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/it/formats/format-5.tar.gz"
+);
+
+/// Three killed nodes at feature level 5, after an erasure: a renamed channel with each kind of change, a trimmed
+/// channel, and a deleted one.
+const LEVEL_5: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/it/formats/level-5.tar.gz"
 );
 
 async fn start_from(fixture: &str) -> Cluster {
@@ -99,5 +108,60 @@ fn text_in_format_5_is_erased_only_after_the_upgrade() {
             let messages = read_whole(&cluster.api(node), &channel).await;
             assert_eq!(messages[1].message, "second in all up");
         }
+    });
+}
+
+#[test]
+fn changes_at_level_5_open_whole() {
+    run(120, async {
+        let cluster = start_from(LEVEL_5).await;
+        for api in &cluster.apis(&cluster.ids()) {
+            let server = api.servers().await.unwrap().remove(0).id;
+            let channels = api.channels(&server).await.unwrap();
+            let names: Vec<_> = channels
+                .iter()
+                .map(|channel| channel.name.as_str())
+                .collect();
+            assert_eq!(names, ["renamed", "trimmed"]);
+            let [changed, trimmed] = &[0, 1].map(|at| ChannelRef {
+                server: server.clone(),
+                channel: channels[at].id.clone(),
+            });
+
+            let page = get(api, changed, "messages?after=0&username=bob").await;
+            let page = page.as_array().unwrap();
+            let long = "long ".repeat(400);
+            assert_eq!(
+                column(page, "message"),
+                json!(["final", "", "a reply", "to ken", long])
+            );
+            assert_eq!(
+                column(page, "updated"),
+                json!(["2.3", "2.2", null, "4.2", "5.1"])
+            );
+            assert_eq!(
+                (&page[0]["data"], &page[0]["replies"]["count"]),
+                (&json!({"v": 1}), &json!(1))
+            );
+            assert_eq!(page[0]["reactions"][0]["me"], true);
+            let (mut socket, _) = connect(api, changed, "username=bob&changes=true&after=4").await;
+            assert_eq!(
+                column(&until(&mut socket, "4.2").await, "text"),
+                json!(["to ", "ken"])
+            );
+
+            let page = get(api, trimmed, "messages").await;
+            assert_eq!(column(page.as_array().unwrap(), "seq"), json!([5, 4]));
+            assert_problem(
+                &call(api, trimmed, "GET", "messages/3", Value::Null).await,
+                410,
+            );
+        }
+        let api = cluster.api(1);
+        let server = api.servers().await.unwrap().remove(0).id;
+        let channel = api.channels(&server).await.unwrap().remove(0).id;
+        let (channel, edit) = (ChannelRef { server, channel }, json!({"message": "again"}));
+        let edited = ok(&api, &channel, "PATCH", "messages/3?username=ada", edit).await;
+        assert_eq!(edited["updated"], "5.2");
     });
 }
