@@ -36,6 +36,10 @@ use crate::protocol::path::Reaction;
 use crate::protocol::path::Seq;
 use crate::protocol::problem::Problem;
 
+/// Marks the response to a write that holds a stored message, and may therefore be far larger than its request.
+#[derive(Clone, Copy)]
+pub struct HoldsMessage;
+
 /// The message that a request changes, and the client that changes it.
 pub struct Target {
     channel: Arc<Channel>,
@@ -123,7 +127,9 @@ impl Target {
             _ => read(Consistency::Linearizable).await,
         };
         let (message, _) = found.map_err(|problem| problem.and("The change itself was saved."))?;
-        Ok(self.with_position(reads::json_of_message(&message), pos))
+        let mut response = reads::json_of_message(&message);
+        response.extensions_mut().insert(HoldsMessage);
+        Ok(self.with_position(response, pos))
     }
 
     fn with_position(&self, mut response: Response, pos: Pos) -> Response {

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use accord_raft::Channel;
 use accord_raft::ChannelEra;
-use accord_raft::machine::Committed;
 use accord_raft::machine::Pos;
 use accord_raft::pause;
 use axum::Extension;
@@ -49,6 +48,7 @@ use crate::config::rights::Right;
 use crate::delivery::CatchUp;
 use crate::delivery::Page;
 use crate::delivery::ReadResult;
+use crate::delivery::Replayed;
 use crate::delivery::Subscription;
 use crate::delivery::consume_page;
 use crate::net::stall::Client;
@@ -277,7 +277,7 @@ impl Events {
         self.has_ended = true;
     }
 
-    fn apply_page(&mut self, page: &Committed) -> Result<(), Problem> {
+    fn apply_page(&mut self, page: &Replayed) -> Result<(), Problem> {
         consume_page(&mut self.subscription, page, |pos, frame| {
             self.out.event(&frame, Some(pos))
         })?;

@@ -68,10 +68,13 @@ pub struct Post {
 pub async fn list(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
-    reading: Reading,
+    RawQuery(query): RawQuery,
+    reading: Result<Reading, Problem>,
 ) -> Result<Response, Problem> {
-    let range = range(&reading.query)?;
-    let has_changes = reading.query.flag("changes", false)?;
+    // A malformed query is reported before an unknown channel.
+    let query = Query::parse(query.as_deref())?;
+    let (range, has_changes) = (range(&query)?, query.flag("changes", false)?);
+    let reading = reading?;
     let page = reading.run(&app, accord_raft::Query::Range(range)).await?;
     let (era, era_now, pos) = (reading.era, reading.era_now(&app)?, page.extent.pos);
     let (tag, is_cached) = match has_changes {
@@ -114,10 +117,6 @@ pub async fn post(
     Json(post): Json<Post>,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
-    let username = ops::post::author(&app, &caller, scope, post.username).await?;
-    ops::post::charge(&app, &caller)?;
-    let mut expected = Heads::parse(&headers)?;
-    let is_weak = expected.as_ref().is_some_and(Heads::is_none);
     let extras = PostExtras {
         data: optional_data(post.data.as_deref())?,
         thread: post.thread,
@@ -131,6 +130,10 @@ pub async fn post(
     let text = text.ok_or_else(|| {
         Problem::bad_request("The JSON object is invalid: missing field `message`.")
     })?;
+    let username = ops::post::author(&app, &caller, scope, post.username).await?;
+    ops::post::charge(&app, &caller)?;
+    let mut expected = Heads::parse(&headers)?;
+    let is_weak = expected.as_ref().is_some_and(Heads::is_none);
     let message = NewMessage {
         username: &username,
         text: &text,

@@ -16,7 +16,12 @@ use accord_raft::ReadError;
 use accord_raft::Replay;
 use accord_raft::Reservation;
 use accord_raft::machine::Committed;
+use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
+use accord_raft::machine::Text;
+use accord_raft::machine::channel::Change;
+use accord_raft::machine::channel::ChangeKind;
+use accord_raft::machine::channel::Event;
 use accord_raft::machine::channel::Included;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -35,10 +40,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a page read. The page does not advance if history is temporarily unavailable, for example during
 /// an election. The caller then retries.
-pub type Page = Result<Box<Committed>, ReadError>;
+pub type Page = Result<Box<Replayed>, ReadError>;
 
-/// A page, and the changes that it and the earlier pages of its replay include.
-type Read = Result<(Committed, Option<Included>), ReadError>;
+#[derive(Default)]
+pub struct Replayed {
+    events: Committed,
+    /// The position of the channel's last change when the page was read.
+    changed_at: Pos,
+    /// The changes that this page and the earlier pages of its replay include.
+    included: Option<Included>,
+}
 
 /// The source of history pages, shared by all connections of a node.
 pub struct History {
@@ -60,7 +71,7 @@ pub struct CatchUp {
 enum CatchUpState {
     #[default]
     CaughtUp,
-    Reading(BoxFuture<'static, (Reservation, Read)>),
+    Reading(BoxFuture<'static, (Reservation, Page)>),
     /// The last page has not been fully sent to the client yet.
     Sending {
         _memory: Reservation,
@@ -102,9 +113,8 @@ impl CatchUp {
                 bytes_max: PAGE_BYTES_MAX,
             },
         };
-        let memory = Arc::clone(&history.memory).hold(PAGE_MEMORY_BYTES);
-        self.state =
-            CatchUpState::Reading(Box::pin(async { (memory.await, request.read().await) }));
+        let memory = Arc::clone(&history.memory);
+        self.state = CatchUpState::Reading(Box::pin(request.read_within(memory)));
     }
 
     /// Waits for the requested page. Never resolves if no page was requested. This method is cancel safe.
@@ -114,9 +124,11 @@ impl CatchUp {
         };
         let (memory, read) = read.await;
         self.state = CatchUpState::Sending { _memory: memory };
-        let (page, included) = read?;
-        self.previous = included.map(|included| Box::new((page.through, included)));
-        Ok(Box::new(page))
+        let page = read?;
+        self.previous = page
+            .included
+            .map(|included| Box::new((page.events.through, included)));
+        Ok(page)
     }
 }
 
@@ -130,7 +142,24 @@ struct PageRequest {
 }
 
 impl PageRequest {
-    async fn read(self) -> Read {
+    async fn read_within(self, budget: Arc<Budget>) -> (Reservation, Page) {
+        let mut reserved = PAGE_MEMORY_BYTES;
+        loop {
+            let memory = Arc::clone(&budget).hold(reserved).await;
+            let page = self.read().await;
+            let needed = page.as_ref().map_or(0, |page| memory_for(&page.events));
+            if needed <= reserved {
+                return (memory, page);
+            }
+            // The page has a very large message, such as a long stream. Without memory for it, wait and read again.
+            match budget.try_hold(needed) {
+                Some(memory) => return (memory, page),
+                None => reserved = needed.next_power_of_two(),
+            }
+        }
+    }
+
+    async fn read(&self) -> Page {
         let Replay {
             after,
             has_changes,
@@ -148,10 +177,11 @@ impl PageRequest {
                     after_seq: after.seq,
                     through: found.extent.pos,
                 };
-                Ok((
-                    found.into_replayed(after),
-                    included.or(has_changes.then_some(first)),
-                ))
+                Ok(Box::new(Replayed {
+                    changed_at: found.extent.changed_at,
+                    included: included.or(has_changes.then_some(first)),
+                    events: found.into_replayed(after),
+                }))
             }
             Ok(_) | Err(ReadError::NoLeader | ReadError::Busy) => {
                 #[expect(
@@ -159,7 +189,11 @@ impl PageRequest {
                     reason = "a rejected read has no event to wait for"
                 )]
                 tokio::time::sleep(RETRY_DELAY).await;
-                Ok((Committed::empty(after), included))
+                Ok(Box::new(Replayed {
+                    events: Committed::empty(after),
+                    included,
+                    ..Replayed::default()
+                }))
             }
             Err(error) => Err(error),
         }
@@ -179,6 +213,20 @@ impl PageRequest {
     }
 }
 
+/// Estimates the memory of a page's frames. JSON needs six bytes for a control character.
+fn memory_for(page: &Committed) -> usize {
+    let escapes = |text: &Text| 5 * text.as_bytes().iter().filter(|byte| **byte < b' ').count();
+    let sizes = page.events().map(|event| match event {
+        Event::Message(Message { body: text, .. })
+        | Event::Change(Change {
+            kind: ChangeKind::Edited { text, .. },
+            ..
+        }) => event.text_bytes() + escapes(text),
+        Event::Change(_) => event.text_bytes(),
+    });
+    sizes.sum()
+}
+
 /// The reason why a subscription cannot continue from its cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gap {
@@ -192,14 +240,15 @@ pub enum Gap {
 /// Returns a [`Gap`] if the era has changed.
 pub fn consume_page(
     subscription: &mut Subscription,
-    page: &Committed,
+    page: &Replayed,
     out: impl FnMut(Pos, Bytes),
 ) -> Result<(), Gap> {
     if subscription.tail().ring().is_ended() {
         return Err(Gap::EraChanged);
     }
+    let events = &page.events;
     #[cfg(feature = "planted-bugs")]
-    let page = &super::planted::without_first(page);
-    subscription.consume(page, out);
+    let events = &super::planted::without_first(events);
+    subscription.consume(events, page.changed_at, out);
     Ok(())
 }

@@ -51,6 +51,7 @@ pub use catch_up::CatchUp;
 pub use catch_up::Gap;
 pub use catch_up::History;
 pub use catch_up::Page;
+pub use catch_up::Replayed;
 pub use catch_up::consume_page;
 pub use cursors::Cursor;
 pub use outlet::Connection;
@@ -434,7 +435,7 @@ mod tests {
         old.changed(&mut out).await;
         assert_eq!(old.read(100, &mut out), ReadResult::Behind);
         assert_eq!(
-            consume_page(&mut old, &Committed::default(), |_, _| ()),
+            consume_page(&mut old, &Replayed::default(), |_, _| ()),
             Err(Gap::EraChanged)
         );
         let mut new = hub.join(CHANNEL, Uuid::nil());

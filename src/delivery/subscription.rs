@@ -31,8 +31,8 @@ pub struct Subscription {
     woken: watch::Receiver<Pos>,
     events: Option<broadcast::Receiver<Bytes>>,
     cursor: Cursor,
-    /// The position of the channel's last change when the subscription started. The events up to it are read from
-    /// storage, because the tail may hold text that has been deleted since.
+    /// The position of the channel's last change when the subscription started or last read a page. The events
+    /// up to it are read from storage, because the tail may hold text that has been deleted since.
     changed_at: Pos,
     /// The user whose reactions are marked in replayed messages.
     reader: Option<Box<str>>,
@@ -107,7 +107,12 @@ impl Subscription {
     }
 
     /// Passes the frames of a page that follows the cursor to `out`, and advances the cursor.
-    pub(super) fn consume(&mut self, page: &Committed, mut out: impl FnMut(Pos, Bytes)) {
+    pub(super) fn consume(
+        &mut self,
+        page: &Committed,
+        changed_at: Pos,
+        mut out: impl FnMut(Pos, Bytes),
+    ) {
         for (event, frame) in page.events().zip(encode::frames(page)) {
             out(
                 event.pos(),
@@ -116,6 +121,7 @@ impl Subscription {
             );
         }
         self.cursor = self.cursor.moved_to(page.through);
+        self.changed_at = self.changed_at.max(changed_at);
     }
 
     /// Registers the socket's outlet with the channel's fan-out.

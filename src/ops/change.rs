@@ -7,6 +7,7 @@ use accord_raft::Consistency;
 use accord_raft::ExecuteError;
 use accord_raft::PendingChange;
 use accord_raft::Range;
+use accord_raft::WriteError;
 use accord_raft::machine::channel;
 use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::channel::Changed;
@@ -259,6 +260,9 @@ impl From<ChangeRejection> for Problem {
                 let detail =
                     format!("The next append must have the index {expected}; nothing was written.");
                 Problem::new(APPEND_SKIPPED, detail).with_number(Number::Expected(expected))
+            }
+            ChangeRejection::Overloaded => {
+                Problem::of_write(WriteError::Busy, RetryAdvice::Idempotent)
             }
             ChangeRejection::StreamFull => Problem::new(
                 Kind::TOO_LARGE,

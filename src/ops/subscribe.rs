@@ -8,6 +8,7 @@ use accord_raft::ChannelEra;
 use accord_raft::Consistency;
 use accord_raft::ReadError;
 use accord_raft::machine::Extent;
+use accord_raft::machine::directory::CHANGES_LEVEL;
 
 use super::app::App;
 use crate::delivery::Cursor;
@@ -51,6 +52,7 @@ pub async fn subscribe(
     let extent = app.node.extent(channel, Consistency::Linearizable);
     let is_known = after.is_some_and(|after| after <= known);
     let extent = match is_known {
+        true if app.node.feature_level() < CHANGES_LEVEL => Ok(Extent::of_posts(known.seq)),
         true => tokio::time::timeout(CONFIRM_WAIT, extent)
             .await
             .unwrap_or(Err(ReadError::NoLeader)),
@@ -59,11 +61,15 @@ pub async fn subscribe(
     let extent = match extent {
         Ok(extent) => extent,
         // Any message may have changed, and storage will show whether the cursor is trimmed.
-        Err(ReadError::NoLeader | ReadError::Busy) if is_known || after.is_none() => Extent {
-            pos: known,
-            changed_at: known,
-            oldest: 1,
-        },
+        Err(ReadError::NoLeader | ReadError::Busy | ReadError::Recovering)
+            if is_known || after.is_none() =>
+        {
+            Extent {
+                pos: known,
+                changed_at: known,
+                oldest: 1,
+            }
+        }
         Err(error) => return Err(of_read(error)),
     };
     let head = extent.pos.max(known);

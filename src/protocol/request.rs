@@ -45,7 +45,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Whether this is an append. Appends have their own rate limit, and never count as idle frames.
+    /// Whether this is an append, which has its own rate limit.
     pub fn is_append(&self) -> bool {
         matches!(self, Request::Change(change) if matches!(change.action, Action::Append { .. }))
     }

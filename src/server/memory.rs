@@ -24,6 +24,7 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use hyper::body::SizeHint;
 
+use crate::api::changes::HoldsMessage;
 use crate::api::extract;
 use crate::ops::app::App;
 use crate::protocol::problem::Kind;
@@ -50,10 +51,15 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
         return refusal();
     };
     let response = next.run(request).await;
-    // Never reject the response to a write. The write has already happened, and its response is about as
-    // small as its request.
+    // The responses to other writes are about as small as their requests, and are never rejected.
     match is_read {
         true => attach_reservation(&app.responses, response).unwrap_or_else(refusal),
+        false if response.extensions().get::<HoldsMessage>().is_some() => {
+            let detail =
+                "The change was saved, but this node has no memory left to return the message.";
+            let refusal = || Problem::new(Kind::OVERLOADED, detail).into_response();
+            attach_reservation(&app.responses, response).unwrap_or_else(refusal)
+        }
         false => response,
     }
 }

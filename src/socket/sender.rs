@@ -189,6 +189,14 @@ impl Sender {
         }
     }
 
+    /// Counts a rejected frame. A rejected append is idle only beyond the append limit, and never if that limit or
+    /// another one was the reason: a writer has many appends in flight when it learns of the first rejection.
+    pub fn count_rejection(&mut self, is_append: bool, problem: &Problem) {
+        if !is_append || !problem.is_transient() && self.count(LimitedAction::Append).is_err() {
+            self.count_idle_frame();
+        }
+    }
+
     pub fn count_idle_frame(&mut self) {
         self.is_rate_limited |=
             self.app.access.config.rates.is_some() && !self.idle_frames.try_acquire(Instant::now());

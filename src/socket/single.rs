@@ -194,7 +194,7 @@ impl Channels for Single {
         }
     }
 
-    fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
+    fn take(&mut self, sender: &mut Sender, frame: Parsed, _: &mut Out) {
         let Parsed {
             mut nonce, request, ..
         } = frame;
@@ -221,10 +221,9 @@ impl Channels for Single {
             Ok(_) => Err(FrameError::UnknownType.into()),
             Err(error) => Err(error.into()),
         };
-        match taken {
-            Ok(()) => {}
-            Err(problem) if is_append => self.unacked.refused(nonce, problem),
-            Err(problem) => self.refuse(sender, nonce, problem, out),
+        if let Err(problem) = taken {
+            sender.count_rejection(is_append, &problem);
+            self.unacked.refused(nonce, problem);
         }
     }
 

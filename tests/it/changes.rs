@@ -237,6 +237,39 @@ fn every_node_delivers_and_replays_changes_with_or_without_a_replica() {
 }
 
 #[test]
+fn a_subscriber_inside_a_lagging_feed_s_gap_gets_every_change() {
+    run(120, async {
+        let cluster = started(ClusterOptions {
+            replication: 1,
+            ..options(3)
+        })
+        .await;
+        let channel = &cluster.api(1).new_channel().await.unwrap();
+        let holder = cluster
+            .api(1)
+            .channel_view(&channel.channel)
+            .await
+            .unwrap()
+            .replicas[0];
+        let other = holder % 3 + 1;
+        let (writer, reader) = (&cluster.api(holder), &cluster.api(other));
+        let (mut first, _) = connect(reader, channel, "username=bob&changes=true").await;
+        // The feed's pending poll gets message 1. It then misses more batches than the replica caches.
+        cluster.pause(other).unwrap();
+        post(writer, channel, json!({"message": "one"})).await;
+        post(writer, channel, json!({"message": "two"})).await;
+        ok(writer, channel, "DELETE", "messages/2", Value::Null).await;
+        for _ in 0..70 {
+            post(writer, channel, json!({"message": "more"})).await;
+        }
+        cluster.resume(other).unwrap();
+        until(&mut first, "72").await;
+        let (mut second, _) = connect(reader, channel, "username=bob&changes=true&after=2").await;
+        assert_eq!(until(&mut second, "3").await[0]["type"], "deleted");
+    });
+}
+
+#[test]
 fn event_streams_and_joins_resume_from_a_position() {
     run(60, async {
         let [first, second, _] = shared_apis().await;

@@ -160,8 +160,8 @@ impl Multiplex {
         }
     }
 
-    /// Executes a frame or queues an error. Returns true if the frame was rejected with a client error.
-    fn respond(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) -> bool {
+    /// Executes a frame or queues an error. Returns the problem if it is a client error.
+    fn respond(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) -> Option<Problem> {
         let Parsed {
             mut nonce,
             channel,
@@ -174,15 +174,14 @@ impl Multiplex {
             (Ok(_), None) => Err(FrameError::BadId("channel").into()),
             (Err(error), _) => Err(error.into()),
         };
-        done.is_err_and(|problem| {
-            let is_at_fault = problem.status().is_client_error();
-            let error = sender.error(channel, nonce.as_deref(), problem);
+        done.err().filter(|problem| {
+            let error = sender.error(channel, nonce.as_deref(), problem.clone());
             out.push(
                 channel
                     .map(|channel| named(&error, channel))
                     .unwrap_or(error),
             );
-            is_at_fault
+            problem.status().is_client_error()
         })
     }
 
@@ -291,8 +290,8 @@ impl Channels for Multiplex {
 
     fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
         let is_append = frame.request.as_ref().is_ok_and(Request::is_append);
-        if self.respond(sender, frame, out) && !is_append {
-            sender.count_idle_frame();
+        if let Some(problem) = self.respond(sender, frame, out) {
+            sender.count_rejection(is_append, &problem);
         }
     }
 

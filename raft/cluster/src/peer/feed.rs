@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::Committed;
+use accord_machine::Message;
 use accord_machine::Pos;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -130,18 +131,17 @@ async fn follow(services: &Arc<Services>, request: FollowRequest) -> Result<Upda
         Err(ReadError::Trimmed { .. }) => return Ok(Update::Skipped(replica.tap.pos())),
         page => page?,
     };
+    // A replay omits the changes that its messages include, and marks one reader's reactions. Subscribers have other
+    // cursors and names, so they can share a page only if none of its messages has changed.
+    let has_changed = |message: &Message| {
+        message
+            .details
+            .as_ref()
+            .is_some_and(|it| it.updated.is_some())
+    };
     let has_gap = request.after.seq + 1 < page.extent.oldest;
-    let page = page.into_replayed(request.after);
-    // A replayed message marks the reader's own reactions, so it differs between subscribers.
-    Ok(
-        match has_gap
-            || page
-                .messages
-                .iter()
-                .any(|message| !message.reactions().is_empty())
-        {
-            true => Update::Skipped(page.through),
-            false => Update::Events(page),
-        },
-    )
+    Ok(match has_gap || page.messages.iter().any(has_changed) {
+        true => Update::Skipped(page.extent.pos),
+        false => Update::Events(page.into_replayed(request.after)),
+    })
 }

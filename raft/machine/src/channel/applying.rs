@@ -16,6 +16,8 @@ pub(super) struct Applying {
     pub(super) cancelled: Vec<[u8; 16]>,
     /// The messages of the earlier entry that was read last. Consecutive changes often refer to the same entry.
     pub(super) originals: Vec<Original>,
+    /// The size of the texts that edits have written.
+    pub(super) edited_bytes: usize,
     accepted: AcceptedSlots,
     records: Vec<ChangeRecord>,
 }
@@ -32,6 +34,7 @@ impl Applying {
             },
             cancelled: Vec::new(),
             originals: Vec::new(),
+            edited_bytes: 0,
             accepted: AcceptedSlots::default(),
             records: Vec::new(),
         }

@@ -390,6 +390,71 @@ fn a_stream_is_limited_in_size_and_idle_time() {
 }
 
 #[test]
+fn a_user_with_the_name_of_an_agent_is_not_its_author() {
+    let mut channel = Channel::new();
+    let Command::Post(question) = post("ada", "/ask why", None, plain()) else {
+        unreachable!()
+    };
+    let call = AgentCall {
+        agent: "ask",
+        attempts_max: 1,
+        is_external: false,
+    };
+    let job = question.id;
+    channel.apply(&[
+        Command::AgentCall(PostCall {
+            post: question,
+            call,
+        }),
+        Command::Claim(Claim {
+            job,
+            attempt: 1,
+            term: 1,
+            node: 1,
+        }),
+        Command::Reply(Reply {
+            job,
+            attempt: 1,
+            id: [2; 16],
+            agent: "ask",
+            body: "because",
+        }),
+    ]);
+    assert_eq!(
+        channel.change(edit(2, "ask", "forged", None)),
+        Err(ChangeRejection::NotAuthor)
+    );
+    assert_eq!(
+        channel.change(delete(2, Some("ask"))),
+        Err(ChangeRejection::NotAuthor)
+    );
+    assert_eq!(channel.change(delete(2, None)), Ok(at("2.1")));
+}
+
+#[test]
+fn a_batch_rewrites_a_bounded_amount_of_text() {
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    channel
+        .change(append(1, 0, &"x".repeat(1_000_000), true))
+        .unwrap();
+    let edit = Command::Edit(Edit {
+        seq: 1,
+        author: "ada",
+        text: None,
+        data: Some(Some("{}")),
+        key: None,
+        bytes_max: 9,
+    });
+    let responses = channel.apply(&vec![edit.clone(); 100]);
+    assert_eq!(
+        responses[99],
+        Response::of::<Edit<'_>>(&Err(ChangeRejection::Overloaded))
+    );
+    assert_eq!(channel.change(edit), Ok(at("1.19")));
+}
+
+#[test]
 fn a_search_continues_until_it_has_seen_every_message() {
     let mut channel = Channel::new();
     for body in ["Red Fox", "red hen", "a fox, RED", "fox", "red fox", "old"] {

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 
 use accord_types::{Order, Table};
 
-use super::index::{index_from, index_up_to, messages_of};
+use super::index::{index_at, index_from, index_up_to, messages_of};
 use super::message::Message;
 use super::message_row::{self, MessageRow};
 use super::{Head, keys};
@@ -100,11 +100,23 @@ impl<'v> History<'v> {
             limit.items.saturating_add(1),
         )?;
         let mut page = Vec::new();
+        // The messages of the last entry read. Many replies can share an entry.
+        let mut batch: Vec<Message> = Vec::new();
         for (key, _) in &rows {
             let seq = keys::parse_reply(key).ok_or(MachineError::Row("thread"))?;
-            let Some(message) = self.message(seq)? else {
+            if seq < self.head.oldest() {
                 continue;
-            };
+            }
+            let damaged = || MachineError::Row("message index");
+            if batch.last().is_none_or(|last| last.seq < seq) {
+                let (first, row) = index_at(self.view, Pos::of(seq))?.ok_or_else(damaged)?;
+                batch = messages_of(first, &row, &row.payload(self.view)?)?;
+            }
+            let at = batch.binary_search_by_key(&seq, |message| message.seq);
+            let mut message = batch[at.map_err(|_| damaged())?].clone();
+            if let Some(row) = MessageRow::find(self.view, seq)? {
+                row.update(self.view, &mut message)?;
+            }
             let flow = limit.take(message.text_bytes());
             page.push(message);
             if flow.is_break() {

@@ -10,10 +10,6 @@ use crate::channel::message::{Change, ChangeKind, Message};
 use crate::channel::message_row::MessageRow;
 use crate::{MachineError, Pos};
 
-/// The size above which a batch publishes only a message's last edit. An edit of the data repeats the whole text,
-/// so a batch of small commands could otherwise use gigabytes.
-const REPEATED_EDIT_BYTES_MAX: usize = 64 << 10;
-
 /// The result of an accepted change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Changed {
@@ -52,6 +48,8 @@ pub enum ChangeRejection {
     Skipped { expected: u64 },
     #[error("the stream would exceed its size limit")]
     StreamFull,
+    #[error("the batch has rewritten too much text; a retry may succeed")]
+    Overloaded,
 }
 
 /// Returns early from an operation with the rejection in a result.
@@ -94,7 +92,12 @@ impl State<'_, '_> {
     ) -> Result<Result<MessageRow, ChangeRejection>, MachineError> {
         let mut row = or_reject!(self.target(seq)?);
         if author.is_some() && row.author.is_none() {
-            row.author = Some(self.original(seq)?.message.username.to_string());
+            // A user can have the name of an agent, but is not the author of its replies.
+            let original = self.original(seq)?.message;
+            row.author = original
+                .agent
+                .is_none()
+                .then(|| original.username.to_string());
         }
         Ok(match author.is_none() || author == row.author.as_deref() {
             true => Ok(row),
@@ -151,15 +154,7 @@ impl State<'_, '_> {
         self.head.extension.changed_at = pos;
         let change = Change { pos, seq, kind };
         self.batch.record(&change);
-        let changes = &mut self.batch.committed.changes;
-        let is_large_edit = |it: &Change| {
-            matches!(it.kind, ChangeKind::Edited { .. })
-                && it.text_bytes() > REPEATED_EDIT_BYTES_MAX
-        };
-        if is_large_edit(&change) {
-            changes.retain(|earlier| earlier.seq != seq || !is_large_edit(earlier));
-        }
-        changes.push(change);
+        self.batch.committed.changes.push(change);
         self.unchanged()
     }
 

@@ -11,6 +11,10 @@ use crate::channel::{keys, window};
 use crate::directory::CHANGES_LEVEL;
 use crate::{ApplyResult, MachineError, Operation, Text};
 
+/// The total size of edited texts at which a batch rejects further edits. An edit of only the data rewrites the
+/// whole text, so a batch of small commands could otherwise use gigabytes. Edits that carry their text stay below it.
+const EDITED_BYTES_MAX: usize = 4 * crate::BATCH_BYTES_MAX;
+
 /// Replaces the text or the data of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Edit<'a> {
@@ -50,11 +54,15 @@ impl ChannelOp for Edit<'_> {
         if row.open_stream().is_some() {
             return Ok(Err(ChangeRejection::StillStreaming));
         }
+        if state.batch.edited_bytes >= EDITED_BYTES_MAX {
+            return Ok(Err(ChangeRejection::Overloaded));
+        }
         let current = match row.stored_body(state.rows, self.seq)? {
             Some(body) => body,
             None => Body::of(&state.original(self.seq)?.message),
         };
         let body = self.replace(current);
+        state.batch.edited_bytes += body.bytes();
         if body.text.trim().is_empty() && body.data.is_none() {
             return Ok(Err(ChangeRejection::Empty));
         }
