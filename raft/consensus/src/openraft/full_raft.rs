@@ -20,6 +20,7 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::raft::VoteRequest;
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::type_config::alias::WatchReceiverOf;
+use tokio::task::JoinSet;
 
 use super::config::config;
 use super::incoming::StagedSnapshot;
@@ -45,7 +46,11 @@ use crate::wire;
 
 /// A cheap handle. Commands without a result fail only when the replica has stopped, and then nothing needs them.
 #[derive(Clone)]
-pub(crate) struct FullRaft(Raft<TypeConfig, StateMachine>);
+pub(crate) struct FullRaft {
+    raft: Raft<TypeConfig, StateMachine>,
+    /// Aborts the purging task when the last handle is dropped.
+    _purging: Arc<JoinSet<()>>,
+}
 
 impl FullRaft {
     /// # Errors
@@ -55,6 +60,8 @@ impl FullRaft {
         let machine = StateMachine::new(parts.load_applier()?)?;
         let mut config = config(&parts.options, group)?;
         config.enable_elect = may_campaign;
+        // openraft's own policy asserts that no purge beyond its target is pending, which `purge_through` violates.
+        let keep_entries = std::mem::replace(&mut config.max_in_snapshot_log_to_keep, u64::MAX);
         config.enable_leader_restore = Some(parts.knowledge().resumes);
         let peer = Arc::clone(&parts.peer);
         let network = Network::new(group, Arc::clone(&parts.overdue_purge), move |node| {
@@ -62,28 +69,34 @@ impl FullRaft {
         });
         let log = LogStore::new(parts.group.clone());
         let raft = Raft::new(parts.options.node, Arc::new(config), network, log, machine).await;
-        raft.map(FullRaft).map_err(io::Error::other)
+        let raft = raft.map_err(io::Error::other)?;
+        let mut purging = JoinSet::new();
+        purging.spawn(purge_after_snapshots(raft.clone(), keep_entries));
+        Ok(FullRaft {
+            raft,
+            _purging: Arc::new(purging),
+        })
     }
 
     pub(crate) async fn stop(&self) {
-        let _ = self.0.shutdown().await;
+        let _ = self.raft.shutdown().await;
     }
 
     pub(crate) async fn initialize(&self, voters: &[NodeId]) -> io::Result<()> {
         let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
-        self.0.initialize(voters).await.map_err(io::Error::other)
+        self.raft.initialize(voters).await.map_err(io::Error::other)
     }
 
     pub(crate) fn reports(&self) -> Reports {
-        Reports(self.0.server_metrics())
+        Reports(self.raft.server_metrics())
     }
 
     pub(crate) fn voters(&self) -> Vec<NodeId> {
-        self.0.voter_ids().collect()
+        self.raft.voter_ids().collect()
     }
 
     pub(crate) fn lags(&self) -> Vec<(NodeId, u64)> {
-        let metrics = self.0.data_metrics();
+        let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: Option<types::LogId>| id.map_or(0, |id| id.index);
         let lag = |matched| index(metrics.last_log).saturating_sub(index(matched));
@@ -94,45 +107,45 @@ impl FullRaft {
     }
 
     pub(crate) fn allow_elections(&self) {
-        self.0.runtime_config().elect(true);
+        self.raft.runtime_config().elect(true);
     }
 
     pub(crate) async fn campaign(&self, pre_vote: bool) {
-        let _ = self.0.trigger().elect(pre_vote).await;
+        let _ = self.raft.trigger().elect(pre_vote).await;
     }
 
     pub(crate) async fn heartbeat(&self) {
-        let _ = self.0.trigger().heartbeat().await;
+        let _ = self.raft.trigger().heartbeat().await;
     }
 
     /// Starts purging the log through `index`. openraft purges only what a snapshot covers, and builds that
     /// snapshot later, so the call must be repeated.
     pub(crate) async fn purge_through(&self, index: u64) {
-        let _ = self.0.trigger().snapshot().await;
-        let _ = self.0.trigger().purge_log(index).await;
+        let _ = self.raft.trigger().snapshot().await;
+        let _ = self.raft.trigger().purge_log(index).await;
     }
 
     pub(crate) async fn transfer_leader(&self, to: NodeId) {
-        let _ = self.0.trigger().transfer_leader(to).await;
+        let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
     /// Whether a quorum has answered this leader, which renews the lease that its writes need.
     pub(crate) async fn confirm_leader(&self, within: Duration) -> bool {
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(within);
-        self.0.get_read_log_id(option).await.is_ok()
+        self.raft.get_read_log_id(option).await.is_ok()
     }
 
     pub(crate) async fn propose(&self, batch: Bytes, responder: Responder) {
         let callback = Callback::new(move |result| responder.give(proposal(result)));
         // A stopped replica drops the responder, which answers.
         let _ = self
-            .0
+            .raft
             .client_write_ff(BatchBytes(batch), Some(callback))
             .await;
     }
 
     pub(crate) async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
-        let answer = self.0.append_entries(request).await;
+        let answer = self.raft.append_entries(request).await;
         Ok(encode_appended(&answer.map_err(Rejection::of)?))
     }
 
@@ -145,7 +158,7 @@ impl FullRaft {
             entries: entries.map_err(Rejection::of)?,
         };
         match self
-            .0
+            .raft
             .append_entries(request)
             .await
             .map_err(Rejection::of)?
@@ -162,7 +175,7 @@ impl FullRaft {
         ignores_lease: bool,
     ) -> Result<Bytes, Rejection> {
         request.leadership_transfer |= ignores_lease;
-        let answer = self.0.vote(request).await.map_err(Rejection::of)?;
+        let answer = self.raft.vote(request).await.map_err(Rejection::of)?;
         Ok(encode_vote_response(&answer))
     }
 
@@ -171,7 +184,7 @@ impl FullRaft {
         let last = Some(types::log_id(request.last));
         let mut request = VoteRequest::new(types::vote(request.vote()), last);
         request.leadership_transfer = true;
-        let response = self.0.vote(request).await.map_err(Rejection::of)?;
+        let response = self.raft.vote(request).await.map_err(Rejection::of)?;
         match response.vote_granted {
             true => Ok(()),
             false => Err("openraft rejected the vote request".into()),
@@ -182,7 +195,7 @@ impl FullRaft {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<Bytes, Rejection> {
-        let answer = self.0.pre_vote(request).await.map_err(Rejection::of)?;
+        let answer = self.raft.pre_vote(request).await.map_err(Rejection::of)?;
         Ok(encode_vote_response(&answer))
     }
 
@@ -195,18 +208,32 @@ impl FullRaft {
             transfer.to,
             transfer.last.map(Into::into),
         );
-        let answer = self.0.handle_transfer_leader(request).await;
+        let answer = self.raft.handle_transfer_leader(request).await;
         answer.map_err(Rejection::of)?.map_err(Rejection::of)?;
         Ok(Bytes::new())
     }
 
     pub(crate) async fn install(&self, staged: StagedSnapshot) -> Result<Bytes, Rejection> {
         let answer = self
-            .0
+            .raft
             .install_full_snapshot(staged.vote, staged.snapshot)
             .await;
         let vote = answer.map_err(Rejection::of)?.vote;
         Ok(wire::encode(&wire::WireVote::from(&vote)))
+    }
+}
+
+/// Purges all but `keep_entries` of the entries that each new snapshot covers, until the replica stops.
+async fn purge_after_snapshots(raft: Raft<TypeConfig, StateMachine>, keep_entries: u64) {
+    let mut metrics = raft.data_metrics();
+    let mut handled = metrics.borrow_watched().snapshot;
+    while metrics.changed().await.is_ok() {
+        let snapshot = metrics.borrow_watched().snapshot;
+        if std::mem::replace(&mut handled, snapshot) != snapshot
+            && let Some(index) = snapshot.and_then(|last| last.index.checked_sub(keep_entries))
+        {
+            let _ = raft.trigger().purge_log(index).await;
+        }
     }
 }
 
