@@ -13,7 +13,8 @@ import requests
 
 NODES = (1, 2, 3)
 READY_S_MAX = 60
-KEY = f"acc_{secrets.token_urlsafe(32)}"
+# The process of schemathesis inherits the key, for its hooks.
+KEY = os.environ.get("OPENAPI_TEST_KEY") or f"acc_{secrets.token_urlsafe(32)}"
 
 CONFIG = """
 [cluster]
@@ -78,6 +79,10 @@ def running(folder):
             time.sleep(0.1)
         yield urls[0]
         assert_alive(processes, log)
+
+
+def post(url, **body):
+    return requests.post(url, json=body, headers={"Authorization": f"Bearer {KEY}"}, timeout=60)
 
 
 def free_ports():

@@ -2,40 +2,81 @@
 
 import json
 import re
+from functools import cache
 from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
 
 import schemathesis
 from schemathesis.openapi.checks import EnsureResourceAvailability, RejectedPositiveData, UseAfterFree
 
+import cluster
+
 IDS = json.loads(Path("ids.json").read_text())
 UUID = "[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
-ID_IN_PATH = re.compile(f"/({'|'.join(IDS)})/({UUID})")
+ID_IN_PATH = re.compile(f"/(servers|channels|jobs|scheduled)/({UUID})")
+SERVER = f"/api/servers/{IDS['servers']}"
+CHANNEL = f"{SERVER}/channels/{IDS['channels']}"
+SEQ_IN_PATH = re.compile(f"(?<={CHANNEL}/messages/)[0-9]{{1,19}}(?=/|$)")
+ERA_IN_QUERY = re.compile(r"(?<![^&])era=[^&]*")
 minted = set(IDS.values())
+
+# These operations would delete, trim or end what the others need. They get a spare target, which is created
+# in this collection with this body.
+SPARE_SERVER = ("/api/servers", {"name": "Spare server"})
+SPARE_CHANNEL = (f"{SERVER}/channels", {"name": "spare"})
+SPARE_MESSAGE = (f"{CHANNEL}/messages", {"message": "Spare"})
+SPARE_STREAM = (f"{CHANNEL}/messages", {"streaming": True})
+SPARES = {
+    "updateServer": SPARE_SERVER,
+    "deleteServer": SPARE_SERVER,
+    "updateChannel": SPARE_CHANNEL,
+    "deleteChannel": SPARE_CHANNEL,
+    "editMessage": SPARE_MESSAGE,
+    "deleteMessage": SPARE_MESSAGE,
+    "appendText": SPARE_STREAM,
+    "stopStream": SPARE_STREAM,
+}
+# The paths that schemathesis believes to be deleted, although a spare was deleted instead.
+spared = set()
 
 # A request that fits its schemas may be refused only by these rules, which the description states in words.
 RULES_BEYOND_SCHEMAS = [
     # One parameter depends on another, or on the token.
     "are mutually exclusive",
     "cannot have If-Match",
+    'cannot have "streaming" or "timestamp"',
     "missing field `username`",
     '"username" is missing',
+    "missing field `message`",
+    "missing field `text`",
+    "An edit needs the field",
+    "unless changes=true",
     # They depend on the state, or on the clock.
     "beyond the channel's head",
     "The channel's head is",
     "The channel was recovered",
     "key was used for another request",
     "days ahead",
+    "The oldest message kept is",
+    "Threads do not nest",
+    "between the channel's last timestamp",
+    "neither text nor data",
     # Texts are judged after trimming and normalising, or by their bytes.
     "name must have 3 to 100 characters",
     "key must have 1 to 255 bytes",
+    "reaction must have 1 to 64 bytes",
+    "message must have 1 to",
+    "1 to 16 words",
     "must not be blank",
     "must not contain control characters",
-    # For JSON Schema 1.0 is an integer; `deliver_at` takes digits only.
+    # For JSON Schema 1.0 is an integer; a node takes digits only.
     "invalid type: floating point",
     # Python sends headers in Latin-1.
     "Idempotency-Key is not valid UTF-8",
     # Exact patterns, for a list of tags and for 64 bits in digits, would be unreadable.
     "must be the seq of a message",
+    "must be the id of an event",
+    "must be a position such as",
     "must be taken from the header Link",
     "If-Match must be",
     # Schemathesis opens no sockets.
@@ -45,15 +86,27 @@ RULES_BEYOND_SCHEMAS = [
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
-    """Replaces invented ids by real ones. Malformed ids stay, and so does one in sixteen, for the 404."""
+    """Replaces invented ids by real ones. Malformed ids stay, and so does one in sixteen, for the 404.
+
+    Likewise, most values of `seq` and `era` are replaced.
+    """
 
     def real(match):
         collection, given = match.groups()
         stays = given in minted or given.endswith("e")
         return f"/{collection}/{given if stays else IDS[collection]}"
 
+    def real_seq(match):
+        return match[0] if match[0].endswith("9") else str(IDS["messages"])
+
+    def real_era(match):
+        return match[0] if match[0].endswith("0") else f"era={IDS['era']}"
+
     def rewrite(request):
-        request.url = ID_IN_PATH.sub(real, request.url)
+        url = urlsplit(request.url)
+        path = SEQ_IN_PATH.sub(real_seq, ID_IN_PATH.sub(real, url.path))
+        query = ERA_IN_QUERY.sub(real_era, url.query)
+        request.url = url._replace(path=with_spare(case, url, path), query=query).geturl()
         return request
 
     # `auth` is how requests lets a caller edit a finished request. If the case were edited instead,
@@ -61,11 +114,45 @@ def before_call(context, case, kwargs):
     kwargs["auth"] = rewrite
 
 
+def with_spare(case, url, path):
+    """Replaces the shared target in the path by a spare, if the operation needs one."""
+    operation = operation_id(case)
+    if operation not in SPARES:
+        return path
+    collection, _ = SPARES[operation]
+    shared = f"{collection}/{IDS[collection.rpartition('/')[2]]}"
+    if not f"{path}/".startswith(f"{shared}/"):
+        return path
+    if case.method == "DELETE":
+        spared.add(url.path)
+    author = parse_qs(url.query).get("username", [""])[0][:64] or None
+    target = spare(f"{url.scheme}://{url.netloc}", operation, author)
+    return path.replace(shared, f"{collection}/{target}", 1)
+
+
+@cache
+def spare(origin, operation, author):
+    collection, body = SPARES[operation]
+    response = cluster.post(origin + collection, username=author, **body)
+    created = response.json()
+    if created.get("type") == "/problems/banned":
+        # Schemathesis has banned the author. No message has this seq.
+        return 0
+    assert response.ok, response.text
+    return created.get("seq", created["id"])
+
+
+def operation_id(case):
+    return case.operation.definition.raw["operationId"]
+
+
 @schemathesis.hook
 def after_call(context, case, response):
     if 200 <= response.status_code < 300:
         if case.method == "POST":
             minted.add(response.json().get("id"))
+        if operation_id(case) in SPARES and case.method != "PATCH":
+            spare.cache_clear()
         with open("succeeded.txt", "a") as file:
             print(case.method, case.operation.path, file=file)
 
@@ -73,6 +160,8 @@ def after_call(context, case, response):
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
     """True keeps the failure."""
+    if isinstance(failure, UseAfterFree) and case.formatted_path.startswith(tuple(spared)):
+        return False
     if isinstance(failure, EnsureResourceAvailability | UseAfterFree):
         # A stale read may miss the write before it.
         return "consistency=stale" not in response.request.url

@@ -7,8 +7,6 @@ import sys
 import time
 from pathlib import Path
 
-import requests
-
 import cluster
 from description import FILE, OPERATIONS
 
@@ -27,6 +25,7 @@ def test_schemathesis_finds_nothing(tmp_path):
         command = [program, "--config-file", HERE / "schemathesis.toml", "run", FILE]
         command += ["--url", url, "--seed", seed, "--header", f"Authorization: Bearer {cluster.KEY}"]
         environment = os.environ | {"PYTHONPATH": str(HERE), "SCHEMATHESIS_HOOKS": "hooks"}
+        environment["OPENAPI_TEST_KEY"] = cluster.KEY
         status = subprocess.call(command, cwd=tmp_path, env=environment, timeout=RUN_S_MAX)
     assert status == 0, f"again: SEED={seed} tests/openapi/check -k schemathesis"
 
@@ -40,18 +39,22 @@ def populate(url):
     """Creates one of everything. Gives their ids by the word before them in a path."""
 
     def create(path, **body):
-        headers = {"Authorization": f"Bearer {cluster.KEY}"}
-        response = requests.post(url + path, json=body, headers=headers, timeout=60)
+        response = cluster.post(url + path, **body)
         assert response.ok, response.text
-        return response.json()["id"]
+        return response
 
-    server = create("/api/servers", name="Sample server")
-    channel = create(f"/api/servers/{server}/channels", name="general")
+    server = create("/api/servers", name="Sample server").json()["id"]
+    channel = create(f"/api/servers/{server}/channels", name="general").json()["id"]
     messages = f"/api/servers/{server}/channels/{channel}/messages"
     tomorrow = int(time.time() * 1000) + DAY_MS
+    root = create(messages, username="ada", message="Hello", data={"kind": "greeting"})
+    create(messages, username="ada", message="Hello again", thread=root.json()["seq"])
+    scheduled = create(messages, username="ada", message="Good morning", deliver_at=tomorrow)
     return {
         "servers": server,
         "channels": channel,
-        "jobs": create(messages, username="ada", message="/away hello"),
-        "scheduled": create(messages, username="ada", message="Good morning", deliver_at=tomorrow),
+        "messages": root.json()["seq"],
+        "era": root.headers["Accord-Era"],
+        "jobs": create(messages, username="ada", message="/away hello").json()["id"],
+        "scheduled": scheduled.json()["id"],
     }
