@@ -41,6 +41,9 @@ pub enum Error {
     /// A snapshot chunk is malformed, out of order, or would leave a gap in this replica.
     #[error("a snapshot chunk was rejected: {0}")]
     Chunk(String),
+    /// The disk has too little room for a flush or a compaction. The store remains usable.
+    #[error("the disk is too full for a compaction")]
+    NoSpace,
     /// The caller violated a precondition. Nothing was changed.
     #[error("misuse of the store: {0}")]
     Misuse(String),

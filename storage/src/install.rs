@@ -1,7 +1,7 @@
 //! Installs a snapshot: stages it alongside the live data, then switches to it atomically.
 //!
 //! Chunks are written under a new generation that no reader uses yet. The generation is recorded before its
-//! first row, so that the group's next install can delete the rows that a crash leaves behind. `finish`
+//! first row, so that opening the group can delete the rows that a crash leaves behind. `finish`
 //! switches to the snapshot and deletes the replaced data in one fsynced batch.
 
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use crate::chunk::{ChunkValidator, Item, SnapshotRange};
 use crate::due::{DUE_KEY, DueChange};
 use crate::engine::{Family, Step};
 use crate::error::Error;
-use crate::group::{Change, Group, QueuedState, Shared};
+use crate::group::{Change, Group, QueuedState, Shared, load_hard_state};
 use crate::inline_rows::{self, InlineRows};
 use crate::keys;
 use crate::layout::Garbage;
 use crate::queue::Completion;
 use crate::read::Row;
 use crate::records;
+use crate::store::Store;
 use crate::types::{Done, GroupId, LogId, LogSpan, Table};
 
 /// A snapshot install in progress. Dropping it discards the staged data.
@@ -48,13 +49,8 @@ impl Group {
                 mem.hard.meta.layout.next_generation = next.ok_or_else(|| {
                     Error::Misuse(format!("group {} has run out of generations", shared.id))
                 })?;
-                let mut steps = mem
-                    .hard
-                    .meta
-                    .staged
-                    .replace(generation)
-                    .map_or(Vec::new(), |left| discard(shared.id, left));
-                shared.core.erasure.add_stale_ranges(shared.id, &mut steps);
+                let mut steps = shared.discard_staged(mem);
+                mem.hard.meta.staged = Some(generation);
                 steps.push(mem.put_hard_state(shared.id));
                 mem.installing = true;
                 Ok(Change::unsynced(steps))
@@ -254,19 +250,54 @@ impl Drop for Install {
         if self.finished {
             return;
         }
-        let (id, generation) = (self.shared.id, self.generation);
         self.shared.change(Box::new(|_| ()), |mem| {
             mem.installing = false;
-            mem.hard.meta.staged = None;
-            let mut steps = discard(id, generation);
-            self.shared.core.erasure.add_stale_ranges(id, &mut steps);
-            steps.push(mem.put_hard_state(id));
+            let mut steps = self.shared.discard_staged(mem);
+            steps.push(mem.put_hard_state(self.shared.id));
             Ok(Change::unsynced(steps))
         });
     }
 }
 
+impl Store {
+    /// Returns whether a group has data of an unfinished install, without opening the group.
+    ///
+    /// # Errors
+    /// Fails if the hard state cannot be read.
+    pub fn has_staged(&self, id: GroupId) -> Result<bool, Error> {
+        let core = self.core();
+        if let Some(shared) = core.groups.memory(id) {
+            return Ok(shared.mem().hard.meta.staged.is_some());
+        }
+        let state = load_hard_state(core, id).inspect_err(|error| core.alarm.check(error))?;
+        Ok(state.meta.staged.is_some())
+    }
+}
+
 impl Shared {
+    /// Discards the data of an install that a crash has interrupted.
+    pub fn discard_interrupted_install(self: &Arc<Self>) {
+        let is_interrupted = |mem: &QueuedState| mem.hard.meta.staged.is_some() && !mem.installing;
+        if !is_interrupted(&self.mem()) {
+            return;
+        }
+        // Ignore errors: the group's next write fails in the same way.
+        self.change(Box::new(drop), |mem| {
+            let mut steps = self.discard_staged(mem);
+            steps.push(mem.put_hard_state(self.id));
+            Ok(Change::unsynced(steps))
+        });
+    }
+
+    /// Returns the mutations that delete any staged data and queue it for erasure. The caller must write the
+    /// hard state with them.
+    fn discard_staged(&self, mem: &mut QueuedState) -> Vec<Step> {
+        let staged = mem.hard.meta.staged.take();
+        let mut steps = staged.map_or(Vec::new(), |generation| discard(self.id, generation));
+        self.core.erasure.add_stale_ranges(self.id, &mut steps);
+        steps
+    }
+
     /// Returns the term of the log entry at `index`, including queued entries.
     fn term_at(&self, mem: &QueuedState, index: u64) -> Result<Option<u64>, Error> {
         if mem.last.is_none_or(|last| last.index < index) {
@@ -347,7 +378,6 @@ mod tests {
     use super::*;
     use crate::chunk::{Begin, Builder};
     use crate::options::Options;
-    use crate::store::Store;
 
     #[test]
     fn a_due_time_that_cannot_be_read_is_refused_with_its_chunk() {

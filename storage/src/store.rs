@@ -208,8 +208,8 @@ impl Store {
         }
     }
 
-    /// Opens a new or existing group. Opening writes nothing, and its cost does not depend on the size of the
-    /// group.
+    /// Opens a new or existing group. The cost does not depend on the size of the group. Opening writes
+    /// nothing, unless it discards an install that a crash has interrupted.
     ///
     /// # Errors
     /// Returns [`Error::GroupOpen`] if the group already has a handle, or [`Error::Destroyed`].
@@ -219,10 +219,11 @@ impl Store {
         let opened = core.groups.open(core, id);
         let group = opened.inspect_err(|error| core.alarm.check(error))?;
         let is_destroyed = group.shared().mem().is_destroyed;
-        match is_destroyed {
-            true => Err(Error::Destroyed(id)),
-            false => Ok(group),
+        if is_destroyed {
+            return Err(Error::Destroyed(id));
         }
+        group.shared().discard_interrupted_install();
+        Ok(group)
     }
 
     /// Returns a group's last log id and applied position without opening the group. If the group is in

@@ -5,9 +5,11 @@ use std::fs;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
 
-use super::{Engine, Family, journal_error, persisted};
+use super::{Engine, Family, LOG, journal_error, persisted};
 
 const OLDEST_SNAPSHOT: &str = "rocksdb.oldest-snapshot-sequence";
+/// The number of free inodes below which a compaction might fail to create its files.
+const FREE_FILES_MIN: u64 = 64;
 
 impl Engine {
     /// Returns a number that identifies the writes that are visible now.
@@ -43,6 +45,41 @@ impl Engine {
             .db
             .get_approximate_sizes_cf(self.family(family), &range);
         sizes.iter().sum()
+    }
+
+    /// Returns the size of a column family's SST files.
+    pub fn family_bytes(&self, family: Family) -> u64 {
+        self.int_property(family, rocksdb::properties::LIVE_SST_FILES_SIZE)
+    }
+
+    /// Measures the disk space that new files can take. Returns `None` if that is unknown.
+    pub fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(self.db.path()).ok()?;
+        // A file system that allocates inodes dynamically reports none.
+        Some(match disk.f_files > 0 && disk.f_favail < FREE_FILES_MIN {
+            true => 0,
+            false => disk.f_bavail.saturating_mul(disk.f_frsize),
+        })
+    }
+
+    /// Returns whether [`drop_log_files`](Self::drop_log_files) would find a file.
+    pub fn has_log_files(&self, first: &[u8], last: &[u8]) -> bool {
+        let is_within = |key: Option<&[u8]>| key.is_some_and(|key| first <= key && key <= last);
+        let files = self.db.live_files().unwrap_or_default();
+        files.iter().any(|file| {
+            file.column_family_name == LOG
+                && file.level > 0
+                && is_within(file.start_key.as_deref())
+                && is_within(file.end_key.as_deref())
+        })
+    }
+
+    /// Deletes the log's SST files that have only keys in `first..=last`, except in level 0. It ignores open
+    /// views, and the files may hold tombstones for keys in other files.
+    pub fn drop_log_files(&self, first: &[u8], last: &[u8]) -> Result<(), String> {
+        self.db
+            .delete_file_in_range_cf(self.family(Family::Log), first, last)
+            .map_err(rocksdb::Error::into_string)
     }
 
     /// Compacts the keys in `from..=to` into the last level.

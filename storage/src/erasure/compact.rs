@@ -2,7 +2,10 @@
 //!
 //! A compaction keeps every value that an open snapshot can see, so it starts only after older snapshots are
 //! dropped. All functions here block, some for minutes.
+//!
+//! A flush or compaction that fills the disk fails the store, so each starts only if its output fits.
 
+use std::iter;
 use std::time::Duration;
 
 use super::{Cutoff, damaged, for_each_page};
@@ -21,6 +24,11 @@ const GAP_BYTES_MAX: u64 = 16 << 20;
 const RECLAIM_GAP_BYTES_MAX: u64 = 1 << 20;
 /// The least space that is worth a compaction of its own, unless the disk is short of space.
 const RECLAIM_BYTES_MIN: u64 = 4 << 20;
+/// The most that a compaction writes before it deletes its inputs. RocksDB limits the inputs of one step to 25
+/// files of the base level.
+const COMPACTION_BYTES_MAX: u64 = 200 << 20;
+/// The least space in a range that may include a whole SST file.
+const DROP_BYTES_MIN: u64 = 1 << 20;
 /// The interval between checks for dropped snapshots and deleted files.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -28,7 +36,8 @@ impl Store {
     /// Removes from all files the old values in the ranges that became stale before `cutoff`.
     ///
     /// # Errors
-    /// Fails if the store is closed or has failed. The unfinished tasks stay queued.
+    /// Returns [`Error::NoSpace`] if a compaction might not fit on the disk. Also fails if the store is closed
+    /// or has failed. The unfinished tasks stay queued.
     pub fn erase(&self, cutoff: Cutoff) -> Result<(), Error> {
         let core = self.core();
         let mut has_begun = false;
@@ -38,6 +47,8 @@ impl Store {
                 return Ok(());
             }
             if !std::mem::replace(&mut has_begun, true) {
+                // Do not flush for compactions that cannot follow.
+                check_room(core, output_bytes(core, Family::Log, 0))?;
                 let writes = core.engine.visible_writes();
                 wait_until(core, || !core.engine.has_view_before(writes))?;
                 clear_journal(core)?;
@@ -46,7 +57,7 @@ impl Store {
             let ranges: Result<_, String> = ranges.collect();
             let ranges = ranges.map_err(|detail| damaged(core, &detail))?;
             for range in merge(core, ranges, GAP_BYTES_MAX) {
-                compact(core, &range)?;
+                compact(core, &range, 0)?;
             }
             // An iterator keeps the files that it reads.
             let mut files = core.engine.obsolete_files(None);
@@ -71,7 +82,8 @@ impl Store {
     /// [`erase`](Self::erase), and postpones all work while an older snapshot is open.
     ///
     /// # Errors
-    /// Fails if the store is closed or has failed.
+    /// Returns [`Error::NoSpace`] if some work is postponed because it might not fit on the disk. Also fails if
+    /// the store is closed or has failed.
     pub fn reclaim(&self) -> Result<(), Error> {
         let core = self.core();
         let ranges = core.erasure.ledger().take_emptied();
@@ -86,16 +98,66 @@ impl Store {
         let mut bytes_min = RECLAIM_BYTES_MIN;
         if self.space() < Space::Ample {
             bytes_min = 1;
-            clear_journal(core)?;
-        }
-        for range in merge(core, ranges, RECLAIM_GAP_BYTES_MAX) {
-            let bytes = core.engine.file_bytes(range.family, &range.from, &range.to);
-            if bytes >= bytes_min {
-                compact(core, &range)?;
+            for range in &ranges {
+                self.drop_files(range)?;
+            }
+            if let Err(error) = clear_journal(core) {
+                core.erasure.ledger().add_emptied(ranges);
+                return Err(error);
             }
         }
-        Ok(())
+        let mut result = Ok(());
+        // The ledger has sorted the ranges already.
+        let mut rest = ranges.clone().into_iter().peekable();
+        for range in merge(core, ranges, RECLAIM_GAP_BYTES_MAX) {
+            let is_part = |part: &StaleRange| part.family == range.family && part.from <= range.to;
+            let parts: Vec<_> = iter::from_fn(|| rest.next_if(is_part)).collect();
+            if file_bytes(core, &range) < bytes_min {
+                continue;
+            }
+            let disjoint = merge(core, parts.clone(), 0);
+            let dead_bytes = disjoint.iter().map(|part| file_bytes(core, part)).sum();
+            match compact(core, &range, dead_bytes) {
+                Err(Error::NoSpace) => {
+                    core.erasure.ledger().add_emptied(parts);
+                    result = Err(Error::NoSpace);
+                }
+                compacted => compacted?,
+            }
+        }
+        result
     }
+
+    /// Deletes the SST files that lie wholly in a range without live keys, which needs no free space. No view
+    /// from before the range was emptied may be open.
+    fn drop_files(&self, range: &StaleRange) -> Result<(), Error> {
+        let core = self.core();
+        // The rows of a destroyed group include its tombstone, so only the log's ranges are really empty.
+        if range.family != Family::Log || file_bytes(core, range) < DROP_BYTES_MIN {
+            return Ok(());
+        }
+        // RocksDB includes the end, which can be a live entry. A prefix of it sorts just before it.
+        let last = &range.to[..range.to.len().saturating_sub(1)];
+        if !core.engine.has_log_files(&range.from, last) {
+            return Ok(());
+        }
+        // The files may hold the tombstones of entries in other files, so a new tombstone replaces those. Its
+        // fsync also makes the floor durable. The second one is for a compaction that has moved the first.
+        let delete = || {
+            self.write_blocking(vec![Step::DeleteRange {
+                family: range.family,
+                from: range.from.clone(),
+                to: range.to.clone(),
+            }])
+        };
+        delete()?;
+        checked(core, core.engine.drop_log_files(&range.from, last))?;
+        delete()
+    }
+}
+
+fn file_bytes(core: &Core, range: &StaleRange) -> u64 {
+    core.engine.file_bytes(range.family, &range.from, &range.to)
 }
 
 /// Sorts `ranges`, and joins those with at most `gap_bytes_max` of data between them.
@@ -115,12 +177,31 @@ fn merge(core: &Core, mut ranges: Vec<StaleRange>, gap_bytes_max: u64) -> Vec<St
 
 /// Flushes the memtables, and deletes every journal segment that exists now.
 fn clear_journal(core: &Core) -> Result<(), Error> {
+    check_room(core, 0)?;
     checked(core, core.engine.clear_journal())
 }
 
-fn compact(core: &Core, range: &StaleRange) -> Result<(), Error> {
+/// Compacts a range, of which `dead_bytes` are known to be deleted.
+fn compact(core: &Core, range: &StaleRange, dead_bytes: u64) -> Result<(), Error> {
+    check_room(core, output_bytes(core, range.family, dead_bytes))?;
     let compacted = core.engine.compact(range.family, &range.from, &range.to);
     checked(core, compacted)
+}
+
+/// Returns an upper estimate of the space that a compaction needs. Even a narrow range can overlap files that
+/// span the whole column family.
+fn output_bytes(core: &Core, family: Family, dead_bytes: u64) -> u64 {
+    let live_bytes = core.engine.family_bytes(family).saturating_sub(dead_bytes);
+    live_bytes.min(COMPACTION_BYTES_MAX)
+}
+
+/// Checks that a flush and `bytes` more fit on the disk.
+fn check_room(core: &Core, bytes: u64) -> Result<(), Error> {
+    let needed = bytes + core.engine.memtable_bytes();
+    match core.engine.free_bytes() {
+        Some(free) if free < needed => Err(Error::NoSpace),
+        _ => Ok(()),
+    }
 }
 
 /// Fails the store after an error. Closing the store interrupts flushes and compactions, so their results

@@ -240,6 +240,22 @@ impl Engine {
         0
     }
 
+    pub fn family_bytes(&self, _: Family) -> u64 {
+        0
+    }
+
+    pub fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    pub fn has_log_files(&self, _: &[u8], _: &[u8]) -> bool {
+        false
+    }
+
+    pub fn drop_log_files(&self, _: &[u8], _: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
     pub fn compact(&self, _: Family, _: &[u8], _: &[u8]) -> Result<(), String> {
         Ok(())
     }

@@ -20,6 +20,18 @@ fn text(name: &str, index: u64) -> String {
     format!("<{name} {index}>").repeat(20)
 }
 
+/// Returns bytes that compression cannot shrink.
+fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut state = seed;
+    let mut next = || {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        state.to_le_bytes()
+    };
+    (0..bytes / 8).flat_map(|_| next()).collect()
+}
+
 /// Appends and applies entries. Each has an index row and overwrites one state row.
 fn grow(group: &Group, name: &str, indexes: Range<u64>) {
     for index in indexes {
@@ -231,16 +243,8 @@ fn reclaiming_frees_the_space_of_a_destroyed_group() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let group = store.group(GROUP).unwrap();
-    let mut noise = 1_u64;
-    let mut next = || {
-        noise = noise
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        noise.to_le_bytes()
-    };
     for index in 0..100 {
-        let payload: Vec<u8> = (0..10_000).flat_map(|_| next()).collect();
-        group.append(vec![entry(1, index, &payload)], fine());
+        group.append(vec![entry(1, index, &noise(index, 80_000))], fine());
     }
     drop((group, store));
     let store = open(dir.path());
@@ -252,4 +256,61 @@ fn reclaiming_frees_the_space_of_a_destroyed_group() {
     store.reclaim().unwrap();
     drop(store);
     assert!(bytes(&open(dir.path())) < 1_000_000);
+}
+
+#[test]
+fn opening_a_group_discards_the_snapshot_that_a_crash_interrupted() {
+    let (sender, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (sender, store) = (open(sender.path()), open(dir.path()));
+    let (leader, follower) = (sender.group(GROUP).unwrap(), store.group(GROUP).unwrap());
+    grow(&leader, "staged", 0..3);
+    let snapshot = leader.snapshot().unwrap();
+    let mut install = follower.install().unwrap();
+    for chunk in snapshot.chunks(Default::default(), 1_000) {
+        wait(|done| install.chunk(&chunk.unwrap(), done)).unwrap();
+    }
+    store.set_fact("synced", b"").unwrap();
+    let crashed = copy_of(dir.path());
+
+    let store = open(crashed.path());
+    assert!(store.has_staged(GROUP).unwrap());
+    assert!(is_stored(crashed.path(), &text("staged", 1)));
+    drop(store.group(GROUP).unwrap());
+    erase(&store);
+    assert!(!store.has_staged(GROUP).unwrap());
+    assert!(!is_stored(crashed.path(), "<staged"));
+}
+
+#[test]
+fn reclaiming_on_a_full_disk_keeps_the_entry_at_the_floor() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut full = options(dir.path());
+    full.free_bytes_min = u64::MAX;
+    let store = Store::open(full).unwrap();
+    let group = store.group(GROUP).unwrap();
+    let append = |indexes: Range<u64>| {
+        for index in indexes.clone() {
+            group.append(vec![entry(1, index, &noise(index, 4_000))], fine());
+        }
+        let last = id(1, indexes.end - 1);
+        group.apply(last, Vec::new(), DueChange::default(), fine());
+        group.purge(last, fine());
+        // The compaction moves the entries out of level 0.
+        wait(|done| store.queue_full_compaction(done)).unwrap();
+        erase(&store);
+    };
+    // The first floor is the last key of a file, and the second one is above a whole file.
+    for (indexes, first) in [(0..513, 512), (513..1_024, 1_024)] {
+        append(indexes);
+        let kept = group.history(first).unwrap();
+        assert_eq!(kept.is_some(), first == 512);
+        wait(|done| group.raise_floor(&floor(first), done)).unwrap();
+        store.reclaim().unwrap();
+        assert!(!store.can_reclaim());
+        // A snapshot bypasses the cache of recent entries.
+        let stored = group.snapshot().unwrap().entry(first).unwrap();
+        assert_eq!(stored, kept);
+    }
+    append(1_024..1_025);
+    assert!(group.history(1_024).unwrap().is_some());
 }
