@@ -3,11 +3,16 @@
 //! The leader that acknowledged a deletion has applied it, and lists the group as changed. If every node
 //! responds and none has restarted, those lists are complete. Otherwise the positions of all replicas are
 //! compared. Both ways open only the replicas that are behind.
+//!
+//! An unfinished snapshot may hold text that was deleted since. Its replica counts as behind, and discards the
+//! snapshot once it has caught up.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_machine::directory;
 use accord_storage::GroupId;
@@ -33,14 +38,33 @@ const CONCURRENCY_MAX: usize = 8;
 /// For each node, the place in its list up to which this node has caught up.
 pub(super) type Cursors = BTreeMap<NodeId, Cursor>;
 
+/// The replicas that a round has yet to check. It outlives a failed attempt, so that a retry checks only those.
+pub(super) struct Backlog {
+    groups: VecDeque<GroupId>,
+    /// The cursors that apply once no group is left.
+    next: Cursors,
+}
+
+impl Backlog {
+    pub(super) fn groups_left(&self) -> usize {
+        self.groups.len()
+    }
+}
+
+/// The local replicas that are not known to be up to date.
+#[derive(Default)]
+struct Comparison {
+    behind: Vec<GroupId>,
+    /// Most replicas of these groups are down, and may hold a deletion that the others lack.
+    without_majority: Vec<GroupId>,
+}
+
 impl Erasure {
-    /// Catches up every replica that may lack an acknowledged deletion.
-    ///
-    /// # Errors
-    /// Fails if any replica stays behind. The others have caught up then.
-    pub(super) async fn catch_up(&self, cursors: &mut Cursors) -> Result<(), ReadError> {
+    /// Catches up the directory, and lists every replica that may lack an acknowledged deletion.
+    pub(super) async fn list_backlog(&self, cursors: &Cursors) -> Result<Backlog, ReadError> {
         let directory = self.groups.directory();
         let directory = directory.caught_up(Consistency::Linearizable).await?;
+        directory.consensus.discard_incoming_snapshot();
         let next_group = directory::next_group(&directory.rows).map_err(storage_error)?;
         let nodes = self.ctx.nodes();
         let asked = nodes
@@ -50,69 +74,110 @@ impl Erasure {
         let lists = responses
             .iter()
             .map(|changes| changes.as_ref()?.groups.as_ref());
-        let mut groups: Box<dyn Iterator<Item = u64> + Send> =
-            match lists.collect::<Option<Vec<_>>>() {
-                Some(lists) => {
-                    Box::new(BTreeSet::from_iter(lists.into_iter().flatten().copied()).into_iter())
-                }
-                None => Box::new(1..next_group),
-            };
+        let groups = match lists.collect::<Option<Vec<_>>>() {
+            Some(lists) => {
+                let changed = lists.into_iter().flatten().copied().map(GroupId);
+                let staging = self.groups.open().into_iter().map(|group| group.id);
+                let staging = staging.filter(|id| self.ctx.store.has_staged(*id) != Ok(false));
+                let groups: BTreeSet<GroupId> = changed.chain(staging).collect();
+                groups.into_iter().collect()
+            }
+            None => (1..next_group).map(GroupId).collect(),
+        };
+        let next = nodes.into_iter().zip(responses);
+        let next = next.filter_map(|(node, changes)| Some((node, changes?.next)));
+        Ok(Backlog {
+            groups,
+            next: next.collect(),
+        })
+    }
+
+    /// Catches up the replicas in `backlog`, and advances `cursors` if none is left.
+    ///
+    /// # Errors
+    /// Fails if any replica may still be behind. Only those stay in `backlog`.
+    pub(super) async fn catch_up(
+        &self,
+        backlog: &mut Backlog,
+        cursors: &mut Cursors,
+    ) -> Result<(), ReadError> {
         let mut result = Ok(());
         let mut pacer = Pacer::default();
-        loop {
-            let page: Vec<GroupId> = groups.by_ref().take(PAGE_GROUPS).map(GroupId).collect();
-            if page.is_empty() {
-                break;
+        let mut unchecked = backlog.groups.len();
+        while unchecked > 0 {
+            let count = unchecked.min(PAGE_GROUPS);
+            let page: Vec<GroupId> = backlog.groups.range(..count).copied().collect();
+            let found = pacer.pace(self.compare(page)).await?;
+            let attempts = futures_util::stream::iter(found.behind)
+                .map(|id| async move { (id, self.catch_up_group(id).await) });
+            let mut results: Vec<_> = attempts.buffer_unordered(CONCURRENCY_MAX).collect().await;
+            let waiting = found.without_majority.into_iter();
+            results.extend(waiting.map(|id| (id, Err(ReadError::NoLeader))));
+            backlog.groups.drain(..count);
+            unchecked -= count;
+            for (id, caught_up) in results {
+                if caught_up.is_err() {
+                    backlog.groups.push_back(id);
+                }
+                result = result.and(caught_up);
             }
-            let behind = pacer.pace(self.behind(page)).await?;
-            let attempts = futures_util::stream::iter(behind).map(|id| self.catch_up_group(id));
-            let results: Vec<_> = attempts.buffer_unordered(CONCURRENCY_MAX).collect().await;
-            result = results.into_iter().fold(result, Result::and);
         }
         result?;
-        let next = nodes.into_iter().zip(responses);
-        cursors.extend(next.filter_map(|(node, changes)| Some((node, changes?.next))));
+        cursors.append(&mut backlog.next);
         Ok(())
     }
 
-    /// Returns those of `groups` whose local replica has not applied the whole log of some replica.
-    async fn behind(&self, groups: Vec<GroupId>) -> Result<Vec<GroupId>, ReadError> {
+    /// Compares the local replicas of `groups` with the logs of the replicas that are up.
+    async fn compare(&self, groups: Vec<GroupId>) -> Result<Comparison, ReadError> {
         let (rows, node) = (self.ctx.directory_rows(), self.ctx.node());
+        let store = self.ctx.store.clone();
         let held = blocking(move || {
             let mut held = Vec::new();
             for id in groups.into_iter().filter(|id| *id != DIRECTORY) {
                 let channel = directory::channel_of_group(&rows, id.0).map_err(storage_error)?;
-                held.extend(channel.filter(|it| it.replicas.contains(&node)).map(|_| id));
+                if let Some(channel) = channel.filter(|it| it.replicas.contains(&node)) {
+                    let has_staged = store.has_staged(id).map_err(storage_error)?;
+                    held.push((id, channel.replicas, has_staged));
+                }
             }
             Ok(held)
         });
         let held = held.await?;
-        let mut reports = Vec::new();
+        let ids: Vec<GroupId> = held.iter().map(|(id, ..)| *id).collect();
+        let mut reports = BTreeMap::new();
         for peer in self.ctx.peers().iter().filter(|peer| peer.is_up()) {
-            reports.push(positions::fetch(peer, &held, POSITIONS_DEADLINE).await?);
+            let report = positions::fetch(peer, &ids, POSITIONS_DEADLINE).await?;
+            reports.insert(peer.node(), report);
         }
-        let (held, own) = positions::own(&self.ctx, &self.recovery, held).await?;
-        let is_behind = |at: usize| {
-            let mut all = reports
-                .iter()
-                .chain([&own])
-                .filter_map(|report| report.get(at));
-            all.any(|report| report.position.last > own[at].position.applied)
-        };
-        let places = 0..held.len();
-        Ok(places
-            .filter(|at| is_behind(*at))
-            .map(|at| held[at])
-            .collect())
+        let (_, own) = positions::own(&self.ctx, &self.recovery, ids).await?;
+        reports.insert(node, own.clone());
+        let mut found = Comparison::default();
+        for (at, (id, replicas, has_staged)) in held.into_iter().enumerate() {
+            let report_of = |node: &NodeId| reports.get(node)?.get(at);
+            let up: Vec<_> = replicas.iter().filter_map(report_of).collect();
+            // A replica that has lost its disk may have lost a deletion too. Only a leader can tell then.
+            let intact = up.iter().filter(|it| !it.is_recovering).count();
+            let applied = own[at].position.applied;
+            let lacks_entries = up.iter().any(|it| it.position.last > applied);
+            let majority = quorum(replicas.len());
+            if up.len() < majority {
+                found.without_majority.push(id);
+            } else if lacks_entries || intact < majority || has_staged {
+                found.behind.push(id);
+            }
+        }
+        Ok(found)
     }
 
     async fn catch_up_group(&self, id: GroupId) -> Result<(), ReadError> {
         let group = self.groups.get(id);
         group.load_record();
         match group.caught_up(Consistency::Linearizable).await {
+            Ok(replica) => replica.consensus.discard_incoming_snapshot(),
             // The channel has been deleted.
-            Ok(_) | Err(ReadError::NotFound) => Ok(()),
-            Err(error) => Err(error),
+            Err(ReadError::NotFound) => {}
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 }

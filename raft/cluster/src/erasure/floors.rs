@@ -19,6 +19,8 @@ use crate::api::ReadError;
 /// The interval between passes. A pass raises the floors that the previous one found, so a follower that is
 /// less than this behind still gets its entries from the log.
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after reclaiming space on a disk that is short of it, where each attempt flushes the memtables.
+const LOW_SPACE_PAUSE: Duration = Duration::from_secs(10);
 /// The maximum number of floors that are raised concurrently.
 const CONCURRENCY_MAX: usize = 8;
 
@@ -30,6 +32,7 @@ pub(super) async fn run(erasure: Arc<Erasure>) {
     let mut cursor = 0;
     let mut floors = Vec::new();
     let mut passed = Instant::now();
+    let mut reclaim_at = Instant::now();
     loop {
         if passed.elapsed() >= PASS_INTERVAL || store.space() < Space::Ample {
             let newer;
@@ -41,8 +44,11 @@ pub(super) async fn run(erasure: Arc<Erasure>) {
                 .unwrap_or_default();
             passed = Instant::now();
         }
-        if store.can_reclaim() {
-            let _ = erasure.on_store(Store::reclaim).await;
+        if store.can_reclaim() && Instant::now() >= reclaim_at {
+            let result = erasure.on_store(Store::reclaim).await;
+            if result.is_err() || store.space() < Space::Ample {
+                reclaim_at = Instant::now() + LOW_SPACE_PAUSE;
+            }
         }
         erasure.next_check().await;
     }

@@ -8,6 +8,7 @@ use accord_machine::directory;
 use accord_runtime::lock::lock;
 use accord_runtime::pause;
 use accord_storage as storage;
+use accord_storage::Cutoff;
 use accord_storage::GroupId;
 use accord_storage::LogSpan;
 use accord_storage::Space;
@@ -17,6 +18,7 @@ use bincode::Encode;
 
 use super::Erasure;
 use super::REQUESTED_FACT;
+use super::catch_up::Backlog;
 use super::catch_up::Cursors;
 use super::replica::Pacer;
 use super::wire;
@@ -45,10 +47,23 @@ struct Progress {
     first_old_group: Option<u64>,
 }
 
+/// The state of one round, which its retries share.
+struct Round {
+    /// The requests that were known when the round began.
+    requested: Requests,
+    began_ms: u64,
+    backlog: Option<Backlog>,
+    /// The groups whose last review failed.
+    unreviewed: Vec<GroupId>,
+    /// The work that was left at the round's last compaction. A retry compacts again only if less is left.
+    left_at_compaction: Option<usize>,
+}
+
 struct Rounds {
     erasure: Arc<Erasure>,
     progress: Progress,
     cursors: Cursors,
+    incomplete: Option<Round>,
 }
 
 pub(super) async fn run(erasure: Arc<Erasure>) {
@@ -63,6 +78,7 @@ pub(super) async fn run(erasure: Arc<Erasure>) {
         erasure: Arc::clone(&erasure),
         progress,
         cursors: Cursors::new(),
+        incomplete: None,
     };
     rounds.publish();
     let mut retry_pause = RETRY_PAUSE_MIN;
@@ -116,48 +132,108 @@ fn load(store: &Store, now_ms: u64) -> Result<(Progress, Requests), storage::Err
 
 impl Rounds {
     fn is_due(&self) -> bool {
-        let Erasure { ctx, state, .. } = &*self.erasure;
-        // The other half of the allowed delay is for the round itself. A clock that was wrong postpones nothing.
-        let since = Duration::from_millis(ctx.clocks.now_ms().abs_diff(self.progress.began_ms));
-        since >= ctx.options.erase_within / 2
-            || !self.progress.completed.includes(&lock(state).requested)
+        self.is_outdated(&self.progress.completed, self.progress.began_ms)
     }
 
-    /// Runs one round. A replica that fails does not keep the others from being erased.
+    /// Returns whether another round must follow one that began at `began_ms` and knew of `requested`.
+    fn is_outdated(&self, requested: &Requests, began_ms: u64) -> bool {
+        let Erasure { ctx, state, .. } = &*self.erasure;
+        // The other half of the allowed delay is for the round itself. A clock that was wrong postpones nothing.
+        let since = Duration::from_millis(ctx.clocks.now_ms().abs_diff(began_ms));
+        since >= ctx.options.erase_within / 2 || !requested.includes(&lock(state).requested)
+    }
+
+    /// Continues the incomplete round, or begins a new one if that is due.
     async fn run(&mut self) -> Result<(), ReadError> {
+        if self.erasure.ctx.store.space() == Space::Full {
+            return Err(storage_error(storage::Error::NoSpace));
+        }
+        let incomplete = self.incomplete.take();
+        let incomplete = incomplete.filter(|it| !self.is_outdated(&it.requested, it.began_ms));
+        let mut round = incomplete.unwrap_or_else(|| Round {
+            requested: lock(&self.erasure.state).requested.clone(),
+            began_ms: self.erasure.ctx.clocks.now_ms(),
+            backlog: None,
+            unreviewed: Vec::new(),
+            left_at_compaction: None,
+        });
+        if let Err(error) = self.attempt(&mut round).await {
+            self.incomplete = Some(round);
+            return Err(error);
+        }
+        (self.progress.completed, self.progress.began_ms) = (round.requested, round.began_ms);
+        self.save();
+        Ok(())
+    }
+
+    /// Does the rest of a round. A replica that fails does not keep the others from being erased.
+    async fn attempt(&mut self, round: &mut Round) -> Result<(), ReadError> {
         let erasure = Arc::clone(&self.erasure);
         let store = &erasure.ctx.store;
-        if store.space() == Space::Full {
-            return Err(ReadError::Storage(
-                "the disk is too full for a compaction".into(),
-            ));
-        }
-        let (requested, began_ms) = (
-            lock(&erasure.state).requested.clone(),
-            erasure.ctx.clocks.now_ms(),
-        );
-        let mut result = erasure.catch_up(&mut self.cursors).await;
-        result = result.and(self.wait_for_deletions().await);
         let mut pacer = Pacer::default();
-        result = result.and(self.review_old_groups(&mut pacer).await);
+        let steps = [
+            self.catch_up(round).await,
+            self.wait_for_deletions().await,
+            self.review_old_groups(&mut pacer).await,
+        ];
+        let unfinished = match &round.backlog {
+            Some(backlog) => backlog.groups_left() + steps.iter().filter(|it| it.is_err()).count(),
+            None => usize::MAX,
+        };
+        let left = |round: &Round| unfinished.saturating_add(round.unreviewed.len());
+        let result = steps.into_iter().fold(Ok(()), Result::and);
         let cutoff = store.erasure_cutoff().await.map_err(storage_error)?;
+        if let Some(before) = round.left_at_compaction {
+            let failed = std::mem::take(&mut round.unreviewed);
+            let retried = self.review(&failed, round, cutoff, &mut pacer).await;
+            if left(round) >= before.max(1) {
+                return result.and(retried);
+            }
+        }
+        round.left_at_compaction = None;
         erasure.on_store(Store::count_erasures).await?;
         let groups = store.groups_to_erase();
-        for id in &groups {
-            result = result.and(erasure.review_queued(*id, cutoff, &mut pacer).await);
-        }
+        let result = result.and(self.review(&groups, round, cutoff, &mut pacer).await);
         if !groups.is_empty() {
             let cutoff = store.erasure_cutoff().await.map_err(storage_error)?;
             erasure.on_store(move |store| store.erase(cutoff)).await?;
             erasure.on_store(Store::count_erasures).await?;
         }
+        round.left_at_compaction = Some(left(round));
         result?;
         if !groups.is_empty() {
             tracing::info!(groups = groups.len(), "erased removed text from the files");
         }
-        (self.progress.completed, self.progress.began_ms) = (requested, began_ms);
-        self.save();
         Ok(())
+    }
+
+    async fn catch_up(&mut self, round: &mut Round) -> Result<(), ReadError> {
+        let backlog = match round.backlog.take() {
+            Some(backlog) => backlog,
+            None => self.erasure.list_backlog(&self.cursors).await?,
+        };
+        let backlog = round.backlog.insert(backlog);
+        self.erasure.catch_up(backlog, &mut self.cursors).await
+    }
+
+    /// Finishes the queued reviews of `groups`, and records in `round` which groups have failed.
+    async fn review(
+        &self,
+        groups: &[GroupId],
+        round: &mut Round,
+        cutoff: Cutoff,
+        pacer: &mut Pacer,
+    ) -> Result<(), ReadError> {
+        round.unreviewed.clear();
+        let mut result = Ok(());
+        for id in groups {
+            let reviewed = self.erasure.review_queued(*id, cutoff, pacer).await;
+            if reviewed.is_err() {
+                round.unreviewed.push(*id);
+            }
+            result = result.and(reviewed);
+        }
+        result
     }
 
     /// Waits until the replicas of all deleted channels are destroyed, which queues them for erasure.

@@ -28,6 +28,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use crate::api::ReadError;
+use crate::context::Context;
 use crate::group::Replica;
 use crate::group::storage_error;
 use crate::groups::Groups;
@@ -50,6 +51,10 @@ const CONCURRENCY_MAX: usize = 16;
 pub(crate) async fn run(groups: Arc<Groups>) {
     let mut stopping = groups.ctx.stopping.subscribe();
     let enforcing = async {
+        // A wrong clock would also delay the scheduled trims by its error.
+        while !is_time_known(&groups.ctx) {
+            tokio::time::sleep_until(groups.ctx.next_beat(TICK)).await;
+        }
         let enforcer = Enforcer {
             directory: groups.opened_directory().await,
             groups: Arc::clone(&groups),
@@ -67,6 +72,11 @@ pub(crate) async fn run(groups: Arc<Groups>) {
         _ = stopping.wait_for(|stopping| *stopping) => {}
         () = enforcing => {}
     }
+}
+
+/// Returns whether this node's time may decide that messages have expired. A single node has no other clock.
+fn is_time_known(ctx: &Context) -> bool {
+    ctx.clocks.is_agreed() || ctx.nodes().len() == 1
 }
 
 struct Enforcer {

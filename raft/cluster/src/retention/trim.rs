@@ -10,6 +10,7 @@ use accord_storage::GroupId;
 
 use super::inspect;
 use super::inspect::Finding;
+use super::is_time_known;
 use super::schedule::Outcome;
 use crate::agenda::process::is_responsible;
 use crate::api::Consistency;
@@ -76,6 +77,9 @@ async fn attempt(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> Result<Out
 /// had therefore expired while that policy was in force, however late the trim commits.
 async fn expired(groups: &Arc<Groups>, id: GroupId) -> Result<(channel::Head, u64), ReadError> {
     let ctx = &groups.ctx;
+    if !is_time_known(ctx) {
+        return Err(ReadError::Busy);
+    }
     let (rows, now_ms) = (inspect::rows_of(ctx, id)?, ctx.clocks.now_ms());
     groups.directory().is_caught_up().await?;
     let policy = inspect::policy_of(ctx, id).map_err(storage_error)?;

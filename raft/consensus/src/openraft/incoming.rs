@@ -59,6 +59,11 @@ impl IncomingSnapshot {
         }))
     }
 
+    /// Discards the transfer in progress, if any. Its sender gets an error for its next request.
+    pub(crate) fn discard(&self) {
+        drop(lock(&self.0).take());
+    }
+
     /// # Errors
     /// If the chunk is not the next of the transfer, or is malformed.
     pub(crate) async fn chunk(&self, body: Bytes) -> Result<Bytes, Rejection> {
