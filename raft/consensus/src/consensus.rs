@@ -275,6 +275,11 @@ impl Consensus {
         is_purged()
     }
 
+    /// Discards a partly received snapshot. Its sender starts again if the replica still needs one.
+    pub fn discard_incoming_snapshot(&self) {
+        self.incoming.discard();
+    }
+
     /// With full Raft, sends the followers the commit index at once.
     pub async fn heartbeat(&self) {
         if let Some(raft) = self.engine.full_raft() {

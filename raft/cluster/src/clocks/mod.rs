@@ -69,6 +69,12 @@ impl Clocks {
         u64::try_from(now_us / 1_000).unwrap_or(0)
     }
 
+    /// Whether [`now_ms`](Self::now_ms) is checked against an agreed time. In a cluster, that needs a reading of
+    /// a peer's clock.
+    pub(crate) fn is_agreed(&self) -> bool {
+        lock(&self.known).agreed.is_some()
+    }
+
     /// Returns the skew of each node's clock from the median, in seconds, including this node's. The list is
     /// empty until a peer's clock is known.
     pub(crate) fn skews(&self) -> Vec<(NodeId, f64)> {
