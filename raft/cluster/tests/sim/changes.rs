@@ -1,4 +1,4 @@
-//! Edits, deletions, reactions, threads, streams, retention and erasure under random faults.
+//! Edits, deletions, reactions, threads, streams, retention, deleted channels and erasure under random faults.
 //!
 //! Each node has writers and one subscriber. The subscriber's copy of the channel survives crashes, is updated
 //! from live batches and from replays, and must finally equal a fresh read on its node.
@@ -24,10 +24,16 @@ use accord_raft::machine::Pos;
 use accord_raft::machine::channel;
 use accord_raft::machine::channel::ChangeKind;
 use accord_raft::machine::channel::client::Client;
+use accord_raft::machine::directory;
+use accord_raft::machine::directory::Object;
+use accord_raft::machine::directory::settings::Retention;
+use accord_raft::names::ChannelName;
+use accord_raft::names::IdempotencyKey;
 use accord_raft::names::MessageBody;
 use accord_raft::names::Username;
 use accord_storage::sim::random;
 use futures_util::future::join_all;
+use uuid::Uuid;
 
 use crate::check::Checker;
 use crate::clients;
@@ -55,9 +61,10 @@ fn subscribers_converge_whatever_goes_wrong() {
         assert_eq!(result, Ok(()), "seed {seed}");
         let changes = world.common.changes.borrow();
         eprintln!(
-            "seed {seed}: {} changes, {} replayed pages",
+            "seed {seed}: {} changes, {} replayed pages, {} deleted channels",
             changes.by_position.len(),
-            changes.pages
+            changes.pages,
+            changes.deleted_channels.len()
         );
         assert!(
             changes.by_position.len() > 20 && changes.pages > 0,
@@ -169,6 +176,8 @@ pub struct Changes {
     /// The target and the kind of every change seen.
     by_position: BTreeMap<Pos, (u64, Discriminant<ChangeKind>)>,
     acknowledged: Acknowledged,
+    /// The channels whose deletion was acknowledged.
+    deleted_channels: Vec<Arc<Channel>>,
     head: u64,
     pages: u64,
     /// The number of streams that were left open on purpose.
@@ -254,6 +263,7 @@ pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     for writer in 0..2 {
         tokio::task::spawn_local(write(Rc::clone(common), node.clone(), writer));
     }
+    tokio::task::spawn_local(manage(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(subscribe(Rc::clone(common), node.clone()));
 }
 
@@ -392,6 +402,75 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
             common.changes.borrow_mut().abandoned += u64::from(!ends);
             return;
         }
+    }
+}
+
+/// Sets retention, requests erasure, and creates and deletes a second channel, always with the same key.
+async fn manage(common: Rc<Common>, node: Node) {
+    loop {
+        pause(1 + random() % 3_000).await;
+        let Some(main) = channel_of(&common).filter(|_| !common.is_quiet(node.id())) else {
+            continue;
+        };
+        match random() % 4 {
+            0 => drop(node.erase().await),
+            1 => {
+                let retention = Retention {
+                    max_age_ms: None,
+                    max_messages: Some(30 + random() % 60),
+                };
+                let patch = directory::Patch {
+                    retention: Some(Some(retention)),
+                    ..directory::Patch::default()
+                };
+                let object = Object::Server(main.server);
+                drop(
+                    node.update(&directory::Update {
+                        object,
+                        key: None,
+                        patch,
+                    })
+                    .await,
+                );
+            }
+            _ => recreate_channel(&common, &node, main.server).await,
+        }
+    }
+}
+
+async fn recreate_channel(common: &Common, node: &Node, server: [u8; 16]) {
+    let violation = |what: &str, channel: &Channel| {
+        common
+            .checker
+            .borrow_mut()
+            .violation(format!("the deleted group {} {what}", channel.group));
+    };
+    let deleted = common.changes.borrow().deleted_channels.clone();
+    if let Some(channel) = deleted.last()
+        && node.submit(channel, clients::draft(None)).await.is_ok()
+    {
+        violation("acknowledged a post", channel);
+    }
+    let name = ChannelName::parse("second").expect("letters are a name");
+    let key = IdempotencyKey::parse("second").expect("letters are a key");
+    let Ok(channel) = node
+        .create_channel(Uuid::from_bytes(server), name, Some(&key))
+        .await
+        .map(Arc::new)
+    else {
+        return;
+    };
+    if deleted.iter().any(|it| it.id == channel.id) {
+        violation("was created again", &channel);
+    }
+    drop(node.submit(&channel, clients::draft(None)).await);
+    let object = Object::Channel(server, channel.id);
+    if node
+        .delete(&directory::Delete { object, key: None })
+        .await
+        .is_ok()
+    {
+        common.changes.borrow_mut().deleted_channels.push(channel);
     }
 }
 
