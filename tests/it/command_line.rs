@@ -119,7 +119,10 @@ fn bash_learns_what_can_be_completed() {
         .args(["-c", complete])
         .current_dir(dir.path())
         .output();
-    assert_eq!(stdout(&bash.unwrap()), "serve servers send\n");
+    assert_eq!(
+        stdout(&bash.unwrap()),
+        "serve servers settings send search\n"
+    );
 }
 
 /// `script` gives the program a terminal, where its log has colours.

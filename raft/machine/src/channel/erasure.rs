@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::index::{IndexRow, RecordKind, index_at, messages_of};
 use super::message::ChangeKind;
 use super::message_row::{BodyPlace, MessageRow};
-use super::ops::{Command, Extended};
+use super::ops::Command;
 use super::{Head, keys};
 use crate::batch::Batch;
 use crate::{Applied, BatchBuilder, EncodedCommand, MachineError, PartBuilder, Pos, Row, View};
@@ -455,52 +455,13 @@ fn encode_blanked(batch: &Batch<'_>, is_needed: &[bool]) -> Option<Bytes> {
         let mut builder = PartBuilder::new(header.session, header.first);
         for mut command in part.commands::<Command<'_>>()? {
             if !*is_needed.next()? {
-                clear_text(&mut command);
+                command.clear_text();
             }
             builder.push(&EncodedCommand::new(&command)).ok()?;
         }
         blanked.push(builder.finish().ok()?).ok()?;
     }
     blanked.finish(batch.timestamp_ms()).ok()
-}
-
-/// Removes the text and the data of a message from a command.
-fn clear_text(command: &mut Command<'_>) {
-    match command {
-        Command::Post(post) => post.body = "",
-        Command::AgentCall(call) => call.post.body = "",
-        Command::Schedule(schedule) => schedule.post.body = "",
-        Command::Deliver(deliver) => deliver.body = "",
-        Command::Reply(reply) => reply.body = "",
-        Command::Fail(fail) => (fail.reply.body, fail.reason) = ("", ""),
-        Command::ExtendedPost(Extended { base, extras }) => (base.body, extras.data) = ("", None),
-        Command::ExtendedCall(Extended { base, extras }) => {
-            (base.post.body, extras.data) = ("", None)
-        }
-        Command::ExtendedSchedule(Extended { base, extras }) => {
-            (base.post.body, extras.data) = ("", None)
-        }
-        Command::ExtendedDeliver(Extended { base, extras }) => {
-            (base.body, extras.data) = ("", None)
-        }
-        Command::ExtendedReply(Extended { base, extras }) => (base.body, extras.data) = ("", None),
-        Command::ExtendedFail(Extended { base, extras }) => {
-            (base.reply.body, base.reason, extras.data) = ("", "", None)
-        }
-        Command::Edit(edit) => (edit.text, edit.data) = (None, None),
-        Command::Append(append) => append.text = "",
-        Command::Unschedule(_)
-        | Command::Claim(_)
-        | Command::ClaimWithInput(_)
-        | Command::Retry(_)
-        | Command::Cancel(_)
-        | Command::Ban(_)
-        | Command::Delete(_)
-        | Command::React(_)
-        | Command::Stop(_)
-        | Command::ExpireStream(_)
-        | Command::Trim(_) => {}
-    }
 }
 
 fn holds_or_removes_text(command: &Command<'_>) -> bool {

@@ -51,6 +51,10 @@ impl<'a> ChannelOp for Extended<'a, Reply<'a>> {
     fn message(&self) -> Option<Content<'_>> {
         self.content()
     }
+
+    fn clear_text(&mut self) {
+        self.clear_text_and_data();
+    }
 }
 
 impl<'a> ChannelOp for Extended<'a, Fail<'a>> {
@@ -62,6 +66,10 @@ impl<'a> ChannelOp for Extended<'a, Fail<'a>> {
 
     fn message(&self) -> Option<Content<'_>> {
         self.content()
+    }
+
+    fn clear_text(&mut self) {
+        self.clear_text_and_data();
     }
 }
 

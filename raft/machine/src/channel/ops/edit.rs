@@ -92,6 +92,10 @@ impl ChannelOp for Edit<'_> {
         }
         Ok(Ok(changed))
     }
+
+    fn clear_text(&mut self) {
+        (self.text, self.data) = (None, None);
+    }
 }
 
 impl Edit<'_> {

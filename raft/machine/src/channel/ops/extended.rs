@@ -65,6 +65,11 @@ where
 }
 
 impl<O: ChannelOp> Extended<'_, O> {
+    pub(super) fn clear_text_and_data(&mut self) {
+        self.base.clear_text();
+        self.extras.data = None;
+    }
+
     /// Returns the base operation's message with the extras.
     pub(super) fn content(&self) -> Option<Content<'_>> {
         let extras = self.extras;
@@ -82,6 +87,10 @@ impl<'a> ChannelOp for Extended<'a, Post<'a>> {
     fn message(&self) -> Option<Content<'_>> {
         self.content()
     }
+
+    fn clear_text(&mut self) {
+        self.clear_text_and_data();
+    }
 }
 
 impl<'a> ChannelOp for Extended<'a, PostCall<'a>> {
@@ -94,11 +103,19 @@ impl<'a> ChannelOp for Extended<'a, PostCall<'a>> {
     fn message(&self) -> Option<Content<'_>> {
         self.content()
     }
+
+    fn clear_text(&mut self) {
+        self.clear_text_and_data();
+    }
 }
 
 impl<'a> ChannelOp for Extended<'a, Schedule<'a>> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         self.base.add(state, &self.extras)
+    }
+
+    fn clear_text(&mut self) {
+        self.clear_text_and_data();
     }
 }
 
@@ -112,6 +129,10 @@ impl<'a> ChannelOp for Extended<'a, Deliver<'a>> {
 
     fn message(&self) -> Option<Content<'_>> {
         self.content()
+    }
+
+    fn clear_text(&mut self) {
+        self.clear_text_and_data();
     }
 }
 

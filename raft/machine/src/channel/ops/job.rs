@@ -78,6 +78,10 @@ impl ChannelOp for Reply<'_> {
             was_scheduled: false,
         })
     }
+
+    fn clear_text(&mut self) {
+        self.body = "";
+    }
 }
 
 impl Reply<'_> {
@@ -149,6 +153,10 @@ impl ChannelOp for Fail<'_> {
 
     fn message(&self) -> Option<Content<'_>> {
         self.reply.message()
+    }
+
+    fn clear_text(&mut self) {
+        (self.reply.body, self.reason) = ("", "");
     }
 }
 

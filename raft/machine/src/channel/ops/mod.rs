@@ -81,6 +81,10 @@ pub trait ChannelOp: Operation {
     fn message(&self) -> Option<Content<'_>> {
         None
     }
+
+    /// Removes a message's text and data from the operation, for erasure. An operation that carries either must
+    /// implement this.
+    fn clear_text(&mut self) {}
 }
 
 /// The state of a channel while an operation runs.
@@ -142,6 +146,10 @@ impl<'a> Command<'a> {
     #[must_use]
     pub fn frees_space(&self) -> bool {
         dispatch!(self, operation => operation.frees_space())
+    }
+
+    pub(super) fn clear_text(&mut self) {
+        dispatch!(self, operation => operation.clear_text());
     }
 
     pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Response, MachineError> {

@@ -97,6 +97,10 @@ impl ChannelOp for Post<'_> {
             was_scheduled: false,
         })
     }
+
+    fn clear_text(&mut self) {
+        self.body = "";
+    }
 }
 
 impl Operation for PostCall<'_> {
@@ -113,6 +117,10 @@ impl ChannelOp for PostCall<'_> {
 
     fn message(&self) -> Option<Content<'_>> {
         self.post.message()
+    }
+
+    fn clear_text(&mut self) {
+        self.post.clear_text();
     }
 }
 

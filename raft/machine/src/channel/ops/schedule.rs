@@ -58,6 +58,10 @@ impl ChannelOp for Schedule<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         self.add(state, &Extras::default())
     }
+
+    fn clear_text(&mut self) {
+        self.post.clear_text();
+    }
 }
 
 impl Schedule<'_> {
@@ -169,6 +173,10 @@ impl ChannelOp for Deliver<'_> {
             extras: Extras::default(),
             was_scheduled: true,
         })
+    }
+
+    fn clear_text(&mut self) {
+        self.body = "";
     }
 }
 

@@ -80,6 +80,10 @@ impl ChannelOp for Append<'_> {
         };
         Ok(Ok(state.change(self.seq, row, kind)))
     }
+
+    fn clear_text(&mut self) {
+        self.text = "";
+    }
 }
 
 /// Interrupts a stream, which keeps its text. Stopping a stream that has ended succeeds.
