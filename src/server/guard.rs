@@ -61,7 +61,6 @@ pub enum Need {
     /// Requires `manage`, unless anonymous clients may write.
     Operate,
     /// Requires `manage`, or an anonymous client to which `anonymous_manage` applies.
-    #[allow(dead_code, reason = "used by the message routes")]
     Administer,
     Manage,
 }
