@@ -116,7 +116,10 @@ const RULES: &[Rule] = &[
             "await",
             "fs",
             "net",
-            "thread",
+            // Not "thread", which is also the replies to a message.
+            "spawn",
+            "sleep",
+            "thread_local",
             "process",
             "env",
             "File",
