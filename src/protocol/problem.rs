@@ -702,7 +702,7 @@ mod tests {
 
     #[test]
     fn statuses() {
-        check(write(WriteError::LevelTooLow { needed: 5 }), 409, false);
+        check(write(WriteError::LevelTooLow { needed: 5 }), 501, false);
         check(Problem::unknown_server(), 404, false);
         check(write(WriteError::NoLeader), 503, true);
         check(write(WriteError::OutcomeUnknown), 503, true);

@@ -4,6 +4,7 @@ use accord_types::Order;
 use proptest::prelude::*;
 
 use super::*;
+use crate::channel::Extended;
 use crate::channel::{
     Append, Delete, Edit, Extras, History, PageLimit, Post, Schedule, Trim, Unschedule,
 };
