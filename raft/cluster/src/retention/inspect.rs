@@ -67,6 +67,13 @@ fn one(groups: &Groups, id: GroupId) -> Result<Finding, ReadError> {
         .look(id, Group::open_replica)
         .flatten()
         .is_some();
+    if policy.is_some() && !is_open {
+        // After a crash, the log may hold expired messages that the rows lack. A trim applies them first.
+        let position = ctx.store.position(id).map_err(storage_error)?;
+        if position.last > position.applied {
+            return Ok(Finding::Due(0));
+        }
+    }
     let is_active = is_open || ctx.delivery.follows(id) || groups.feeds.of(id).is_some();
     compare(&rows_of(ctx, id)?, policy, is_active).map_err(storage_error)
 }

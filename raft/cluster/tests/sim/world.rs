@@ -697,7 +697,8 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         erase_within: if shape.has_changes {
             Duration::from_secs(8)
         } else {
-            Duration::from_secs(86_400)
+            // Longer than any clock error. An erasure would rewrite the logs that the checker compares.
+            Duration::from_secs(1_000 * 86_400)
         },
         fast_path: shape.has_fast_path(node),
     }
