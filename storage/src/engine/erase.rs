@@ -110,6 +110,16 @@ impl Engine {
         names
     }
 
+    /// Deletes the obsolete files that nothing reads. If a point read was their last user, RocksDB would keep
+    /// them until its next flush or compaction.
+    pub fn delete_obsolete_files(&self) -> Result<(), String> {
+        // Enabling deletions also searches for obsolete files.
+        self.db
+            .disable_file_deletions()
+            .and_then(|()| self.db.enable_file_deletions())
+            .map_err(rocksdb::Error::into_string)
+    }
+
     /// Interrupts all flushes and compactions for good, without waiting for them.
     pub fn stop_background_work(&self) {
         self.db.cancel_all_background_work(false);

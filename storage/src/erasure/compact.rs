@@ -29,8 +29,10 @@ const RECLAIM_BYTES_MIN: u64 = 4 << 20;
 const COMPACTION_BYTES_MAX: u64 = 200 << 20;
 /// The least space in a range that may include a whole SST file.
 const DROP_BYTES_MIN: u64 = 1 << 20;
-/// The interval between checks for dropped snapshots and deleted files.
+/// The interval between checks for dropped snapshots.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between attempts to delete obsolete files. Each attempt lists the directory.
+const DELETE_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Store {
     /// Removes from all files the old values in the ranges that became stale before `cutoff`.
@@ -59,12 +61,7 @@ impl Store {
             for range in merge(core, ranges, GAP_BYTES_MAX) {
                 compact(core, &range, 0)?;
             }
-            // An iterator keeps the files that it reads.
-            let mut files = core.engine.obsolete_files(None);
-            wait_until(core, || {
-                files = core.engine.obsolete_files(Some(&files));
-                files.is_empty()
-            })?;
+            delete_obsolete_files(core)?;
             let family = Family::Facts;
             let finished = tasks
                 .into_iter()
@@ -214,6 +211,19 @@ fn checked(core: &Core, result: Result<(), String>) -> Result<(), Error> {
         core.fail(format!("erasure failed: {reason}"));
     }
     core.queue.check()
+}
+
+/// Deletes the files that are obsolete now. A read keeps the files that it uses, so this may wait.
+fn delete_obsolete_files(core: &Core) -> Result<(), Error> {
+    let mut files = core.engine.obsolete_files(None);
+    while !files.is_empty() {
+        if core.stop.wait(DELETE_INTERVAL) {
+            return Err(Error::Closed);
+        }
+        checked(core, core.engine.delete_obsolete_files())?;
+        files = core.engine.obsolete_files(Some(&files));
+    }
+    Ok(())
 }
 
 fn wait_until(core: &Core, mut is_reached: impl FnMut() -> bool) -> Result<(), Error> {

@@ -264,6 +264,10 @@ impl Engine {
         BTreeSet::new()
     }
 
+    pub fn delete_obsolete_files(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     pub fn stop_background_work(&self) {}
 }
 

@@ -2,7 +2,9 @@
 
 use std::ops::{Bound, Range};
 use std::path::Path;
+use std::sync::{Arc, mpsc};
 use std::thread;
+use std::time::Duration;
 
 use accord_storage::{
     DueChange, Error, Floor, Group, GroupId, LogSpan, Order, Store, Table, Vote, Write,
@@ -80,6 +82,37 @@ fn install(from: &Group, to: &Group) {
         wait(|done| install.chunk(&chunk.unwrap(), done)).unwrap();
     }
     wait(|done| install.finish(snapshot.applied().unwrap(), None, done)).unwrap();
+}
+
+/// A point read that overlaps the end of a compaction is the last user of its input files.
+#[test]
+fn an_erasure_finishes_during_point_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Arc::new(open(dir.path()));
+    grow(&store.group(GROUP).unwrap(), "kept", 0..3);
+    let (finished, has_finished) = mpsc::channel();
+    let erasing = thread::spawn({
+        let store = Arc::clone(&store);
+        move || {
+            for id in (100..110).map(GroupId) {
+                grow(&store.group(id).unwrap(), "gone", 0..3);
+                wait(|done| store.destroy(id, done)).unwrap();
+                erase(&store);
+            }
+            finished.send(()).unwrap();
+        }
+    });
+    let reading = thread::spawn({
+        let store = Arc::clone(&store);
+        move || {
+            while !erasing.is_finished() {
+                assert!(store.state_row(GROUP, b"row").unwrap().is_some());
+            }
+        }
+    });
+    has_finished.recv_timeout(Duration::from_secs(60)).unwrap();
+    reading.join().unwrap();
+    assert!(!is_stored(dir.path(), "<gone"));
 }
 
 #[test]
