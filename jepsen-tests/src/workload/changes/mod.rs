@@ -1,6 +1,6 @@
 //! Clients of channels whose messages change: edits, deletes, reactions, threads, streams and retention.
 //!
-//! They use three channels at a time, one for each [`Slot`]. Each has a manager, a reader, and a writer and a follower
+//! They use three channels at a time, one for each `Slot`. Each has a manager, a reader, and a writer and a follower
 //! for each of three users. Every write is retried until it has a result, also after the load has ended, so the
 //! checker knows nearly every version of every message.
 
