@@ -90,7 +90,7 @@ fn an_erasure_finishes_during_point_reads() {
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(open(dir.path()));
     grow(&store.group(GROUP).unwrap(), "kept", 0..3);
-    let (finished, has_finished) = mpsc::channel();
+    let (finished, has_finished) = mpsc::sync_channel(1);
     let erasing = thread::spawn({
         let store = Arc::clone(&store);
         move || {
