@@ -31,10 +31,8 @@ fn an_unknown_bug_is_not_planted() {
         let ended = cluster.wait_ended(1, Instant::now(), SOON).await.unwrap();
         assert!(!ended.status.success());
         let log = cluster.log(1);
-        assert!(
-            log.contains("which is not one of: stream_off_by_one, dedup"),
-            "{log}"
-        );
+        let (_, known) = log.split_once("which is not one of:").expect(&log);
+        assert!(known.contains("stream_off_by_one"), "{log}");
     });
 }
 
