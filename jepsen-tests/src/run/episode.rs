@@ -395,8 +395,14 @@ fn toothless(
     cannot: &[(FaultKind, String)],
 ) -> Vec<String> {
     let mut reasons = Vec::new();
+    // Groups stay open while another fault hides one of their nodes, so one effective lull is enough.
+    let is_lull = |fault: &FaultRecord| fault.kind == FaultKind::Lull.name();
+    let has_closed = |fault: &FaultRecord| is_lull(fault) && matches!(fault.bite, Bite::Yes { .. });
+    let any_lull_closed = faults.iter().any(has_closed);
     for fault in faults {
-        if let Bite::No { evidence } = &fault.bite {
+        if let Bite::No { evidence } = &fault.bite
+            && !(is_lull(fault) && any_lull_closed)
+        {
             reasons.push(format!("{} did not bite: {evidence}", fault.kind));
         }
     }
@@ -498,6 +504,15 @@ mod tests {
         let cannot = [(FaultKind::Loss, "no root".to_owned())];
         assert!(toothless(&kinds, &bit, &all, &cannot).is_empty());
         assert_eq!(toothless(&kinds, &bit, &settings, &cannot).len(), 1);
+    }
+
+    #[test]
+    fn one_lull_that_closes_a_replica_is_enough() {
+        let kinds = [FaultKind::Lull];
+        let reasons = |faults: &[FaultRecord]| toothless(&kinds, faults, &asked(&kinds), &[]).len();
+        assert_eq!(reasons(&[record("lull", false), record("lull", true)]), 0);
+        assert_eq!(reasons(&[record("lull", false), record("kill", true)]), 1);
+        assert_eq!(reasons(&[record("kill", false), record("lull", true)]), 1);
     }
 
     #[test]
