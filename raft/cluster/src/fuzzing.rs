@@ -20,6 +20,7 @@ use accord_transport::fuzzing::assert_round_trip;
 
 use crate::agenda;
 use crate::api::*;
+use crate::erasure;
 use crate::feed::wire::FeedRequest;
 use crate::feed::wire::FollowRequest;
 use crate::feed::wire::Update;
@@ -118,9 +119,18 @@ pub fn peer_body(bytes: &[u8]) {
         25 => assert_round_trip(body, FollowRequest::decode, |request| request.encode()),
         26 => drop(query::decode_response::<crate::Messages>(body)),
         27 => drop(query::decode_response::<Update>(body)),
+        28 => erasure_body::<erasure::wire::Request>(body),
+        29 => erasure_body::<erasure::wire::Report>(body),
         30 => assert_round_trip(body, Report::decode, |report| report.encode()),
+        31 => erasure_body::<erasure::wire::Changes>(body),
         _ => {}
     }
+}
+
+fn erasure_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
+    assert_round_trip(body, erasure::wire::decode::<T>, |value| {
+        erasure::wire::encode(&value).into()
+    });
 }
 
 #[cfg(test)]
@@ -214,7 +224,7 @@ mod tests {
         let responses = [Ok(posted), Err(channel::PostRejection::KeyReused)]
             .map(|result| Response::of::<channel::Post<'_>>(&result));
         let [idle, caught_up, groups, positions] = hibernation::fuzzing::seeds();
-        let bodies: [(u8, &str, Bytes); 11] = [
+        let bodies: [(u8, &str, Bytes); 12] = [
             (
                 9,
                 "submitted",
@@ -268,6 +278,11 @@ mod tests {
                 23,
                 "no_agenda",
                 agenda::wire::encode_response(Err(ReadError::NoLeader)),
+            ),
+            (
+                28,
+                "erasure",
+                erasure::wire::encode(&erasure::wire::Request::Report(Default::default())).into(),
             ),
         ];
         for (kind, label, body) in bodies {

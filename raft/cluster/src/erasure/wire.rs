@@ -8,7 +8,7 @@ use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
 
-pub(super) use codec::encode;
+pub(crate) use codec::encode;
 
 /// More than the longest list of changed groups needs.
 const BYTES_MAX: usize = 2 << 20;
