@@ -31,6 +31,8 @@ const COMPACTION_BYTES_MAX: u64 = 200 << 20;
 const DROP_BYTES_MIN: u64 = 1 << 20;
 /// The interval between checks for dropped snapshots.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// One minute.
+const POLLS_BEFORE_WARNING: u64 = 3_000;
 /// The interval between attempts to delete obsolete files. Each attempt lists the directory.
 const DELETE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -51,8 +53,7 @@ impl Store {
             if !std::mem::replace(&mut has_begun, true) {
                 // Do not flush for compactions that cannot follow.
                 check_room(core, output_bytes(core, Family::Log, 0))?;
-                let writes = core.engine.visible_writes();
-                wait_until(core, || !core.engine.has_view_before(writes))?;
+                wait_for_older_snapshots(core)?;
                 clear_journal(core)?;
             }
             let ranges = tasks.iter().map(|(_, value)| records::decode_stale(value));
@@ -226,10 +227,18 @@ fn delete_obsolete_files(core: &Core) -> Result<(), Error> {
     Ok(())
 }
 
-fn wait_until(core: &Core, mut is_reached: impl FnMut() -> bool) -> Result<(), Error> {
-    while !is_reached() {
+/// Waits until the snapshots that are open now are dropped. The longest of them belongs to a transfer to another
+/// replica, which ends when one of its chunks times out.
+fn wait_for_older_snapshots(core: &Core) -> Result<(), Error> {
+    let writes = core.engine.visible_writes();
+    let mut polls = 0;
+    while core.engine.has_view_before(writes) {
         if core.stop.wait(POLL_INTERVAL) {
             return Err(Error::Closed);
+        }
+        polls += 1;
+        if polls == POLLS_BEFORE_WARNING {
+            tracing::warn!("erasure is waiting for the end of a snapshot transfer");
         }
     }
     Ok(())
