@@ -22,7 +22,10 @@ use super::objects::SettingsView;
 use super::objects::with_settings;
 use super::paging::PageQuery;
 use super::paging::VisibleIds;
+use crate::access::Caller;
 use crate::access::audit::ActionDetails;
+use crate::access::rights::Scope;
+use crate::config::rights::Right;
 use crate::delivery::encode::write_json;
 use crate::ops;
 use crate::ops::app::App;
@@ -83,12 +86,22 @@ pub async fn create(
 
 pub async fn show(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Extension(VisibleIds(listed)): Extension<VisibleIds>,
     ServerId(id): ServerId,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    let of_read = |error| Problem::of_read(error, Subject::Server);
     let consistency = Query::parse(query.as_deref())?.consistency()?;
     let caught_up = app.node.catch_up_directory(consistency).await;
-    caught_up.map_err(|error| Problem::of_read(error, Subject::Server))?;
+    caught_up.map_err(of_read)?;
+    // A grant can name a channel without its server. It reveals only the server that has this channel.
+    if let Some(channels) = listed {
+        let visible = app.node.channels_among(id, &channels, None, 1).await;
+        if visible.map_err(of_read)?.items.is_empty() {
+            caller.check(&app.access, Right::Read, Scope::Server(id.into_bytes()))?;
+        }
+    }
     respond(&app, id).await
 }
 

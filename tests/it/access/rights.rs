@@ -1,10 +1,11 @@
 //! What each route needs, and what grants and bans change.
 
-use accord_jepsen::{Api, ChannelRef, Consistency, Events, Kind};
+use accord_jepsen::{Api, ChannelRef, Consistency, Events, Kind, wait_until};
 use serde_json::{Value, json};
 
+use super::provider::Provider;
 use super::{Guarded, JSON, NO_RATES, close_code, node_with, now, say};
-use crate::support::{NOBODY, assert_problem, run};
+use crate::support::{NOBODY, SOON, assert_problem, run};
 
 const FOR_BROWSERS: [&str; 7] = [
     "/",
@@ -374,5 +375,28 @@ fn a_token_has_only_its_own_rights_under_anonymous_manage() {
         it.audited(&format!(r#""DELETE {message}","status":204"#))
             .await;
         assert!(!it.audit().contains("/reactions/"));
+    });
+}
+
+#[test]
+fn a_grant_on_a_channel_reveals_only_that_channel_s_server() {
+    run(120, async {
+        let provider = Provider::start().await;
+        let settings = provider.settings().replace("authenticated = 'write'", "");
+        let it = Guarded::start(1, &settings).await;
+        let other = it.admin.new_channel().await.unwrap();
+        let grant = json!({ "server": "*", "channel": it.channel.channel, "allow": ["read"] });
+        let token = provider.token("ada", json!({ "accord": [grant] }));
+        let reader = it.cluster.api(1).with_token(Some(&token));
+        let status = async |channel: &ChannelRef| {
+            let server = format!("/api/servers/{}", channel.server);
+            reader.get(&server).await.unwrap().status
+        };
+        let trusted = wait_until("the provider's keys", SOON * 2, || async {
+            let status = status(&it.channel).await;
+            (status == 200).then_some(()).ok_or(status.to_string())
+        });
+        trusted.await.unwrap();
+        assert_eq!(status(&other).await, 403);
     });
 }
