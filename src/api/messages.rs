@@ -79,8 +79,7 @@ pub async fn list(
     let (era, era_now, pos) = (reading.era, reading.era_now(&app)?, page.extent.pos);
     let (tag, is_cached) = match has_changes {
         true => {
-            let tag =
-                HeaderValue::try_from(format!("\"{era}:{pos}\"")).expect("an era is visible ASCII");
+            let tag = reading.tag(pos);
             let is_cached = era == era_now && conditions::lists_tag(&headers, &tag);
             (tag, is_cached)
         }

@@ -1,5 +1,8 @@
 //! The routes that read one message, a thread, or the results of a search.
 
+use std::hash::BuildHasher as _;
+use std::hash::BuildHasherDefault;
+use std::hash::DefaultHasher;
 use std::sync::Arc;
 
 use accord_raft::Channel;
@@ -112,6 +115,16 @@ impl Reading {
     /// era, which is the safe choice.
     pub(super) fn era_now(&self, app: &App) -> Result<ChannelEra, Problem> {
         era::check(&app.node, &self.channel, self.query.text("era")?)
+    }
+
+    /// Returns the `ETag` of a page at `pos`. It depends on the reader, whose own reactions are marked.
+    pub(super) fn tag(&self, pos: Pos) -> HeaderValue {
+        let hash = |name| BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+        let tag = match self.reader.as_deref() {
+            Some(name) => format!("\"{}:{pos}:{:x}\"", self.era, hash(name)),
+            None => format!("\"{}:{pos}\"", self.era),
+        };
+        HeaderValue::try_from(tag).expect("an era is visible ASCII")
     }
 
     pub(super) fn add_headers(&self, response: &mut Response, pos: Pos) {

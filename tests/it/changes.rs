@@ -329,6 +329,10 @@ fn a_cached_page_is_never_confirmed_after_a_change() {
         assert_eq!(read("", "\"1\"").await.0, 304);
         let (_, before) = read("?changes=true", "\"none\"").await;
         assert_eq!(read("?changes=true", &before).await.0, 304);
+        let (status, of_ada) = read("?changes=true&username=ada", &before).await;
+        assert_eq!(status, 200);
+        assert_eq!(read("?changes=true&username=ada", &of_ada).await.0, 304);
+        assert_eq!(read("?changes=true&username=bea", &of_ada).await.0, 200);
         ok(api, channel, "DELETE", "messages/1", Value::Null).await;
         assert_eq!(read("", "\"1\"").await, (200, "\"1\"".to_owned()));
         let (status, after) = read("?changes=true", &before).await;
