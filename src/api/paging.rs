@@ -67,7 +67,7 @@ impl PageQuery {
     {
         let first = read(self.after, self.limit, self.consistency).await?;
         let mut out = vec![b'['];
-        write_items(&mut out, &first.items, write);
+        write_items(&mut out, first.items, write);
         let Some(next) = first.next.filter(|_| self.is_unpaged) else {
             out.push(b']');
             let mut response = json(out);
@@ -92,7 +92,7 @@ impl PageQuery {
                 let mut out = Vec::new();
                 if !page.items.is_empty() {
                     out.push(b',');
-                    write_items(&mut out, &page.items, write);
+                    write_items(&mut out, page.items, write);
                 }
                 if page.next.is_none() {
                     out.extend_from_slice(b"]\n");
@@ -131,12 +131,13 @@ impl PageQuery {
     }
 }
 
-fn write_items<T>(out: &mut Vec<u8>, items: &[T], write: fn(&mut Vec<u8>, &T)) {
-    for (place, item) in items.iter().enumerate() {
+/// Consumes the items, so that they hold no memory while the response waits for its reservation.
+fn write_items<T>(out: &mut Vec<u8>, items: Vec<T>, write: fn(&mut Vec<u8>, &T)) {
+    for (place, item) in items.into_iter().enumerate() {
         if place > 0 {
             out.push(b',');
         }
-        write(out, item);
+        write(out, &item);
     }
 }
 

@@ -197,6 +197,8 @@ impl Outlet {
                 Err(error) => return Err(error),
             }
         }
+        // An empty remainder still holds its frame's memory.
+        state.unsent = Bytes::new();
         Ok(true)
     }
 }

@@ -43,7 +43,7 @@ use crate::protocol::frames;
 use crate::protocol::request::FrameError;
 use crate::protocol::request::Request;
 
-/// The timeout for one flush. It tolerates clients that read about one kilobyte per second.
+/// The timeout for each `FLUSH_BYTES_MAX` of a flush. It tolerates clients that read about one kilobyte per second.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum time that a closing socket waits for the responses to its pending sends.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1_000);
@@ -272,9 +272,9 @@ impl<C: Channels> Session<C> {
         let mut from = 0;
         loop {
             let to = flush_end(&self.out, from);
-            let mut flushed = pin!(match C::FRAMING {
-                Framing::Bare => Either::Left(wire.send_all(&self.out[from..to])),
-                Framing::Named => Either::Right(wire.send_all_unbuffered(&self.out[from..to])),
+            let mut flushed = pin!(match is_buffered(C::FRAMING, &self.out[from..to]) {
+                true => Either::Left(wire.send_all(&self.out[from..to])),
+                false => Either::Right(wire.send_all_unbuffered(&self.out[from..to])),
             });
             // The kernel usually accepts the data immediately, which avoids creating a timer.
             let result = match flushed.as_mut().now_or_never() {
@@ -287,7 +287,7 @@ impl<C: Channels> Session<C> {
                         Some(_memory) => {
                             // Box the future to keep it out of the loop's state, which every idle socket
                             // stores.
-                            let flushed = tokio::time::timeout(FLUSH_TIMEOUT, flushed);
+                            let flushed = tokio::time::timeout(flush_timeout(bytes), flushed);
                             Box::pin(flushed).await.ok()
                         }
                         None => None,
@@ -390,6 +390,19 @@ fn flush_end(frames: &[Bytes], from: usize) -> usize {
     frames.len()
 }
 
+/// Whether a flush uses the socket's own buffer, which never shrinks. One streamed message can be 1 MiB long.
+fn is_buffered(framing: Framing, flush: &[Bytes]) -> bool {
+    let is_large = flush
+        .first()
+        .is_some_and(|frame| frame.len() > FLUSH_BYTES_MAX);
+    matches!(framing, Framing::Bare) && !is_large
+}
+
+fn flush_timeout(bytes: usize) -> Duration {
+    let parts = u32::try_from(bytes.div_ceil(FLUSH_BYTES_MAX)).unwrap_or(u32::MAX);
+    FLUSH_TIMEOUT.saturating_mul(parts.max(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -417,6 +430,15 @@ mod tests {
         );
         let apart = size_of::<Sender>() + size_of::<Single>() + size_of::<Outlet>();
         assert!(apart <= IDLE_BYTES_MAX / 3, "{apart} bytes beside the task");
+    }
+
+    #[test]
+    fn a_large_frame_gets_more_time_and_leaves_no_buffer() {
+        let [usual, large] = [FLUSH_BYTES_MAX, 32 * FLUSH_BYTES_MAX];
+        assert!(is_buffered(Framing::Bare, &[vec![0; usual].into()]));
+        assert!(!is_buffered(Framing::Bare, &[vec![0; large].into()]));
+        let timeouts = [0, usual, large].map(flush_timeout);
+        assert_eq!(timeouts, [1, 1, 32].map(|parts| FLUSH_TIMEOUT * parts));
     }
 
     proptest! {

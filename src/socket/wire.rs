@@ -132,8 +132,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.stream.flush().await.map_err(fault)
     }
 
-    /// Like [`Wire::send_all`], but uses a temporary buffer. The regular buffer never shrinks, and the first
-    /// flush of a multiplexed socket is much larger than later ones.
+    /// Like [`Wire::send_all`], but uses a temporary buffer. The regular buffer never shrinks, so it is
+    /// unsuitable for large frames, and for the large first flush of a multiplexed socket.
     pub async fn send_all_unbuffered(&mut self, frames: &[Bytes]) -> Result<(), Fault> {
         self.stream.flush().await.map_err(fault)?;
         self.has_partial_frame = true;
