@@ -232,19 +232,21 @@ fn memory_for(page: &Committed) -> usize {
 pub enum Gap {
     /// The channel was repaired, so the cursor may now identify a different message.
     EraChanged,
+    /// The channel was deleted.
+    Deleted,
 }
 
 /// Passes the frames of `page` and their positions to `out`, and advances the cursor past the page.
 ///
 /// # Errors
-/// Returns a [`Gap`] if the era has changed.
+/// Returns a [`Gap`] if the era has changed or the channel is deleted.
 pub fn consume_page(
     subscription: &mut Subscription,
     page: &Replayed,
     out: impl FnMut(Pos, Bytes),
 ) -> Result<(), Gap> {
-    if subscription.tail().ring().is_ended() {
-        return Err(Gap::EraChanged);
+    if let Some(gap) = subscription.tail().ring().ended_by() {
+        return Err(gap);
     }
     let events = &page.events;
     #[cfg(feature = "planted-bugs")]

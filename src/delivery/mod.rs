@@ -189,6 +189,16 @@ impl Hub {
         Subscription::new(self.clone(), tail)
     }
 
+    fn end_subscriptions(&self, channel: GroupId, reason: Gap) {
+        let old = self.shard(channel).get_mut(&channel).map(|followed| {
+            let new = self.new_tail(channel, followed.tail.id);
+            std::mem::replace(&mut followed.tail, new)
+        });
+        if let Some(old) = old {
+            old.end(reason);
+        }
+    }
+
     fn new_tail(&self, channel: GroupId, id: Uuid) -> Arc<Tail> {
         let (counters, writers) = (Arc::clone(&self.counters), self.writers.clone());
         Arc::new(Tail::new(channel, id, counters, writers, &self.recent))
@@ -281,18 +291,11 @@ impl Delivery for Hub {
     }
 
     fn era_changed(&self, channel: GroupId) {
-        let old = self.shard(channel).get_mut(&channel).map(|followed| {
-            let new = self.new_tail(channel, followed.tail.id);
-            std::mem::replace(&mut followed.tail, new)
-        });
-        if let Some(old) = old {
-            old.end();
-        }
+        self.end_subscriptions(channel, Gap::EraChanged);
     }
 
     fn deleted(&self, channel: GroupId) {
-        // Each subscriber then reads history, and finds that the channel is gone.
-        self.era_changed(channel);
+        self.end_subscriptions(channel, Gap::Deleted);
     }
 
     fn presence(&self, from: NodeId, update: &Bytes) -> bool {
@@ -441,6 +444,11 @@ mod tests {
         let mut new = hub.join(CHANNEL, Uuid::nil());
         assert_eq!(new.read(100, &mut out), ReadResult::CaughtUp);
         assert_eq!(new.head(), Pos::of(0));
+        hub.deleted(CHANNEL);
+        assert_eq!(
+            consume_page(&mut new, &Replayed::default(), |_, _| ()),
+            Err(Gap::Deleted)
+        );
     }
 
     #[tokio::test]

@@ -14,6 +14,7 @@ use accord_raft::MemoryReservation;
 use accord_raft::machine::Pos;
 use bytes::Bytes;
 
+use super::Gap;
 use super::cursors::Cursor;
 use super::websocket::FLUSH_BYTES_MAX;
 
@@ -35,8 +36,8 @@ pub struct Ring {
     head: Pos,
     /// Whether frames were pushed since the last [`Ring::release_if_idle`].
     is_busy: bool,
-    /// Whether the channel's era has changed, which invalidates all cursors.
-    is_ended: bool,
+    /// The event that has invalidated all cursors.
+    ended_by: Option<Gap>,
 }
 
 /// The result of reading from a cursor.
@@ -59,7 +60,7 @@ impl Ring {
             start: Pos::default(),
             head: Pos::default(),
             is_busy: false,
-            is_ended: false,
+            ended_by: None,
         }
     }
 
@@ -69,13 +70,13 @@ impl Ring {
     }
 
     /// Drops all frames. Every later read returns [`ReadResult::Behind`].
-    pub fn end(&mut self) {
+    pub fn end(&mut self, reason: Gap) {
         self.clear();
-        self.is_ended = true;
+        self.ended_by = Some(reason);
     }
 
-    pub fn is_ended(&self) -> bool {
-        self.is_ended
+    pub fn ended_by(&self) -> Option<Gap> {
+        self.ended_by
     }
 
     /// Advances the head without frames and clears the buffer. Does nothing unless `head` is newer.
@@ -115,7 +116,7 @@ impl Ring {
         bytes_max: usize,
         mut out: impl FnMut(Pos, &Bytes),
     ) -> ReadResult {
-        if self.is_ended || cursor.precedes(self.start) {
+        if self.ended_by.is_some() || cursor.precedes(self.start) {
             return ReadResult::Behind;
         }
         if !cursor.precedes(self.head) {

@@ -24,6 +24,7 @@ use tokio::sync::broadcast;
 use tokio::sync::watch;
 use uuid::Uuid;
 
+use super::Gap;
 use super::cursors::Cursor;
 use super::encode;
 use super::encode::Framing;
@@ -211,8 +212,8 @@ impl Tail {
 
     /// Ends all subscriptions. Each subscriber wakes up, reads `ReadResult::Behind`, and gets an error for its
     /// next page of history.
-    pub fn end(self: &Arc<Self>) {
-        self.ring().end();
+    pub fn end(self: &Arc<Self>, reason: Gap) {
+        self.ring().end(reason);
         self.head.send_modify(|_| ());
         self.fanout.announce(self);
     }

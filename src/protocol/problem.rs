@@ -342,6 +342,10 @@ impl Problem {
         REFUSAL_STATUSES.contains(&self.status().as_u16())
     }
 
+    pub fn is_unknown_channel(&self) -> bool {
+        self.kind == Kind::UNKNOWN_CHANNEL
+    }
+
     /// Returns the reason for the audit log, which can be more specific than the detail that the client sees.
     pub fn reason(&self) -> String {
         self.token_error
@@ -350,6 +354,9 @@ impl Problem {
 
     /// Returns the close code and reason for a socket that this problem ends.
     pub fn close(&self) -> Close {
+        if self.is_unknown_channel() {
+            return Close::NO_SUCH_CHANNEL;
+        }
         let code = match self.is_refusal() || self.status() == StatusCode::GONE {
             true => 4_000 + self.status().as_u16(),
             false => Close::TRY_AGAIN.code,
@@ -579,6 +586,7 @@ impl From<Gap> for Problem {
                 Kind::ERA_CHANGED,
                 "The channel was recovered: messages may be lost and their numbers reused. Load it again.",
             ),
+            Gap::Deleted => Problem::of_read(ReadError::NotFound, Subject::Channel),
         }
     }
 }

@@ -20,6 +20,8 @@ pub mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_raft::Channel;
+use accord_raft::ChannelEra;
 use accord_raft::Consistency;
 use accord_raft::names::Username;
 use axum::Extension;
@@ -39,6 +41,7 @@ use crate::config::rights::Right;
 use crate::delivery::Connection;
 use crate::delivery::Cursor;
 use crate::delivery::Outlet;
+use crate::delivery::Subscription;
 use crate::net::Accepted;
 use crate::net::tls::Stream;
 use crate::ops;
@@ -83,7 +86,6 @@ pub async fn connect(
     if app.phase() != Phase::Running {
         return Err(Problem::stopping());
     }
-    let of_read = |error| Problem::of_read(error, Subject::Channel);
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let upgrade = Upgrade::of(&request)?;
     // A plain socket has only the frames of the core protocol.
@@ -97,28 +99,13 @@ pub async fn connect(
     )
     .await?;
     let slot = slot(&app)?;
-    let (mut subscription, head, era) = match (asked.receive, upgrade.rich) {
-        (true, _) => {
-            match subscribe(&app, &channel, &asked.resume, Some(asked.username.as_str())).await {
-                Ok(it) => (Some(it.subscription), it.head, it.era),
-                // Use a close code, because a browser cannot read the HTTP status.
-                Err(problem) if problem.status() == StatusCode::GONE => {
-                    return refuse(&app, upgrade, problem.close()).ok_or(problem);
-                }
-                Err(problem) => return Err(problem),
-            }
+    let (mut subscription, head, era) = match start(&app, &channel, &asked, upgrade.rich).await {
+        Ok(started) => started,
+        // Use a close code, because a browser cannot read the HTTP status.
+        Err(problem) if problem.status() == StatusCode::GONE => {
+            return refuse(&app, upgrade, problem.close()).ok_or(problem);
         }
-        // This socket receives no messages. It needs the head only for its `hello` frame.
-        (false, true) => {
-            let era = app.node.era(&channel);
-            let extent = app.node.extent(&channel, Consistency::Stale).await;
-            (
-                None,
-                Cursor::new(extent.map_err(of_read)?.pos, asked.resume.has_changes),
-                era,
-            )
-        }
-        (false, false) => (None, Cursor::at(0), app.node.era(&channel)),
+        Err(problem) => return Err(problem),
     };
     let (sender, mut out) = (Sender::new(app, asked.username, permit), Vec::new());
     if upgrade.rich {
@@ -133,11 +120,31 @@ pub async fn connect(
             sender.show(subscription);
         }
     }
-    let single = Single::new(channel, upgrade.rich, subscription);
+    let single = Single::new(channel, era, upgrade.rich, subscription);
     let mut response = accept(upgrade, Session::new(sender, single, out, slot));
     // A plain socket has no `hello` frame, so it gets the era from this header.
     era::add_header(&mut response, era);
     Ok(response)
+}
+
+/// Subscribes unless the socket only publishes. Also returns the head for the `hello` frame, and its era.
+async fn start(
+    app: &Arc<App>,
+    channel: &Arc<Channel>,
+    asked: &ConnectQuery,
+    is_rich: bool,
+) -> Result<(Option<Subscription>, Cursor, ChannelEra), Problem> {
+    if asked.receive {
+        let it = subscribe(app, channel, &asked.resume, Some(asked.username.as_str())).await?;
+        return Ok((Some(it.subscription), it.head, it.era));
+    }
+    let era = era::check(&app.node, channel, asked.resume.era.as_deref())?;
+    if !is_rich {
+        return Ok((None, Cursor::at(0), era));
+    }
+    let extent = app.node.extent(channel, Consistency::Stale).await;
+    let extent = extent.map_err(|error| Problem::of_read(error, Subject::Channel))?;
+    Ok((None, Cursor::new(extent.pos, asked.resume.has_changes), era))
 }
 
 /// Handles `GET /api/connect?username=`. The socket uses `accord.v1` even if the client did not request that

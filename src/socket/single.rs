@@ -4,12 +4,14 @@
 //! Invariants:
 //! - Responses, including rejections, are sent in the order of the sends.
 //! - At most `socket_unacked_max` sends are unacknowledged. Further sends wait in the TCP buffers.
-//! - The socket closes when its subscription ends.
+//! - The socket closes when its subscription ends. A publish-only socket has none, so it checks the era before
+//!   each write that names a `seq`, and closes when a write finds the channel deleted.
 
 use std::pin::pin;
 use std::sync::Arc;
 
 use accord_raft::Channel;
+use accord_raft::ChannelEra;
 use accord_raft::Pending;
 use uuid::Uuid;
 
@@ -20,6 +22,7 @@ use super::sender::Target;
 use super::unacked::Receipt;
 use super::unacked::Unacked;
 use crate::delivery::CatchUp;
+use crate::delivery::Gap;
 use crate::delivery::Outlet;
 use crate::delivery::Page;
 use crate::delivery::ReadResult;
@@ -42,6 +45,10 @@ pub struct Single {
     is_rich: bool,
     /// The subscription, or `None` on a publish-only socket.
     subscription: Option<Subscription>,
+    /// The era in which a publish-only socket was opened. It is boxed to keep the other sockets small.
+    publishing_era: Option<Box<ChannelEra>>,
+    /// Whether a write has found the channel deleted.
+    is_deleted: bool,
     catch_up: CatchUp,
     unacked: Unacked<Pending>,
 }
@@ -50,20 +57,42 @@ pub enum Change {
     SendResult(Receipt),
     Page(Page),
     Wakeup,
+    Deleted,
 }
 
 impl Single {
-    pub fn new(channel: Arc<Channel>, is_rich: bool, subscription: Option<Subscription>) -> Single {
+    pub fn new(
+        channel: Arc<Channel>,
+        era: ChannelEra,
+        is_rich: bool,
+        subscription: Option<Subscription>,
+    ) -> Single {
         Single {
             channel,
             is_rich,
+            publishing_era: subscription.is_none().then(|| Box::new(era)),
+            is_deleted: false,
             subscription,
             catch_up: CatchUp::default(),
             unacked: Unacked::new(),
         }
     }
 
-    fn respond(&self, sender: &Sender, receipt: Receipt, out: &mut Out) {
+    /// Whether the request names a `seq` that a recovery may have given to another message.
+    fn is_outdated(&self, app: &App, request: &Request) -> bool {
+        let names_seq = match request {
+            Request::Send { extras, .. } => extras.as_ref().is_some_and(|it| it.thread.is_some()),
+            other => matches!(other, Request::Change(_)),
+        };
+        let opened_in = self.publishing_era.as_deref();
+        names_seq && opened_in.is_some_and(|era| *era != app.node.era(&self.channel))
+    }
+
+    fn respond(&mut self, sender: &Sender, receipt: Receipt, out: &mut Out) {
+        self.is_deleted |= receipt
+            .outcome
+            .as_ref()
+            .is_err_and(Problem::is_unknown_channel);
         out.push(sender.respond(Uuid::from_bytes(self.channel.id), receipt, self.is_rich));
     }
 }
@@ -112,8 +141,9 @@ impl Channels for Single {
     /// Allows only one send at a time while memory is low, so that every client makes progress.
     fn can_read_frame(&self, app: &App) -> bool {
         let unacked = self.unacked.len();
-        unacked == 0
-            || unacked < app.limits.socket_unacked_max && !app.node.commands().is_nearly_full()
+        let has_room =
+            || unacked < app.limits.socket_unacked_max && !app.node.commands().is_nearly_full();
+        !self.is_deleted && (unacked == 0 || has_room())
     }
 
     fn delegate(&self) {
@@ -126,6 +156,9 @@ impl Channels for Single {
     }
 
     async fn changed(&mut self, out: &mut Out) -> Change {
+        if self.is_deleted && self.unacked.is_empty() {
+            return Change::Deleted;
+        }
         let subscription = &mut self.subscription;
         // Pin the future here and borrow it. A future that is moved into another is stored twice, and every
         // idle socket would pay for that.
@@ -162,6 +195,7 @@ impl Channels for Single {
                     .messages_out
                     .add((out.len() - before) as u64);
             }
+            (Change::Deleted, _) => return Err(Close::NO_SUCH_CHANNEL),
             (Change::Page(_), None) | (Change::Wakeup, _) => {}
         }
         Ok(())
@@ -204,6 +238,7 @@ impl Channels for Single {
         };
         let is_append = request.as_ref().is_ok_and(Request::is_append);
         let taken = match request {
+            Ok(request) if self.is_outdated(&sender.app, &request) => Err(Gap::EraChanged.into()),
             Ok(Request::Send {
                 message,
                 reply_to,

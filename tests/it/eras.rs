@@ -92,10 +92,15 @@ async fn assert_refuses(api: &Api, channel: &ChannelRef, era: &str, after: u64) 
         410,
     );
 
-    let target = format!("{}/connect?username=ann&{query}", channel.path());
-    for options in [ConnectOptions::plain("ann"), ConnectOptions::rich("ann")] {
-        let mut socket = api.connect_raw(&target, options.headers()).await.unwrap();
-        assert_eq!(socket.until_closed().await.unwrap().code, Some(4410));
+    for receive in [true, false] {
+        let target = format!(
+            "{}?username=ann&receive={receive}&{query}",
+            channel.connect()
+        );
+        for options in [ConnectOptions::plain("ann"), ConnectOptions::rich("ann")] {
+            let mut socket = api.connect_raw(&target, options.headers()).await.unwrap();
+            assert_eq!(socket.until_closed().await.unwrap().code, Some(4410));
+        }
     }
     let mut socket = api.connect_many("ann").await.unwrap();
     for (era, status) in [(json!(era), 410), (json!(7), 400)] {

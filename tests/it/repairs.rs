@@ -10,6 +10,7 @@ use accord_jepsen::{
     ChannelRef, Cluster, ClusterOptions, Message, post_until_acknowledged, wait_until,
 };
 
+use crate::changes::connect;
 use crate::copies::{back_up, beside, copy};
 use crate::rejoin::{assert_rejoined, ended_with, said, wait_equal, wait_log};
 use crate::support::{SOON, options, own_cluster, rich, run, started};
@@ -116,6 +117,7 @@ fn only_channels_that_lost_their_majority_are_repaired() {
         let api = cluster.api(4);
         let (mut told, _) = rich(&api, &broken, "told").await;
         let (mut undisturbed, _) = rich(&api, &whole, "undisturbed").await;
+        let (mut publisher, _) = connect(&api, &broken, "username=ann&receive=false").await;
         cluster.stop(3, SOON).await.unwrap();
         post(&cluster, 4, &broken, "lost", 2).await;
         told.messages(2).await.unwrap();
@@ -149,6 +151,10 @@ fn only_channels_that_lost_their_majority_are_repaired() {
         assert_eq!(head, 3);
         kept.extend(post(&cluster, 4, &broken, "new", 1).await);
         assert_eq!(again.message().await.unwrap(), kept[3]);
+        // For this socket, number 4 was a message that is now lost.
+        let delete = serde_json::json!({"type": "delete", "seq": 4});
+        publisher.send_json(&delete).await.unwrap();
+        assert_eq!(publisher.refusal().await.unwrap().1.status, 410);
         others.extend(post(&cluster, 4, &whole, "new", 1).await);
         assert_eq!(undisturbed.message().await.unwrap(), others[3]);
         // The repaired replicas are a majority by themselves.

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::retention::wait_for_oldest;
 use super::{delete, get, patch, server_path, try_delete, try_patch};
+use crate::changes::connect;
 use crate::hibernation::{asleep, sleepy_cluster, wakes_of};
 use crate::multiplex::{ask, join, next};
 use crate::support::{SOON, assert_problem, options, own_cluster, rich, run, started};
@@ -85,6 +86,7 @@ fn a_deletion_ends_every_connection_on_nodes_with_and_without_a_replica() {
             let events = Events::open_at(api.address(), &target, None).await.unwrap();
             connections.push((sockets, many, events));
         }
+        let (mut publisher, _) = connect(&apis[0], doomed, "username=dee&receive=false").await;
         // Each writer ends with a 404, and none is told that a later write has succeeded.
         let write = async |api: &Api| {
             while api
@@ -102,6 +104,10 @@ fn a_deletion_ends_every_connection_on_nodes_with_and_without_a_replica() {
         };
         tokio::join!(join_all(apis.iter().map(write)), delete_and_check);
 
+        let late = json!({"type": "send", "message": "late"});
+        publisher.send_json(&late).await.unwrap();
+        assert_eq!(publisher.refusal().await.unwrap().1.status, 404);
+        assert_eq!(publisher.until_closed().await.unwrap().code, Some(4404));
         for (sockets, mut many, mut events) in connections {
             for mut socket in sockets {
                 assert_eq!(socket.until_closed().await.unwrap().code, Some(4404));
