@@ -1,6 +1,8 @@
 //! Changes of messages: their rules, and the convergence of clients that replay them.
 
-use accord_types::Order;
+use std::ops::Bound;
+
+use accord_types::{Order, Table};
 use proptest::prelude::*;
 
 use super::client::Client;
@@ -452,6 +454,38 @@ fn a_batch_rewrites_a_bounded_amount_of_text() {
         Response::of::<Edit<'_>>(&Err(ChangeRejection::Overloaded))
     );
     assert_eq!(channel.change(edit), Ok(at("1.19")));
+}
+
+#[test]
+fn a_trim_deletes_large_rows_in_bounded_steps_and_no_kind_runs_ahead() {
+    const MESSAGES: u64 = 48;
+    let mut channel = Channel::new();
+    let text = "x".repeat(16 << 10);
+    for seq in 1..=MESSAGES {
+        channel.post("", streaming()).unwrap();
+        let appends = (0..16).map(|index| append(seq, index, &text, index == 15));
+        channel.apply(&appends.collect::<Vec<_>>());
+        channel.change(react(seq, "bob", "a", true)).unwrap();
+    }
+    let rows_left = |channel: &Channel, tag| {
+        let [from, to] = [0, u64::MAX].map(|seq| keys::of_message(tag, seq));
+        let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));
+        let rows = channel.replicas.rows();
+        let rows = rows.scan(Table::State, from, to, Order::Ascending, usize::MAX);
+        rows.unwrap().len()
+    };
+    for left in [32, 16, 0] {
+        let trim = Command::Trim(Trim { through: MESSAGES });
+        assert!(channel.run::<Trim>(trim).unwrap().has_more);
+        for tag in &keys::MESSAGE_TAGS[..3] {
+            assert_eq!(rows_left(&channel, *tag), left, "tag {tag}");
+        }
+    }
+    let trim = Command::Trim(Trim { through: MESSAGES });
+    assert!(!channel.run::<Trim>(trim).unwrap().has_more);
+    let emptied = trimmed_rows(channel.replicas.rows()).unwrap();
+    assert!(emptied[0].contains(&keys::text(MESSAGES, 0)));
+    assert!(!emptied[0].contains(&keys::text(MESSAGES + 1, 0)));
 }
 
 #[test]

@@ -63,6 +63,19 @@ pub fn floor_row(view: &dyn View) -> Result<Option<(Pos, IndexRow)>, MachineErro
     }
 }
 
+/// Returns the ranges of state keys that trims have emptied.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn trimmed_rows(view: &dyn View) -> Result<Vec<Range<Vec<u8>>>, MachineError> {
+    let extension = super::head(view)?.extension;
+    let range = |tag| keys::of_message(tag, 0)..keys::of_message(tag, extension.swept + 1);
+    Ok(match extension.has_message_rows {
+        true => keys::MESSAGE_TAGS.map(range).into(),
+        false => Vec::new(),
+    })
+}
+
 /// Blanks consecutive entries, and reads their index rows on the way.
 #[derive(Debug)]
 pub struct Blanker {

@@ -39,14 +39,15 @@ const SCHEDULED_TAG: u8 = 0x06;
 const JOB_TAG: u8 = 0x07;
 const BAN_TAG: u8 = 0x08;
 const MESSAGE_TAG: u8 = 0x09;
-const TEXT_TAG: u8 = 0x0a;
+pub(super) const TEXT_TAG: u8 = 0x0a;
 pub(super) const USER_REACTIONS_TAG: u8 = 0x0b;
 const REPLY_TAG: u8 = 0x0c;
 const STREAM_TAG: u8 = 0x0d;
 const CHANGE_KEY_TAG: u8 = 0x0e;
 const CHANGE_KEY_EXPIRY_TAG: u8 = 0x0f;
-/// The tags of the rows that are deleted when their message is trimmed.
-pub(super) const MESSAGE_TAGS: [u8; 4] = [MESSAGE_TAG, TEXT_TAG, USER_REACTIONS_TAG, REPLY_TAG];
+/// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
+/// they limit how many of the others a trim reads.
+pub(super) const MESSAGE_TAGS: [u8; 4] = [TEXT_TAG, MESSAGE_TAG, USER_REACTIONS_TAG, REPLY_TAG];
 
 /// The hash of a username and an idempotency key.
 pub(super) type KeyHash = [u8; 16];

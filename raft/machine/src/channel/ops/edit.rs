@@ -1,5 +1,8 @@
 //! Edits and deletes messages.
 
+use std::ops::Bound;
+
+use accord_types::{Order, Table};
 use bincode::{BorrowDecode, Encode};
 
 use super::change::or_reject;
@@ -9,7 +12,7 @@ use crate::channel::message::ChangeKind;
 use crate::channel::message_row::{Body, MessageRow};
 use crate::channel::{keys, window};
 use crate::directory::CHANGES_LEVEL;
-use crate::{ApplyResult, MachineError, Operation, Text};
+use crate::{ApplyResult, MachineError, Operation, Text, View};
 
 /// The total size of edited texts at which a batch rejects further edits. An edit of only the data rewrites the
 /// whole text, so a batch of small commands could otherwise use gigabytes. Edits that carry their text stay below it.
@@ -144,7 +147,7 @@ impl ChannelOp for Delete<'_> {
         }
         state.forget_fingerprint(self.seq, &row)?;
         if !std::mem::take(&mut row.reactions).is_empty() {
-            state.delete_rows(keys::USER_REACTIONS_TAG, self.seq..self.seq + 1, usize::MAX)?;
+            state.delete_user_reactions(self.seq)?;
         }
         row.set_body(state.rows, self.seq, Body::default());
         (row.is_deleted, row.edited, row.stream) = (true, None, None);
@@ -154,6 +157,18 @@ impl ChannelOp for Delete<'_> {
 }
 
 impl State<'_, '_> {
+    fn delete_user_reactions(&mut self, seq: u64) -> Result<(), MachineError> {
+        let [from, to] = [seq, seq + 1].map(|seq| keys::of_message(keys::USER_REACTIONS_TAG, seq));
+        let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));
+        let rows = self
+            .rows
+            .scan(Table::State, from, to, Order::Ascending, usize::MAX)?;
+        for (key, _) in rows {
+            self.rows.delete(Table::State, key);
+        }
+        Ok(())
+    }
+
     /// Clears the hash of the posted text from the message's idempotency key, unless that is already done.
     fn forget_fingerprint(&mut self, seq: u64, row: &MessageRow) -> Result<(), MachineError> {
         if row.edited.is_some() || self.head.oldest_key.is_none() {

@@ -16,6 +16,11 @@ use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
 
 /// The maximum number of rows of each kind that one trim deletes.
 const SWEEP_ROWS_MAX: usize = 4_096;
+/// The size of the rows of one kind after which a trim stops reading, because it delays the channel's posts.
+const SWEEP_BYTES_MAX: usize = 4 << 20;
+/// The number of rows that a trim holds in memory at a time. A text row can have 1 MiB.
+const PAGE_ROWS: usize = 256;
+const TEXT_PAGE_ROWS: usize = 16;
 
 /// Removes the messages up to `through`, but not the command of an unfinished job or any message after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
@@ -66,41 +71,56 @@ impl ChannelOp for Trim {
 impl State<'_, '_> {
     /// Deletes rows of trimmed messages. Returns whether some remain.
     fn sweep(&mut self) -> Result<bool, MachineError> {
-        let seqs = self.head.extension.swept + 1..self.head.oldest();
-        let mut first_left = seqs.end;
-        if self.head.extension.has_message_rows && !seqs.is_empty() {
+        let (first, oldest) = (self.head.extension.swept + 1, self.head.oldest());
+        let mut first_left = oldest;
+        if self.head.extension.has_message_rows && first < oldest {
+            let mut found = Vec::new();
             for tag in keys::MESSAGE_TAGS {
-                let left = self.delete_rows(tag, seqs.clone(), SWEEP_ROWS_MAX)?;
-                first_left = first_left.min(left.unwrap_or(seqs.end));
+                let seqs = first..oldest.min(first_left + 1);
+                let reached = self.find_rows(tag, seqs, &mut found)?;
+                first_left = first_left.min(reached.unwrap_or(oldest));
+            }
+            // No kind of row runs ahead of the others, or each later step would scan its tombstones again.
+            found.retain(|key| keys::parse_seq(key) <= Some(first_left));
+            for key in found {
+                self.rows.delete(Table::State, key);
             }
         }
         self.head.extension.swept = first_left - 1;
-        Ok(first_left < seqs.end)
+        Ok(first_left < oldest)
     }
 
-    /// Deletes up to `limit` rows with this tag that belong to `seqs`. If it stops at the limit, returns the
-    /// `seq` that it has reached.
-    pub(super) fn delete_rows(
-        &mut self,
+    /// Adds the keys with this tag that belong to `seqs` to `found`. If it stops at a limit, returns the `seq` that
+    /// it has reached.
+    fn find_rows(
+        &self,
         tag: u8,
         seqs: Range<u64>,
-        limit: usize,
+        found: &mut Vec<Vec<u8>>,
     ) -> Result<Option<u64>, MachineError> {
-        let (from, to) = (
-            keys::of_message(tag, seqs.start),
-            keys::of_message(tag, seqs.end),
-        );
-        let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));
-        let rows = self
-            .rows
-            .scan(Table::State, from, to, Order::Ascending, limit)?;
-        let reached = rows
-            .last()
-            .filter(|_| rows.len() == limit)
-            .and_then(|(key, _)| keys::parse_seq(key));
-        for (key, _) in rows {
-            self.rows.delete(Table::State, key);
+        let page_rows = match tag {
+            keys::TEXT_TAG => TEXT_PAGE_ROWS,
+            _ => PAGE_ROWS,
+        };
+        let end = keys::of_message(tag, seqs.end);
+        let mut start = Bound::Included(keys::of_message(tag, seqs.start));
+        let (mut rows, mut bytes) = (0, 0);
+        loop {
+            let (from, to) = (start.as_ref().map(Vec::as_slice), Bound::Excluded(&*end));
+            let page = self
+                .rows
+                .scan(Table::State, from, to, Order::Ascending, page_rows)?;
+            rows += page.len();
+            bytes += page.iter().map(|(_, value)| value.len()).sum::<usize>();
+            let last = page.get(page_rows - 1).map(|(key, _)| key.clone());
+            found.extend(page.into_iter().map(|(key, _)| key));
+            match last {
+                None => return Ok(None),
+                Some(last) if rows >= SWEEP_ROWS_MAX || bytes >= SWEEP_BYTES_MAX => {
+                    return Ok(keys::parse_seq(&last));
+                }
+                Some(last) => start = Bound::Excluded(last),
+            }
         }
-        Ok(reached)
     }
 }
