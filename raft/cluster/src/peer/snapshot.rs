@@ -1,6 +1,7 @@
 //! Handles the three requests of a snapshot transfer: begin, chunk and end.
 
 use accord_consensus::wire;
+use accord_machine::DIRECTORY;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
@@ -9,6 +10,9 @@ use super::replica::Incoming;
 use super::replica::ReplicaRequest;
 use crate::disk_space;
 use crate::kind;
+
+/// The space that a snapshot of the directory leaves free on a full disk, for deletions and the journal.
+const DIRECTORY_SPARE_BYTES: u64 = 16 << 20;
 
 pub(super) struct Begin;
 pub(super) struct Chunk;
@@ -57,7 +61,10 @@ impl ReplicaRequest for End {
 }
 
 fn check_disk_space(asked: &Incoming<'_>) -> Result<(), Rejection> {
-    match disk_space::accepts_entries(&asked.services.ctx, asked.group.id) {
+    let (ctx, group) = (&asked.services.ctx, asked.group.id);
+    // A full node learns from the directory which replicas it may delete, and erasure purges that log early.
+    let may_free_space = || group == DIRECTORY && ctx.store.has_room(DIRECTORY_SPARE_BYTES);
+    match disk_space::accepts_entries(ctx, group) || may_free_space() {
         true => Ok(()),
         false => Err(TOO_FULL.into()),
     }
@@ -68,7 +75,9 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
 
-    use accord_machine::DIRECTORY;
+    use accord_machine::names::ChannelName;
+    use accord_machine::names::ServerName;
+    use uuid::Uuid;
 
     use super::*;
     use crate::api::Hibernation;
@@ -82,9 +91,7 @@ mod tests {
     use crate::node::Node;
     use crate::peer::replica::answer;
 
-    /// What a node that wants so much free space says of a leader's snapshot.
-    async fn snapshot_begun(free_bytes_min: u64) -> Result<Bytes, Rejection> {
-        let dir = tempfile::tempdir().unwrap();
+    async fn start(dir: &tempfile::TempDir, free_bytes_min: u64) -> Node {
         let options = NodeOptions {
             encryption: None,
             cluster: "full".into(),
@@ -107,18 +114,31 @@ mod tests {
             fast_path: true,
         };
         let node = Node::start(options, Arc::new(NoClients), Arc::new(NoExecutor));
-        let node = node.await.unwrap();
+        node.await.unwrap()
+    }
+
+    async fn begin_snapshot(node: &Node, group: u64) -> Result<Bytes, Rejection> {
         // A `SnapshotBegin`: the group, and the vote of a leader that this node does not know.
-        let begin = wire::encode(&(DIRECTORY.0, (99_u64, 2_u64, true)));
-        let begun = answer::<Begin>(node.services(), 2, begin).await;
-        // Before its directory is gone, which would be a failing disk.
-        node.stop().await;
-        begun
+        let begin = wire::encode(&(group, (99_u64, 2_u64, true)));
+        answer::<Begin>(node.services(), 2, begin).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_disk_that_is_nearly_full_takes_no_snapshot() {
-        assert!(snapshot_begun(0).await.is_ok());
-        assert_eq!(snapshot_begun(u64::MAX).await, Err(TOO_FULL.into()));
+    async fn a_nearly_full_disk_accepts_only_a_snapshot_of_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start(&dir, 0).await;
+        let name = ServerName::parse("server").unwrap();
+        let server = Uuid::from_bytes(node.create_server(name, None).await.unwrap().id);
+        let name = ChannelName::parse("channel").unwrap();
+        let group = node.create_channel(server, name, None).await.unwrap().group;
+        assert!(begin_snapshot(&node, group).await.is_ok());
+        node.stop().await;
+        drop(node);
+
+        let node = start(&dir, u64::MAX).await;
+        assert_eq!(begin_snapshot(&node, group).await, Err(TOO_FULL.into()));
+        assert!(begin_snapshot(&node, DIRECTORY.0).await.is_ok());
+        // Stop before the data directory is removed, which would look like a disk failure.
+        node.stop().await;
     }
 }
