@@ -16,6 +16,7 @@ use crate::keys::{self, TaskKind};
 use crate::records::{self, StaleRange};
 use crate::space::Space;
 use crate::store::Store;
+use crate::types::GroupId;
 
 /// Two stale ranges are compacted together if at most this much data lies between them: about one SST file,
 /// which separate compactions would rewrite twice.
@@ -71,6 +72,11 @@ impl Store {
         })
     }
 
+    /// Measures whether a flush and `bytes` more fit on the disk.
+    pub fn has_room(&self, bytes: u64) -> bool {
+        check_room(self.core(), bytes).is_ok()
+    }
+
     /// Returns whether [`reclaim`](Self::reclaim) has any work.
     pub fn can_reclaim(&self) -> bool {
         self.core().erasure.ledger().has_emptied()
@@ -96,7 +102,7 @@ impl Store {
         let mut bytes_min = RECLAIM_BYTES_MIN;
         if self.space() < Space::Ample {
             bytes_min = 1;
-            for range in &ranges {
+            for range in &join_destroyed_groups(ranges.clone()) {
                 self.drop_files(range)?;
             }
             if let Err(error) = clear_journal(core) {
@@ -156,6 +162,30 @@ impl Store {
 
 fn file_bytes(core: &Core, range: &StaleRange) -> u64 {
     core.engine.file_bytes(range.family, &range.from, &range.to)
+}
+
+/// Joins the sorted ranges that cover consecutive groups entirely. An SST file can span many small groups.
+fn join_destroyed_groups(ranges: Vec<StaleRange>) -> Vec<StaleRange> {
+    let whole_group = |range: &StaleRange| {
+        let id = u64::from_be_bytes(range.from[..].try_into().ok()?);
+        (keys::group_range(GroupId(id)).1 == range.to).then_some(id)
+    };
+    let mut ranges: Vec<_> = ranges
+        .into_iter()
+        .map(|it| (whole_group(&it), it))
+        .collect();
+    ranges.dedup_by(|(id, next), (last_id, kept)| {
+        let joins = next.family == kept.family
+            && last_id
+                .zip(*id)
+                .is_some_and(|(last, id)| last.checked_add(1) == Some(id));
+        if joins {
+            *last_id = *id;
+            kept.to.clone_from(&next.to);
+        }
+        joins
+    });
+    ranges.into_iter().map(|(_, range)| range).collect()
 }
 
 /// Sorts `ranges`, and joins those with at most `gap_bytes_max` of data between them.
@@ -242,4 +272,37 @@ fn wait_for_older_snapshots(core: &Core) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn groups(first: u64, last: u64) -> StaleRange {
+        StaleRange {
+            family: Family::Log,
+            from: keys::group_range(GroupId(first)).0,
+            to: keys::group_range(GroupId(last)).1,
+            is_empty: true,
+        }
+    }
+
+    #[test]
+    fn a_joined_range_includes_no_live_group() {
+        let below_floor = StaleRange {
+            from: keys::entry(GroupId(8), 0, 0).to_vec(),
+            to: keys::entry(GroupId(8), 0, 5).to_vec(),
+            ..groups(8, 8)
+        };
+        let mut ranges = [1, 2, 3, 5, 7, 9].map(|id| groups(id, id)).to_vec();
+        ranges.insert(5, below_floor.clone());
+        let joined = [
+            groups(1, 3),
+            groups(5, 5),
+            groups(7, 7),
+            below_floor,
+            groups(9, 9),
+        ];
+        assert_eq!(join_destroyed_groups(ranges), joined);
+    }
 }

@@ -3,7 +3,7 @@
 //! Invariant: only entries that are both purged and applied are rewritten or deleted. Raft never sends or
 //! applies those again.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use crate::due::{DUE_KEY, DueChange};
 use crate::engine::{Family, Step};
@@ -13,7 +13,7 @@ use crate::inline_rows::InlineRows;
 use crate::keys;
 use crate::layout::Layout;
 use crate::queue::Completion;
-use crate::records::{self, HardState};
+use crate::records::{self, HardState, StaleRange};
 use crate::store::Store;
 use crate::types::{Done, Entry, GroupId, Order, Table};
 
@@ -22,12 +22,14 @@ pub const TOMBSTONE_KEY: &[u8] = b"\0destroyed";
 const TOMBSTONE_VERSION: u8 = 1;
 
 /// The oldest data that a replica must keep.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Floor {
     /// The index of the first entry to keep.
     pub entry: u64,
     /// The key of the first row of [`Table::Index`] to keep.
     pub index_key: Vec<u8>,
+    /// Ranges of [`Table::State`] whose rows are already deleted. Their space is freed with that of the entries.
+    pub deleted_rows: Vec<Range<Vec<u8>>>,
 }
 
 impl Group {
@@ -93,6 +95,15 @@ impl Group {
             if steps.is_empty() {
                 return Ok(Change::unsynced(steps));
             }
+            let row = |key| keys::row(shared.id, Table::State, layout.state_generation, key);
+            let deleted = floor.deleted_rows.iter().map(|keys| StaleRange {
+                family: Family::Rows,
+                from: row(&keys.start),
+                to: row(&keys.end),
+                is_empty: true,
+            });
+            // These need no durable task, because the review of the trim erases them at the latest.
+            shared.core.erasure.ledger().add_emptied(deleted);
             mem.hard.meta.layout.raise_first(floor.entry);
             mem.entry_cache.remove_before(floor.entry);
             steps.push(mem.put_hard_state(shared.id));

@@ -56,6 +56,7 @@ fn floor(index: u64) -> Floor {
     Floor {
         entry: index,
         index_key: index.to_be_bytes().to_vec(),
+        deleted_rows: Vec::new(),
     }
 }
 
@@ -73,6 +74,15 @@ fn erase(store: &Store) {
 
 fn is_stored(dir: &Path, text: &str) -> bool {
     !Files::read(dir).with(text).is_empty()
+}
+
+fn sst_bytes(dir: &Path) -> u64 {
+    let files = std::fs::read_dir(dir.join("db")).unwrap().flatten();
+    let tables = files.filter(|file| file.path().extension().is_some_and(|it| it == "sst"));
+    tables
+        .flat_map(|file| file.metadata())
+        .map(|it| it.len())
+        .sum()
 }
 
 fn install(from: &Group, to: &Group) {
@@ -346,4 +356,39 @@ fn reclaiming_on_a_full_disk_keeps_the_entry_at_the_floor() {
     }
     append(1_024..1_025);
     assert!(group.history(1_024).unwrap().is_some());
+}
+
+#[test]
+fn reclaiming_frees_the_state_rows_that_a_floor_names() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let group = store.group(GROUP).unwrap();
+    let (table, key) = (Table::State, |number: u8| vec![9, number]);
+    let put = |number| Write::Put {
+        table,
+        key: key(number),
+        value: noise(number.into(), 64 << 10),
+    };
+    let apply = |index, rows| {
+        group.append(vec![entry(1, index, b"entry")], fine());
+        group.apply(id(1, index), rows, DueChange::default(), fine());
+    };
+    apply(0, (0..128).map(put).collect());
+    wait(|done| store.queue_full_compaction(done)).unwrap();
+    erase(&store);
+    assert!(sst_bytes(dir.path()) > 7 << 20);
+    let delete = |number| Write::Delete {
+        table,
+        key: key(number),
+    };
+    apply(1, (0..127).map(delete).collect());
+    group.purge(id(1, 1), fine());
+    let floor = Floor {
+        deleted_rows: vec![key(0)..key(127)],
+        ..floor(1)
+    };
+    wait(|done| group.raise_floor(&floor, done)).unwrap();
+    store.reclaim().unwrap();
+    assert!(sst_bytes(dir.path()) < 1 << 20);
+    assert!(store.state_row(GROUP, &key(127)).unwrap().is_some());
 }

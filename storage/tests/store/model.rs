@@ -331,7 +331,14 @@ impl World {
                 let end = model.purged.map_or(0, |purged| purged.index + 1);
                 let entry = (model.floor + ahead).min(end);
                 let index_key = entry.to_be_bytes().to_vec();
-                group.raise_floor(&Floor { entry, index_key }, fine());
+                group.raise_floor(
+                    &Floor {
+                        entry,
+                        index_key,
+                        ..Floor::default()
+                    },
+                    fine(),
+                );
                 drain(&group);
                 (model.floor, model.index_floor) = (entry, entry);
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::DIRECTORY;
+use accord_runtime::pause;
 use accord_storage::Floor;
 use accord_storage::GroupId;
 use accord_storage::Space;
@@ -25,29 +26,42 @@ const LOW_SPACE_PAUSE: Duration = Duration::from_secs(10);
 const CONCURRENCY_MAX: usize = 8;
 
 pub(super) async fn run(erasure: Arc<Erasure>) {
-    let store = &erasure.ctx.store;
     // The queue shows what an earlier process has left. A failure of the store stops the node.
     let _ = erasure.on_store(Store::count_erasures).await;
+    // A compaction can take minutes, and must not delay the floors of a busy channel.
+    futures_util::future::join(raise_floors(&erasure), reclaim(&erasure)).await;
+}
+
+async fn raise_floors(erasure: &Erasure) {
+    let store = &erasure.ctx.store;
     let mut changed = store.groups_to_erase();
     let mut cursor = 0;
     let mut floors = Vec::new();
     let mut passed = Instant::now();
-    let mut reclaim_at = Instant::now();
     loop {
         if passed.elapsed() >= PASS_INTERVAL || store.space() < Space::Ample {
             let newer;
             (newer, cursor) = store.changed_groups(cursor);
             changed.extend(newer.unwrap_or_else(|| store.groups_to_erase()));
-            raise(&erasure, floors).await;
+            changed.extend(raise(erasure, floors).await);
+            changed.sort_unstable();
+            changed.dedup();
             floors = find(store, std::mem::take(&mut changed))
                 .await
                 .unwrap_or_default();
             passed = Instant::now();
         }
-        if store.can_reclaim() && Instant::now() >= reclaim_at {
+        erasure.next_check().await;
+    }
+}
+
+async fn reclaim(erasure: &Erasure) {
+    let store = &erasure.ctx.store;
+    loop {
+        if store.can_reclaim() {
             let result = erasure.on_store(Store::reclaim).await;
             if result.is_err() || store.space() < Space::Ample {
-                reclaim_at = Instant::now() + LOW_SPACE_PAUSE;
+                pause(LOW_SPACE_PAUSE).await;
             }
         }
         erasure.next_check().await;
@@ -68,14 +82,14 @@ async fn find(store: &Store, groups: Vec<GroupId>) -> Result<Vec<(GroupId, Floor
     .await
 }
 
-async fn raise(erasure: &Erasure, floors: Vec<(GroupId, Floor)>) {
+/// Returns the groups that were too busy. A full disk admits no further trim that would repeat the attempt.
+async fn raise(erasure: &Erasure, floors: Vec<(GroupId, Floor)>) -> Vec<GroupId> {
     let raise = |(id, floor): (GroupId, Floor)| async move {
-        // The next trim or the next round tries again.
-        if let Err(error) = erasure.raise_floor(id, floor).await {
-            tracing::debug!(group = id.0, %error, "trimmed entries could not be deleted yet");
-        }
+        let error = erasure.raise_floor(id, floor).await.err()?;
+        tracing::debug!(group = id.0, %error, "trimmed entries could not be deleted yet");
+        (error == ReadError::Busy).then_some(id)
     };
-    futures_util::stream::iter(floors)
-        .for_each_concurrent(CONCURRENCY_MAX, raise)
-        .await;
+    let results = futures_util::stream::iter(floors).map(raise);
+    let results = results.buffer_unordered(CONCURRENCY_MAX);
+    results.filter_map(std::future::ready).collect().await
 }

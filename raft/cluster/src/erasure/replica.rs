@@ -91,8 +91,11 @@ impl Erasure {
         if id == DIRECTORY {
             // Nothing reads the directory's purged entries, so they can all go.
             let entry = spans.iter().map(|span| span.last + 1).max().unwrap_or(0);
-            let index_key = Vec::new();
-            return self.raise_floor(id, Floor { entry, index_key }).await;
+            let floor = Floor {
+                entry,
+                ..Floor::default()
+            };
+            return self.raise_floor(id, floor).await;
         }
         let mut review = Review::default();
         for span in spans {
@@ -166,12 +169,16 @@ impl Erasure {
 pub(super) fn higher_floor(store: &Store, id: GroupId) -> Result<Option<Floor>, ReadError> {
     let snapshot = store.snapshot(id).map_err(storage_error)?;
     let stored_from = snapshot.first_entry();
-    let found = channel::floor_row(&SnapshotRows::new(snapshot)).map_err(storage_error)?;
-    let floor = found.map(|(first, row)| Floor {
+    let rows = SnapshotRows::new(snapshot);
+    let found = channel::floor_row(&rows).map_err(storage_error)?;
+    let Some((first, row)) = found.filter(|(_, row)| row.log_index > stored_from) else {
+        return Ok(None);
+    };
+    Ok(Some(Floor {
         entry: row.log_index,
         index_key: channel::index_key(first),
-    });
-    Ok(floor.filter(|floor| floor.entry > stored_from))
+        deleted_rows: channel::trimmed_rows(&rows).map_err(storage_error)?,
+    }))
 }
 
 /// Runs one step of a review, and returns the blanked entries in order. Returns `None` if the replica is empty
