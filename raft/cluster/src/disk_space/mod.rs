@@ -84,6 +84,14 @@ pub(crate) fn accepts_entries(ctx: &Context, group: GroupId) -> bool {
     }
 }
 
+/// Whether this node accepts the next part of a snapshot of the group. A full node learns from the directory which
+/// replicas it may delete, and erasure purges the directory's log early.
+pub(crate) fn accepts_snapshot(ctx: &Context, group: GroupId) -> bool {
+    /// The space that must remain for deletions and the journal.
+    const SPARE_BYTES: u64 = 16 << 20;
+    accepts_entries(ctx, group) || group == DIRECTORY && ctx.store.has_room(SPARE_BYTES)
+}
+
 /// Whether this node's replica lags for lack of disk space while other replicas continue.
 pub(crate) fn falls_behind(
     ctx: &Context,

@@ -1,7 +1,6 @@
 //! Handles the three requests of a snapshot transfer: begin, chunk and end.
 
 use accord_consensus::wire;
-use accord_machine::DIRECTORY;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
@@ -10,9 +9,6 @@ use super::replica::Incoming;
 use super::replica::ReplicaRequest;
 use crate::disk_space;
 use crate::kind;
-
-/// The space that a snapshot of the directory leaves free on a full disk, for deletions and the journal.
-const DIRECTORY_SPARE_BYTES: u64 = 16 << 20;
 
 pub(super) struct Begin;
 pub(super) struct Chunk;
@@ -61,10 +57,7 @@ impl ReplicaRequest for End {
 }
 
 fn check_disk_space(asked: &Incoming<'_>) -> Result<(), Rejection> {
-    let (ctx, group) = (&asked.services.ctx, asked.group.id);
-    // A full node learns from the directory which replicas it may delete, and erasure purges that log early.
-    let may_free_space = || group == DIRECTORY && ctx.store.has_room(DIRECTORY_SPARE_BYTES);
-    match disk_space::accepts_entries(ctx, group) || may_free_space() {
+    match disk_space::accepts_snapshot(&asked.services.ctx, asked.group.id) {
         true => Ok(()),
         false => Err(TOO_FULL.into()),
     }
@@ -75,9 +68,8 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
 
-    use accord_machine::names::ChannelName;
-    use accord_machine::names::ServerName;
-    use uuid::Uuid;
+    use accord_machine::DIRECTORY;
+    use accord_storage::GroupId;
 
     use super::*;
     use crate::api::Hibernation;
@@ -117,28 +109,18 @@ mod tests {
         node.await.unwrap()
     }
 
-    async fn begin_snapshot(node: &Node, group: u64) -> Result<Bytes, Rejection> {
-        // A `SnapshotBegin`: the group, and the vote of a leader that this node does not know.
-        let begin = wire::encode(&(group, (99_u64, 2_u64, true)));
-        answer::<Begin>(node.services(), 2, begin).await
-    }
-
     #[tokio::test(flavor = "multi_thread")]
     async fn a_nearly_full_disk_accepts_only_a_snapshot_of_the_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        let node = start(&dir, 0).await;
-        let name = ServerName::parse("server").unwrap();
-        let server = Uuid::from_bytes(node.create_server(name, None).await.unwrap().id);
-        let name = ChannelName::parse("channel").unwrap();
-        let group = node.create_channel(server, name, None).await.unwrap().group;
-        assert!(begin_snapshot(&node, group).await.is_ok());
-        node.stop().await;
-        drop(node);
-
-        let node = start(&dir, u64::MAX).await;
-        assert_eq!(begin_snapshot(&node, group).await, Err(TOO_FULL.into()));
-        assert!(begin_snapshot(&node, DIRECTORY.0).await.is_ok());
-        // Stop before the data directory is removed, which would look like a disk failure.
-        node.stop().await;
+        for (free_bytes_min, accepts_channel) in [(0, true), (u64::MAX, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let node = start(&dir, free_bytes_min).await;
+            let accepted = disk_space::accepts_snapshot(&node.services().ctx, GroupId(1));
+            assert_eq!(accepted, accepts_channel);
+            // A `SnapshotBegin`: the group, and the vote of a leader that this node does not know.
+            let begin = wire::encode(&(DIRECTORY.0, (99_u64, 2_u64, true)));
+            assert!(answer::<Begin>(node.services(), 2, begin).await.is_ok());
+            // Stop before the data directory is removed, which would look like a disk failure.
+            node.stop().await;
+        }
     }
 }
