@@ -126,7 +126,7 @@ test("Stop interrupts the answer and cancels the request to the model", async ()
   await page.getByRole("button", { name: "Stop" }).click();
   await seeAnswer("Once (interrupted)");
   await until("the request to be cancelled", () => {
-    chunk({ content: " more" });
+    chunk({ reasoning_content: "No text follows." });
     return response.closed;
   });
 });

@@ -3,20 +3,21 @@
 import asyncio
 import json
 import shutil
+from contextlib import ExitStack
 from uuid import uuid4
 
 import pytest
-from support import Cluster, caught_up, take_messages, until
+from support import ANONYMOUS_MANAGE, Cluster, caught_up, take_messages, until
 from websockets.asyncio.server import serve
 
-from accord_client import AsyncAccord, EraChangedError, Gap
+from accord_client import Accord, AsyncAccord, EraChangedError, Gap
 
 CHANGED = "/problems/era-changed"
 
 
 @pytest.fixture
 def cluster(tmp_path):
-    with Cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, ANONYMOUS_MANAGE) as cluster:
         yield cluster
 
 
@@ -49,7 +50,9 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
             assert await take_messages(reading, 2) == lost
             old = reading.era
             await asyncio.to_thread(recover_from_node_2, cluster)
-            new = [await channel.send(f"new-{seq}") for seq in (2, 3)]
+            # An imported message is new, although its timestamp is older than the lost ones.
+            new = [await channel.send("new-2", timestamp=kept.timestamp)]
+            new.append(await channel.send("new-3"))
             await asyncio.to_thread(rejoin_node_3, cluster)
             for events in (reading, idle):
                 with pytest.raises(EraChangedError) as raised:
@@ -65,6 +68,34 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
     with pytest.raises(EraChangedError):
         await anext(channel.messages(after=9, era=old))
     assert await anext(channel.messages(after=3, era=reading.era)) == live
+
+
+def test_writes_of_an_earlier_era_change_no_other_message(cluster):
+    with Accord(cluster.urls, username="ada") as accord, ExitStack() as stack:
+        channel = accord.channel("Tests", "eras", create=True)
+        with Accord(cluster.urls[1]) as second:
+            old = second.channel("Tests", "eras").era()
+        cluster.kill(2)
+        # The end of this block must not stop the new message.
+        with channel.stream() as lost:
+            recover_from_node_2(cluster)
+            new = stack.enter_context(channel.stream())
+            assert new.seq == lost.seq
+            with pytest.raises(EraChangedError):
+                lost.stop()
+        for write in (
+            lambda: channel.edit(new.seq, "edited", era=old),
+            lambda: channel.delete(new.seq, era=old),
+            lambda: channel.react(new.seq, "+1", era=old),
+            lambda: channel.react(new.seq, "+1", on=False, era=old),
+            lambda: channel.stop(new.seq, era=old),
+        ):
+            with pytest.raises(EraChangedError):
+                write()
+        era = channel.era()
+        message = channel.get(new.seq)
+        assert (message.streaming, message.updated) == (True, None)
+        assert channel.stop(new.seq, era=era).interrupted
 
 
 async def test_a_subscription_that_the_node_ends_for_a_recovery_joins_again():

@@ -1,6 +1,7 @@
 """Streamed messages on a healthy cluster, and the bookkeeping of their appends."""
 
 import asyncio
+import time
 from contextlib import closing
 from urllib.parse import urlsplit
 from uuid import uuid4
@@ -8,7 +9,15 @@ from uuid import uuid4
 import pytest
 from support import Cluster, caught_up
 
-from accord_client import Accord, AccordError, Appended, AsyncAccord, ClosedError, StreamEndedError
+from accord_client import (
+    Accord,
+    AccordError,
+    Appended,
+    AsyncAccord,
+    ClosedError,
+    Position,
+    StreamEndedError,
+)
 from accord_client._appends import IN_FLIGHT_MAX, Appends
 
 
@@ -110,6 +119,26 @@ async def test_the_block_ends_when_someone_ends_the_message(channel, action, kee
             await stream.write("more")
     assert stream.interrupted
     assert (await channel.get(stream.seq)).message == ""
+
+
+async def test_empty_writes_are_throttled_and_detect_a_stop(channel):
+    began = time.monotonic()
+    async with channel.stream() as stream:
+        while not (await channel.get(stream.seq)).updated:
+            await stream.write("")
+        for _ in range(20):
+            await stream.write("")
+            await stream.flush()
+        await stream.write("text")
+        await stream.flush()
+        updated = (await channel.get(stream.seq)).updated
+        assert Position.parse(updated).change - 1 <= time.monotonic() - began
+        await channel.stop(stream.seq)
+        while True:
+            await stream.write("")
+            await asyncio.sleep(0.01)
+    assert stream.interrupted
+    assert (await channel.get(stream.seq)).message == "text"
 
 
 async def test_a_stream_over_the_size_limit_fails_and_is_interrupted(channel):

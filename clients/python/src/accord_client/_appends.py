@@ -33,6 +33,12 @@ class Appends:
     def is_flushed(self) -> bool:
         return not (self.waiting or self._unacked) and self.is_ending == self._has_end
 
+    def add(self, text: str) -> None:
+        """Queues text. Empty text becomes an append only if no other append awaits an answer."""
+        if not text and self.is_flushed:
+            self._unacked.append({"index": self.acknowledged, "text": "", "end": False})
+        self.waiting += text
+
     def take(self) -> Json | None:
         """Returns the next append to send, if there is one and the window has room."""
         if self.in_flight == len(self._unacked):

@@ -73,17 +73,23 @@ class AsyncChannel:
         data: Json | EllipsisType | None = ...,
         username: str | None = None,
         key: str | None = None,
+        era: str | None = None,
     ) -> Message:
         """Replaces the text, the data or both, and returns the message. None removes the data."""
         body = without_ellipsis(message=message, data=data)
-        edited = await self._write("PATCH", self._message_path(seq, "", username), body, key)
+        edited = await self._write("PATCH", self._message_path(seq, "", username, era), body, key)
         return Message.from_json(parse_json(edited))
 
     async def delete(
-        self, seq: int, *, username: str | None = None, key: str | None = None
+        self,
+        seq: int,
+        *,
+        username: str | None = None,
+        key: str | None = None,
+        era: str | None = None,
     ) -> None:
         """Deletes a message's content. The message keeps its place, with `deleted` set."""
-        await self._write("DELETE", self._message_path(seq, "", username), None, key)
+        await self._write("DELETE", self._message_path(seq, "", username, era), None, key)
 
     async def react(
         self,
@@ -93,13 +99,14 @@ class AsyncChannel:
         *,
         username: str | None = None,
         key: str | None = None,
+        era: str | None = None,
     ) -> None:
         """Adds the user's reaction to a message, or removes it."""
         if not reaction:
             raise ValueError("a reaction must not be empty")
         # Unescaped, "." and ".." would be resolved as path segments and address the message itself.
         segment = quote(reaction, safe="").replace(".", "%2E")
-        path = self._message_path(seq, f"/reactions/{segment}", username)
+        path = self._message_path(seq, f"/reactions/{segment}", username, era)
         await self._write("PUT" if on else "DELETE", path, None, key)
 
     @asynccontextmanager
@@ -125,10 +132,19 @@ class AsyncChannel:
         else:
             await stream._exit(None)
 
-    async def stop(self, seq: int, *, username: str | None = None) -> Message:
+    async def stop(
+        self, seq: int, *, username: str | None = None, era: str | None = None
+    ) -> Message:
         """Ends a streamed message as interrupted, unless it has ended already."""
-        stopped = await self._http.write("POST", self._message_path(seq, "/stop", username))
+        stopped = await self._http.write("POST", self._message_path(seq, "/stop", username, era))
         return Message.from_json(parse_json(stopped))
+
+    async def era(self) -> str | None:
+        """Reads the current era. Call it before you read the messages that you will change.
+
+        With this `era`, a write that names a seq raises EraChangedError after a recovery.
+        """
+        return (await self._history.read(limit=1)).era
 
     async def get(self, seq: int) -> Message:
         """Reads one message in its current form."""
@@ -230,8 +246,9 @@ class AsyncChannel:
     def _author(self, username: str | None) -> str | None:
         return self._username if username is None else username
 
-    def _message_path(self, seq: int, rest: str, username: str | None) -> str:
-        return with_query(f"{self._path}/messages/{seq:d}{rest}", username=self._author(username))
+    def _message_path(self, seq: int, rest: str, username: str | None, era: str | None) -> str:
+        path = f"{self._path}/messages/{seq:d}{rest}"
+        return with_query(path, username=self._author(username), era=era)
 
     async def _write(
         self,
@@ -257,7 +274,7 @@ class AsyncChannel:
         path = with_query(f"{self._path}/connect", receive="false", username=author)
         era = response.headers.get("Accord-Era")
         return AsyncStream(
-            self._http, path, message, era, lambda: self.stop(message.seq, username=author)
+            self._http, path, message, era, lambda: self.stop(message.seq, username=author, era=era)
         )
 
     async def _wait_joined(self, queue: Inbox | ChangeFeed, socket: Socket) -> None:

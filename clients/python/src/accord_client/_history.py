@@ -58,11 +58,11 @@ class History:
     async def find_kept(self, seq: int, newest_ms: int) -> tuple[int, str | None]:
         """The last seq up to `seq` that a recovery has kept, and the current era.
 
-        `newest_ms` is the newest timestamp seen in the old era. The new era's messages are later.
+        `newest_ms` is the highest `written_ms` seen in the old era. The new era's are higher.
         """
         page = await self.read(before=seq + 1)
         while page.messages:
-            kept = [message.seq for message in page.messages if message.timestamp <= newest_ms]
+            kept = [message.seq for message in page.messages if written_ms(message) <= newest_ms]
             if kept:
                 return kept[-1], page.era
             page = await self.read(before=page.messages[0].seq, era=page.era)
@@ -74,3 +74,9 @@ class History:
 
     def _url(self, path: str, **query: object) -> str:
         return with_query(self._path + path, **query, username=self._username)
+
+
+def written_ms(message: Message) -> int:
+    """The time of the write. An imported message has an earlier timestamp, but a new UUIDv7."""
+    is_v7 = message.id[14:15] == "7"
+    return max(message.timestamp, int(message.id[:13].replace("-", ""), 16) if is_v7 else 0)

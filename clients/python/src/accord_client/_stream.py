@@ -6,6 +6,7 @@ answers its frames in order.
 
 import asyncio
 import json
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -29,6 +30,8 @@ from ._wire import connect
 
 # Keeps one stream at half the default rate limit of 200 appends a second.
 _APPEND_INTERVAL_S = 0.01
+# Each empty append is a durable write, and a model may send many empty tokens a second.
+_EMPTY_APPEND_INTERVAL_S = 1.0
 # Bounds each step of the cleanup after an exception. The node ends an idle stream in any case.
 _CLEANUP_S_MAX = 5.0
 
@@ -53,6 +56,7 @@ class AsyncStream:
         self._era = era
         self._stop = stop
         self._appends = Appends()
+        self._queued_at = time.monotonic()
         self._error: Exception | None = None
         self._is_stopped = False
         self._changed = asyncio.Event()
@@ -66,7 +70,8 @@ class AsyncStream:
     async def write(self, text: str) -> None:
         """Queues text. It waits only while the queue is full.
 
-        Raises StreamEndedError once the message was stopped or deleted.
+        Raises StreamEndedError once the message was stopped or deleted. While there is no text,
+        write "" to detect that and to keep the message open.
         """
         text.encode()  # Rejects a lone surrogate here, where the caller can see the cause.
         await self._wait(lambda: len(self._appends.waiting) < WAITING_CHARS_MAX)
@@ -74,8 +79,11 @@ class AsyncStream:
             raise self._error
         if self._appends.is_ending or self._is_stopped:
             raise StreamEndedError("the stream has ended")
-        self._appends.waiting += text
-        self._notify()
+        now = time.monotonic()
+        if text or now - self._queued_at >= _EMPTY_APPEND_INTERVAL_S:
+            self._queued_at = now
+            self._appends.add(text)
+            self._notify()
         # Lets the text go out even if the caller awaits nothing else.
         await asyncio.sleep(0)
 
@@ -117,9 +125,6 @@ class AsyncStream:
     async def _abort(self) -> None:
         """Like `stop`, but bounded, and it hides no exception of the caller."""
         self._is_stopped = True
-        # After a recovery, the seq may belong to another message.
-        if isinstance(self._error, EraChangedError):
-            return
         for step in (self.flush, self._stop):
             with suppress(AccordError, TimeoutError):
                 await asyncio.wait_for(step(), _CLEANUP_S_MAX)

@@ -11,7 +11,7 @@ from typing import Self
 
 from ._errors import ERA_CHANGED, GONE, ClosedError, EraChangedError, GoneError, UnavailableError
 from ._feed import Inbox, MessageFeed
-from ._history import History, Page
+from ._history import History, Page, written_ms
 from ._models import Event, Message, Presence
 
 # Between reads of the history while the socket is still on a node of an earlier era.
@@ -31,7 +31,7 @@ class AsyncSubscription:
         # An explicit 0 starts at the oldest retained message. Any other cursor skips nothing.
         self._starts_at_oldest = after == 0
         self._era = newest.era
-        self._newest_ms = newest.messages[-1].timestamp if newest.messages else 0
+        self._newest_ms = written_ms(newest.messages[-1]) if newest.messages else 0
         # Raised once, before any message of the new era.
         self._era_change: EraChangedError | None = None
         self._page: deque[Message] = deque()
@@ -102,7 +102,7 @@ class AsyncSubscription:
             queue.popleft()
             if event.seq == self._seq + 1:
                 self._seq = event.seq
-                self._newest_ms = max(self._newest_ms, event.timestamp)
+                self._newest_ms = max(self._newest_ms, written_ms(event))
                 return event
         return None
 

@@ -66,14 +66,22 @@ class Channel:
         data: Json | EllipsisType | None = ...,
         username: str | None = None,
         key: str | None = None,
+        era: str | None = None,
     ) -> Message:
         """Replaces the text, the data or both, and returns the message. None removes the data."""
-        editing = self._channel.edit(seq, message, data=data, username=username, key=key)
+        editing = self._channel.edit(seq, message, data=data, username=username, key=key, era=era)
         return self._loop.run(editing)
 
-    def delete(self, seq: int, *, username: str | None = None, key: str | None = None) -> None:
+    def delete(
+        self,
+        seq: int,
+        *,
+        username: str | None = None,
+        key: str | None = None,
+        era: str | None = None,
+    ) -> None:
         """Deletes a message's content. The message keeps its place, with `deleted` set."""
-        self._loop.run(self._channel.delete(seq, username=username, key=key))
+        self._loop.run(self._channel.delete(seq, username=username, key=key, era=era))
 
     def react(
         self,
@@ -83,9 +91,10 @@ class Channel:
         *,
         username: str | None = None,
         key: str | None = None,
+        era: str | None = None,
     ) -> None:
         """Adds the user's reaction to a message, or removes it."""
-        self._loop.run(self._channel.react(seq, reaction, on, username=username, key=key))
+        self._loop.run(self._channel.react(seq, reaction, on, username=username, key=key, era=era))
 
     @contextmanager
     def stream(
@@ -111,9 +120,16 @@ class Channel:
             raise
         self._loop.run(stream._exit(None))
 
-    def stop(self, seq: int, *, username: str | None = None) -> Message:
+    def stop(self, seq: int, *, username: str | None = None, era: str | None = None) -> Message:
         """Ends a streamed message as interrupted, unless it has ended already."""
-        return self._loop.run(self._channel.stop(seq, username=username))
+        return self._loop.run(self._channel.stop(seq, username=username, era=era))
+
+    def era(self) -> str | None:
+        """Reads the current era. Call it before you read the messages that you will change.
+
+        With this `era`, a write that names a seq raises EraChangedError after a recovery.
+        """
+        return self._loop.run(self._channel.era())
 
     def get(self, seq: int) -> Message:
         """Reads one message in its current form."""

@@ -108,7 +108,8 @@ class Stream:
     def write(self, text: str) -> None:
         """Queues text. It waits only while the queue is full.
 
-        Raises StreamEndedError once the message was stopped or deleted.
+        Raises StreamEndedError once the message was stopped or deleted. While there is no text,
+        write "" to detect that and to keep the message open.
         """
         self._loop.run(self._stream.write(text))
 
