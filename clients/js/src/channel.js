@@ -118,7 +118,7 @@ export class Channel extends StateEmitter {
     return this.#post(
       { ...fields, timestamp },
       { key, headers: { "If-Match": `"${ifMatch}"` } },
-      this.state.era,
+      this.#subscription.era,
     );
   }
 
@@ -192,7 +192,7 @@ export class Channel extends StateEmitter {
    * @returns {Promise<Message>}
    */
   async stop(seq) {
-    return this.#stop(parseSeq(seq), this.state.era);
+    return this.#stop(parseSeq(seq), this.#subscription.era);
   }
 
   /**
@@ -393,6 +393,7 @@ export class Channel extends StateEmitter {
   /** @param {Page} page */
   #begin(page) {
     this.#noteOldest(page, this.#nextSeq);
+    this.#update({ era: page.era });
     this.#deliver(page.messages);
   }
 

@@ -83,6 +83,11 @@ export class Outbox {
     return Boolean(this.#attempts.get(this.writes[0]));
   }
 
+  /** Whether an attempt before the latest one may have stored the first write. */
+  get isRepeated() {
+    return Number(this.#attempts.get(this.writes[0])) > 1;
+  }
+
   /** Whether the first write is too old to be sent safely. */
   get isExpired() {
     return Date.now() - this.writes[0].timestamp > AGE_MS_MAX;

@@ -39,8 +39,12 @@ export class Subscription {
   era;
   /** Whether the node of the latest join knows positions and changes. */
   hasPositions = false;
-  /** @type {{seq: number, timestamp: number} | undefined} The last message that was delivered. */
+  /** @type {{seq: number} | undefined} The last message that was delivered. */
   #last;
+  /** The highest `writtenMs` of the delivered messages. */
+  #newestMs = 0;
+  /** The channel's last `seq` at the latest join. */
+  #joinedSeq = 0;
   #connection;
   #target;
   #owner;
@@ -201,17 +205,17 @@ export class Subscription {
 
   /**
    * Finds the page that ends with the last delivered message that a recovery has kept. Messages of the new
-   * era were stamped later than all that were delivered.
+   * era were written later than all that were delivered.
    * @returns {Promise<Page>}
    */
   async #findKept() {
-    const { seq, timestamp } = /** @type {Message} */ (this.#last);
+    const { seq } = /** @type {Message} */ (this.#last);
     /** @type {Page} */
     let page = { messages: [] };
     for (;;) {
       const before = page.messages[0]?.seq ?? seq + 1;
       page = await this.#owner.page({ limit: PAGE_MAX, before, era: page.era });
-      const kept = page.messages.filter((message) => message.timestamp <= timestamp);
+      const kept = page.messages.filter((message) => writtenMs(message) <= this.#newestMs);
       if (kept.length > 0 || page.messages.length === 0) return { era: page.era, messages: kept };
     }
   }
@@ -221,6 +225,7 @@ export class Subscription {
     // While the history is being read, this answers the join of a channel that was left.
     if (!this.#attempt || this.#needsHistory) return;
     this.era = era;
+    this.#joinedSeq = seq;
     this.hasPositions = pos !== undefined;
     if (this.cursor === undefined) this.#beginAt(pos ?? String(seq));
     this.#isJoined = true;
@@ -264,6 +269,7 @@ export class Subscription {
     if (isNew) {
       this.seq = frame.seq;
       this.#last = frame;
+      this.#newestMs = Math.max(this.#newestMs, writtenMs(frame));
     }
     this.#owner.apply(frame, isNew);
   }
@@ -272,8 +278,10 @@ export class Subscription {
   #acknowledged(frame) {
     const { type, channel, nonce, ...answer } = frame;
     if (this.#outbox.writes[0].type) return this.#settle(answer);
+    // The ack of a repeated nonce has the original text, even if the message was edited or deleted since.
+    const isCurrent = !this.#outbox.isRepeated && frame.seq > this.#joinedSeq;
     // The message leaves `pending` and enters `messages` in one step. Its own frame still follows.
-    if (frame.seq === this.seq + 1) this.#apply({ ...frame, type: "message" });
+    if (isCurrent && frame.seq === this.seq + 1) this.#apply({ ...frame, type: "message" });
     this.#settle({ ...messageOf(frame), ...(frame.hint && { hint: frame.hint }) });
   }
 
@@ -392,4 +400,12 @@ export class Subscription {
     this.#connection.routes.delete(channel);
     this.#reset();
   }
+}
+
+/**
+ * Returns the time of the write. An imported message has an earlier timestamp, but a new UUIDv7.
+ * @param {Message} message
+ */
+function writtenMs({ id = "", timestamp }) {
+  return Math.max(timestamp, id[14] === "7" ? Number.parseInt(id.replace("-", ""), 16) : 0);
 }

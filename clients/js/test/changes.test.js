@@ -186,3 +186,58 @@ it("bad arguments of changes are named", async (t) => {
   ])
     await assert.rejects(write, expected);
 });
+
+it("a conditional send and a stop have the era before the join", async (t) => {
+  const { accord, answers, fetches } = await scripted(t);
+  const channel = accord.channel(ID, ID, { after: 5, era: "A" });
+  answers.push(page({}), page({}));
+  await channel.send("x", { ifMatch: 5 });
+  await channel.stop(5);
+  assert.deepEqual(
+    fetches().map((url) => new URL(url).searchParams.get("era")),
+    ["A", "A"],
+  );
+});
+
+for (const [name, head] of [
+  ["a resend", "5"],
+  ["a key that was stored before the join", "6.1"],
+]) {
+  it(`the ack of ${name} does not deliver deleted text`, async (t) => {
+    const { join, receive, sent, reconnect } = await scripted(t);
+    const channel = await join({ after: 5 }, head);
+    const seen = [];
+    channel.on("message", (message) => seen.push(message));
+    const sending = channel.send("secret", { key: "key" });
+    if (head === "5") await reconnect(head);
+    await receive("ack", { nonce: sent("send")[0].nonce, seq: 6, message: "secret" });
+    assert.equal((await sending).seq, 6);
+    const deleted = { seq: 6, message: "", deleted: true, updated: "6.1" };
+    await receive("message", deleted);
+    assert.deepEqual(seen, [deleted]);
+  });
+}
+
+it("a listener has the position and the era of the history", async (t) => {
+  const { accord, hello, answers, tick } = await scripted(t);
+  answers.push(Response.json([{ seq: 5 }], { headers: { "Accord-Pos": "5.1", "Accord-Era": "A" } }));
+  const channel = accord.channel(ID, ID, { history: 1 });
+  const stored = [];
+  channel.on("message", () => stored.push(channel.state.pos, channel.state.era));
+  await hello();
+  await tick(0);
+  assert.deepEqual(stored, ["5.1", "A"]);
+});
+
+it("after a recovery, imported and scheduled messages count as new", async (t) => {
+  const { join, receive, sent, answers, tick } = await scripted(t);
+  const message = (seq, timestamp, idMs) => ({ seq, timestamp, id: `00000000-00${idMs}${ID.slice(13)}` });
+  const kept = message(1, 0x10, 10);
+  await join({}, "0");
+  for (const old of [kept, message(2, 0x20, 20), message(3, 0x30, 30)]) await receive("message", old);
+  answers.push(page([kept, message(2, 0x15, 40), message(3, 0x50, 15)]));
+  await receive("left", { status: 410, problem: "/problems/era-changed" });
+  await tick(1000);
+  await tick(0);
+  assert.equal(sent("join")[1].after, 1);
+});
