@@ -46,17 +46,28 @@ export function toggleReaction(room, message, key) {
  * @param {number | undefined} thread
  */
 function items(room, message, thread) {
+  const { era } = room.channel.state;
+  /** @param {() => unknown} action It is refused if the channel was recovered while the menu was open. */
+  const checked = (action) => () =>
+    room.session.attempt(async () => {
+      room.checkEra(era);
+      await action();
+    });
+  const edit = checked(() => startEdit(room, message, thread));
+  const reply = checked(() => openThread(room, message.thread ?? message.seq));
+  const askKey = checked(() => askForReaction(room, message));
+  const remove = checked(() => askToDelete(room, message, thread));
   const reactions = REACTIONS.map(
     (key) => html`
     <button class="quiet" aria-label="React with ${key}" aria-pressed=${hasReacted(message, key)}
-      @click=${() => toggleReaction(room, message, key)}>${key}</button>`,
+      @click=${checked(() => toggleReaction(room, message, key))}>${key}</button>`,
   );
   return html`
     <div class="quick row">${reactions}</div>
-    ${item("smile", "Other reaction…", () => askForReaction(room, message))}
-    ${thread ? nothing : item("chat", "Reply in thread", () => openThread(room, message.thread ?? message.seq))}
-    ${isEditable(room, message) ? item("edit", "Edit", () => startEdit(room, message, thread)) : nothing}
-    ${item("trash", "Delete…", () => askToDelete(room, message, thread), "bad")}`;
+    ${item("smile", "Other reaction…", askKey)}
+    ${thread ? nothing : item("chat", "Reply in thread", reply)}
+    ${isEditable(room, message) ? item("edit", "Edit", edit) : nothing}
+    ${item("trash", "Delete…", remove, "bad")}`;
 }
 
 /**
@@ -82,7 +93,11 @@ function hasReacted({ reactions = [] }, key) {
  */
 function askForReaction(room, { seq }) {
   const question = { title: "Add a reaction", hint: "An emoji or a short word.", label: "Reaction", verb: "React" };
-  prompt(question, (key, signal) => reportIfClosed(room, signal, room.channel.react(seq, key)));
+  const { era } = room.channel.state;
+  prompt(question, (key, signal) => {
+    room.checkEra(era);
+    return reportIfClosed(room, signal, room.channel.react(seq, key));
+  });
 }
 
 /**
@@ -100,7 +115,11 @@ function askToDelete(room, message, thread) {
     </p>`;
   // The dialog returns the focus to the message, because a deleted message has no menu button.
   findIn(thread, `[data-seq="${message.seq}"]`)?.focus();
-  confirmDeletion("Delete this message?", consequence, (signal) => reportIfClosed(room, signal, room.delete(message)));
+  const { era } = room.channel.state;
+  confirmDeletion("Delete this message?", consequence, (signal) => {
+    room.checkEra(era);
+    return reportIfClosed(room, signal, room.delete(message));
+  });
 }
 
 /**

@@ -178,6 +178,14 @@ export class Room {
   }
 
   /**
+   * Throws if a `seq` from `era` may now be another message.
+   * @param {string | undefined} era
+   */
+  checkEra(era) {
+    if (era !== this.channel.state.era) throw new Error("This channel was reloaded. Choose the message again.");
+  }
+
+  /**
    * A guest acts as a manager only in a request without a name, so another user's message is deleted over REST.
    * @param {Message} message
    */
@@ -185,7 +193,7 @@ export class Room {
     const { seq } = message;
     return this.isOwn(message)
       ? this.channel.delete(seq)
-      : this.channel.request(`/messages/${seq}`, { method: "DELETE" });
+      : this.channel.request(`/messages/${seq}${this.#eraQuery}`, { method: "DELETE" });
   }
 
   /**
@@ -193,9 +201,10 @@ export class Room {
    * @param {number} seq
    */
   stop(seq) {
+    const path = `/messages/${seq}/stop${this.#eraQuery}`;
     return this.channel.stop(seq).catch((error) => {
       if (error.status !== 403 || !this.session.identity.username) throw error;
-      return this.channel.request(`/messages/${seq}/stop`, { method: "POST" }).catch(() => Promise.reject(error));
+      return this.channel.request(path, { method: "POST" }).catch(() => Promise.reject(error));
     });
   }
 
@@ -297,6 +306,11 @@ export class Room {
     } finally {
       await this.#loadScheduled();
     }
+  }
+
+  get #eraQuery() {
+    const { era } = this.channel.state;
+    return era ? `?era=${encodeURIComponent(era)}` : "";
   }
 
   #fillTimeline() {
