@@ -30,6 +30,7 @@ use crate::engine::Engine;
 use crate::engine_state::State;
 use crate::engine_state::Trigger;
 use crate::leader_changes::LeaderChanges;
+use crate::membership::Membership;
 use crate::opening::ConsensusOptions;
 use crate::opening::LeaderPosition;
 use crate::opening::Opening;
@@ -196,8 +197,14 @@ impl Consensus {
             .learn(|knowledge| knowledge.is_confirmed = true);
     }
 
+    /// Returns the membership in effect: the last one in the log, committed or not.
+    pub fn membership(&self) -> Arc<Membership> {
+        self.engine.membership()
+    }
+
+    /// Returns the voters of all voter sets. Quorum decisions must use [`Membership::is_quorum`] instead.
     pub fn voters(&self) -> Vec<NodeId> {
-        self.engine.voters()
+        self.membership().voters().to_vec()
     }
 
     pub fn progress(&self) -> watch::Receiver<Progress> {

@@ -36,6 +36,7 @@ use crate::core::FastVoteRequest;
 use crate::core::LearnsOfCommits;
 use crate::core::Stored;
 use crate::engine_state::Trigger;
+use crate::membership::Membership;
 use crate::parts::ReplicaParts;
 use crate::proposal::Responder;
 use crate::store::Written;
@@ -75,13 +76,13 @@ impl Driver {
     /// If the group's state cannot be read.
     pub(crate) fn open(
         parts: &Arc<ReplicaParts>,
-        voters: &[NodeId],
+        membership: &Membership,
         may_resume: bool,
     ) -> io::Result<Option<Arc<Driver>>> {
-        let Some(stored) = read_stored(&parts.group, parts.options.node, voters)? else {
+        let Some(stored) = read_stored(&parts.group, parts.options.node, membership)? else {
             return Ok(None);
         };
-        let environment = Environment::new(parts, voters);
+        let environment = Environment::new(parts, membership.voters());
         let Some(core) = Core::open(parts.options.node, stored, may_resume, &environment) else {
             return Ok(None);
         };
@@ -285,7 +286,7 @@ impl Driver {
 fn read_stored(
     group: &storage::Group,
     node: NodeId,
-    voters: &[NodeId],
+    membership: &Membership,
 ) -> io::Result<Option<Stored>> {
     let (Some(vote), Some(applied), Some(last)) =
         (group.vote(), group.applied(), group.log_state().last)
@@ -293,7 +294,7 @@ fn read_stored(
         return Ok(None);
     };
     let mut stored = Stored {
-        voters: voters.to_vec(),
+        membership: membership.clone(),
         vote,
         applied,
         last,

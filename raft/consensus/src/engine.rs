@@ -26,6 +26,7 @@ use crate::engine_state::State;
 use crate::engine_state::Status;
 use crate::engine_state::Trigger;
 use crate::leader_changes::LeaderChanges;
+use crate::membership::Membership;
 use crate::opening::Opening;
 use crate::openraft::FullRaft;
 use crate::openraft::membership;
@@ -47,8 +48,8 @@ const fn restores_leaders() -> bool {
 
 pub(crate) struct Engine {
     pub(crate) parts: Arc<ReplicaParts>,
-    /// The voters when the replica was opened.
-    voters: Vec<NodeId>,
+    /// The applied membership when the replica was opened. Only full Raft changes the membership.
+    membership: Arc<Membership>,
     /// Set if the replica opened on the fast path. The driver has ended once full Raft starts.
     driver: Option<Arc<Driver>>,
     /// Written only by [`Engine::transition`].
@@ -70,18 +71,18 @@ impl Engine {
             None => false,
         };
         let mut may_resume = begins || opening.may_resume || restores_leaders();
-        let voters = membership::voters(group)?;
+        let membership = membership::applied(group)?;
         let mut driver = if !parts.options.fast_path {
             Err("the fast path is disabled")
         } else if parts.kind != Kind::Channel {
             Err("the directory always uses openraft")
         } else if !opening.may_campaign {
             Err("the replica is recovering")
-        } else if !voters.is_single {
-            // The fast path counts one majority, and a joint configuration needs two.
-            Err("the membership is changing")
         } else {
-            Driver::open(&parts, &voters.nodes, may_resume)?.ok_or("the stored term is not settled")
+            Driver::open(&parts, &membership, may_resume)?.ok_or(match membership.is_single() {
+                true => "the stored term is not settled",
+                false => "the membership is changing",
+            })
         };
         let mut turn = Some(opening.turn);
         if let Ok(restarted) = &driver
@@ -105,7 +106,7 @@ impl Engine {
         });
         let engine = Arc::new(Engine {
             parts,
-            voters: voters.nodes,
+            membership: Arc::new(membership),
             driver: driver.clone().ok(),
             status: watch::Sender::new(Status {
                 state: State::Opening,
@@ -164,12 +165,12 @@ impl Engine {
         LeaderChanges::new(self.status.subscribe(), self.parts.watch_knowledge())
     }
 
-    pub(crate) fn voters(&self) -> Vec<NodeId> {
-        let voters = (self.status.borrow().full_raft.as_ref()).map(FullRaft::voters);
+    pub(crate) fn membership(&self) -> Arc<Membership> {
+        let reported = (self.status.borrow().full_raft.as_ref()).map(FullRaft::membership);
         // Full Raft knows no voters before its first report.
-        voters
-            .filter(|voters| !voters.is_empty())
-            .unwrap_or_else(|| self.voters.clone())
+        reported
+            .filter(|reported| !reported.voters().is_empty())
+            .map_or_else(|| Arc::clone(&self.membership), Arc::new)
     }
 
     /// Campaigns on the fast path to replace the leader `dead`, and falls back if the campaign is lost. A concurrent

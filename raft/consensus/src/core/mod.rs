@@ -58,7 +58,7 @@ pub(crate) use request::LearnsOfCommits;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Core {
     node: NodeId,
-    /// Of one configuration, this node included. A joint one is left to full Raft.
+    /// One voter set, which includes this node. Learners and joint configurations are left to full Raft.
     voters: Vec<NodeId>,
     role: Role,
     log: Log,

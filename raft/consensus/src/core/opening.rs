@@ -12,11 +12,13 @@ use super::event::Facts;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::log::Log;
+use crate::membership::Membership;
 use crate::payload::is_plain;
 
 /// What a replica finds in its store.
 pub(crate) struct Stored {
-    pub(crate) voters: Vec<NodeId>,
+    /// The last applied membership.
+    pub(crate) membership: Membership,
     pub(crate) vote: Vote,
     pub(crate) applied: LogId,
     pub(crate) last: LogId,
@@ -44,19 +46,21 @@ impl Core {
     ) -> Option<Core> {
         let is_settled = stored.is_settled(node);
         let Stored {
-            voters,
+            membership,
             vote,
             applied,
             last,
             unapplied,
         } = stored;
+        let voters = membership.voters().to_vec();
         let is_voter = voters.contains(&node) && voters.len() <= Recipients::VOTERS_MAX;
         let mut log = Log::new(applied);
+        // An unapplied membership entry is already in effect. It ends this prefix, so the replica is declined.
         let plain = unapplied
             .into_iter()
             .take_while(|entry| is_plain(&entry.payload));
         plain.for_each(|entry| log.push(entry));
-        if !is_voter || !is_settled || log.last != last {
+        if !membership.is_single() || !is_voter || !is_settled || log.last != last {
             return None;
         }
         let role = match vote.node == node && may_resume {

@@ -57,7 +57,9 @@ impl Replica {
             peer,
         );
         parts.learn(|knowledge| knowledge.is_on_fast_path = true);
-        let driver = Driver::open(&parts, voters, may_resume).unwrap().unwrap();
+        let driver = Driver::open(&parts, &Membership::single(voters), may_resume)
+            .unwrap()
+            .unwrap();
         Replica {
             driver,
             group,

@@ -38,6 +38,7 @@ use crate::core::FastAppend;
 use crate::core::FastVoteRequest;
 use crate::core::FullRaftView;
 use crate::core::LearnsOfCommits;
+use crate::membership::Membership;
 use crate::parts::ReplicaParts;
 use crate::proposal::Proposal;
 use crate::proposal::ProposeError;
@@ -91,8 +92,12 @@ impl FullRaft {
         Reports(self.raft.server_metrics())
     }
 
-    pub(crate) fn voters(&self) -> Vec<NodeId> {
-        self.raft.voter_ids().collect()
+    /// Returns the last membership in the log. It comes from the same report as the role, so it is never older than
+    /// a leadership that the caller has already seen.
+    pub(crate) fn membership(&self) -> Membership {
+        let metrics = self.raft.server_metrics();
+        let stored = Arc::clone(&metrics.borrow_watched().membership_config);
+        types::membership_of(&stored)
     }
 
     pub(crate) fn lags(&self) -> Vec<(NodeId, u64)> {

@@ -19,21 +19,12 @@ use super::types::StoredMembership;
 /// Machines' own keys never begin with 0.
 const KEY: &[u8] = b"\0membership";
 
-pub(crate) struct Voters {
-    pub(crate) nodes: Vec<NodeId>,
-    /// They are one configuration, not a joint one.
-    pub(crate) is_single: bool,
-}
-
+/// Returns the applied membership.
+///
 /// # Errors
 /// If the row cannot be read.
-pub(crate) fn voters(group: &storage::Group) -> io::Result<Voters> {
-    let stored = load(group)?;
-    let membership = stored.membership();
-    Ok(Voters {
-        nodes: membership.voter_ids().collect(),
-        is_single: types::is_single(membership),
-    })
+pub(crate) fn applied(group: &storage::Group) -> io::Result<crate::membership::Membership> {
+    Ok(types::membership_of(&load(group)?))
 }
 
 /// The entry that makes these nodes the voters, and the row that applying it writes.

@@ -172,9 +172,10 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     codec::encode(&record)
 }
 
-/// Whether one set of voters decides: none that is about to be replaced by another.
-pub fn is_single(membership: &Membership) -> bool {
-    membership.get_joint_config().len() == 1
+/// Converts openraft's membership to Accord's own type.
+pub fn membership_of(stored: &StoredMembership) -> crate::membership::Membership {
+    let nodes = stored.nodes().map(|(id, _)| *id);
+    crate::membership::Membership::new(stored.get_joint_config().clone(), nodes)
 }
 
 pub fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
@@ -228,20 +229,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_joint_membership_is_not_single() {
-        let membership = |configs: &[&[u64]]| {
-            let configs: Vec<BTreeSet<u64>> = configs
-                .iter()
-                .map(|config| config.iter().copied().collect())
-                .collect();
-            let nodes = configs.iter().flatten().map(|node| (*node, EmptyNode {}));
-            let nodes: BTreeMap<_, _> = nodes.collect();
-            Membership::new(configs, nodes).unwrap()
+    fn a_stored_membership_keeps_its_voter_sets_and_learners() {
+        let read_back = |voter_sets: Vec<BTreeSet<u64>>| {
+            let nodes = BTreeSet::from([1, 2, 3, 4]);
+            let stored = StoredMembership::new(None, Membership::new(voter_sets, nodes).unwrap());
+            membership_of(&decode_stored_membership(&encode_stored_membership(&stored)).unwrap())
         };
-        assert!(is_single(&membership(&[&[1, 2, 3]])));
-        assert!(!is_single(&membership(&[&[1, 2, 3], &[2, 3, 4]])));
-        assert!(!is_single(
-            &StoredMembership::default().membership().clone()
-        ));
+        assert!(read_back(vec![[1, 2, 3, 4].into()]).is_single());
+        assert_eq!(read_back(vec![[1, 2, 3].into()]).learners(), [4]);
+        let joint = vec![[1, 2, 3].into(), [2, 3, 4].into()];
+        assert_eq!(read_back(joint.clone()).voter_sets(), joint);
+        assert!(!membership_of(&StoredMembership::default()).is_single());
     }
 }

@@ -101,3 +101,19 @@ fn a_store_that_is_not_settled_is_left_to_full_raft() {
         }
     ));
 }
+
+#[test]
+fn learners_and_joint_configurations_are_left_to_full_raft() {
+    let with_learner = Membership::new(vec![VOTERS.into()], [4]);
+    let joint = Membership::new(vec![VOTERS.into(), FIVE.into()], []);
+    for membership in [with_learner, joint] {
+        for node in FIVE {
+            let stored = Stored {
+                membership: membership.clone(),
+                ..stored(&VOTERS)
+            };
+            let core = Core::open(node, stored, true, &Given::default());
+            assert_eq!(core, None, "{membership:?}");
+        }
+    }
+}

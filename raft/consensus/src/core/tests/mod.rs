@@ -13,6 +13,7 @@ use accord_storage::LogId;
 use accord_storage::Vote;
 
 use super::*;
+use crate::membership::Membership;
 use crate::payload::BLANK;
 
 const VOTERS: [NodeId; 3] = [1, 2, 3];
@@ -53,7 +54,7 @@ fn request(leader: NodeId, term: u64, prev: LogId, entries: usize) -> FastAppend
 /// After the bootstrap: node 1 leads term 1.
 fn stored(voters: &[NodeId]) -> Stored {
     Stored {
-        voters: voters.to_vec(),
+        membership: Membership::single(voters),
         vote: vote(1, 1, true),
         applied: FIRST,
         last: FIRST,

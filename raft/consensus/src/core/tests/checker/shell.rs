@@ -30,6 +30,7 @@ use crate::core::Knowledge;
 use crate::core::LearnsOfCommits;
 use crate::core::Missed;
 use crate::core::Stored;
+use crate::membership::Membership;
 
 /// The one node with listeners, so that a group has both kinds of followers.
 const LISTENING: NodeId = 2;
@@ -414,7 +415,7 @@ impl<'a> Shell<'a> {
         self.node.opening += 1;
         let (id, contents) = (self.node.id, self.node.disk.visible());
         let stored = Stored {
-            voters: VOTERS.to_vec(),
+            membership: Membership::single(&VOTERS),
             vote: contents.vote,
             applied: contents.id_at(contents.applied).unwrap(),
             last: contents.last(),
