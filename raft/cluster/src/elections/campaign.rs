@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_consensus::quorum;
+use accord_consensus::Membership;
 use accord_runtime::pause;
 use accord_transport::NodeId;
 use accord_transport::View;
@@ -183,11 +183,8 @@ fn has_voted_for_successor(replica: &Replica, dead: NodeId) -> bool {
 
 /// Whether enough voters are reachable to win an election.
 pub(super) fn has_quorum(replica: &Replica, ctx: &Context) -> bool {
-    let voters = replica.consensus.voters();
-    let up = voters
-        .iter()
-        .filter(|node| takes_part(replica, ctx, **node));
-    up.count() >= quorum(voters.len())
+    let membership = replica.consensus.membership();
+    membership.is_quorum(|node| takes_part(replica, ctx, node))
 }
 
 fn takes_part(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
@@ -209,9 +206,9 @@ async fn confirm_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
         return false;
     };
     let mut changes = links.alive_changes();
-    let voters = replica.consensus.voters();
+    let membership = replica.consensus.membership();
     let seen = async {
-        while !majority_sees_dead(&links.alive(), &voters, dead) && !ctx.is_up(dead) {
+        while !majority_sees_dead(&links.alive(), &membership, dead) && !ctx.is_up(dead) {
             if changes.changed().await.is_err() {
                 return;
             }
@@ -219,7 +216,7 @@ async fn confirm_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
     };
     // On timeout, the caller retries.
     let _ = tokio::time::timeout(RETRY_DELAY, seen).await;
-    majority_sees_dead(&links.alive(), &voters, dead)
+    majority_sees_dead(&links.alive(), &membership, dead)
 }
 
 /// Waits until the group has a leader, for at most `time`.
@@ -335,8 +332,8 @@ fn order(mut candidates: Vec<NodeId>, group: u64) -> Vec<NodeId> {
     candidates
 }
 
-/// Whether a majority of `voters`, including this node, cannot reach `dead`.
-fn majority_sees_dead(view: &View, voters: &[NodeId], dead: NodeId) -> bool {
+/// Whether a majority of each voter set, including this node, cannot reach `dead`.
+fn majority_sees_dead(view: &View, membership: &Membership, dead: NodeId) -> bool {
     let misses = |voter: NodeId| {
         if voter == dead {
             return false;
@@ -351,8 +348,7 @@ fn majority_sees_dead(view: &View, voters: &[NodeId], dead: NodeId) -> bool {
         let sees = sighting.and_then(|sighting| sighting.sees.as_ref());
         sees.is_some_and(|sees| !sees.contains(&dead))
     };
-    let missing = voters.iter().filter(|voter| misses(**voter)).count();
-    missing >= quorum(voters.len())
+    membership.is_quorum(misses)
 }
 
 #[cfg(test)]
@@ -386,7 +382,7 @@ mod tests {
 
     #[test]
     fn a_leader_is_dead_when_a_majority_has_no_sight_of_it() {
-        let voters = [1, 2, 3];
+        let voters = Membership::single(&[1, 2, 3]);
         assert!(majority_sees_dead(&view(2, &[(3, &[2])]), &voters, 1));
         assert!(
             !majority_sees_dead(&view(2, &[(3, &[1, 2])]), &voters, 1),
@@ -400,5 +396,14 @@ mod tests {
             !majority_sees_dead(&view(2, &[]), &voters, 1),
             "we see nobody"
         );
+    }
+
+    #[test]
+    fn both_sets_of_a_joint_configuration_must_see_the_leader_dead() {
+        let joint = Membership::new(vec![[1, 2, 3].into(), [1, 2, 3, 4, 5].into()], []);
+        let new_set = view(2, &[(4, &[2]), (5, &[2])]);
+        assert!(!majority_sees_dead(&new_set, &joint, 1));
+        let both_sets = view(2, &[(3, &[2]), (4, &[2])]);
+        assert!(majority_sees_dead(&both_sets, &joint, 1));
     }
 }

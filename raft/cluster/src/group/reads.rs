@@ -9,9 +9,9 @@ use std::future::Future;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use accord_consensus::quorum;
 use accord_runtime::lock::lock;
 use accord_runtime::vital;
+use futures_util::FutureExt;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
@@ -24,27 +24,31 @@ use crate::kind;
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Returns the read index: the log index that a read starting now must see. After taking the index, the
-/// leader checks that a majority of voters know no later term, which proves that no newer leader exists.
+/// leader checks that a quorum of voters knows no later term, which proves that no newer leader exists.
 ///
 /// # Errors
-/// Returns `NoLeader` if this node is not the leader or no majority confirms it.
+/// Returns `NoLeader` if this node is not the leader or no quorum confirms it.
 pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     let replica = group.open_replica().ok_or(ReadError::NoLeader)?;
     let (term, index) = replica.consensus.read_point().ok_or(ReadError::NoLeader)?;
-    let voters = replica.consensus.voters();
-    let others = voters.iter().filter(|node| **node != group.ctx.node());
+    let membership = replica.consensus.membership();
+    let leader = group.ctx.node();
+    let others = membership.voters().iter().filter(|node| **node != leader);
     let mut answers: FuturesUnordered<_> = others
-        .filter_map(|node| group.ask(*node, kind::TERM, CONFIRM_DEADLINE))
+        .filter_map(|node| {
+            let call = group.ask(*node, kind::TERM, CONFIRM_DEADLINE)?;
+            Some(call.map(move |answer| (*node, answer)))
+        })
         .collect();
-    if voters.is_empty() {
-        return Err(ReadError::NoLeader);
-    }
-    let mut missing = quorum(voters.len()) - 1;
-    while missing > 0 {
+    // A leader that is being removed counts only in the voter sets that still contain it.
+    let mut confirmed = Vec::new();
+    while !membership.is_quorum(|node| node == leader || confirmed.contains(&node)) {
         match answers.next().await {
             // The response is the voter's highest term, whether or not it is durable yet.
-            Some(Ok(answer)) if kind::number(&answer).is_some_and(|known| known <= term) => {
-                missing -= 1
+            Some((node, Ok(answer)))
+                if kind::number(&answer).is_some_and(|known| known <= term) =>
+            {
+                confirmed.push(node)
             }
             Some(_) => {}
             None => return Err(ReadError::NoLeader),
