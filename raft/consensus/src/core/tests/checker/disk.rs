@@ -7,9 +7,10 @@ use accord_storage::LogId;
 use accord_storage::Vote;
 
 use super::super::FIRST;
+use super::configuration::Configuration;
 use super::message::Call;
+use super::node_set::NodeSet;
 use crate::core::LearnsOfCommits;
-use crate::payload::BLANK;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Contents {
@@ -30,6 +31,20 @@ impl Contents {
 
     pub fn from(&self, index: u64) -> &[Entry] {
         self.log.get(index as usize..).unwrap_or_default()
+    }
+
+    /// Returns the configuration in effect, which may be uncommitted.
+    pub fn configuration(&self) -> Configuration {
+        Configuration::last_in(&self.log)
+    }
+
+    pub fn applied_configuration(&self) -> Configuration {
+        Configuration::last_in(&self.log[..=self.applied as usize])
+    }
+
+    pub fn has_unapplied_configuration(&self) -> bool {
+        let mut unapplied = self.from(self.applied + 1).iter();
+        unapplied.any(|entry| Configuration::decode(entry).is_some())
     }
 }
 
@@ -52,8 +67,8 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// As after the bootstrap: node 1 leads term 1.
-    pub fn new() -> Disk {
+    /// As after the bootstrap: node 1 leads term 1. A node that joins later starts with the same contents.
+    pub fn new(voters: NodeSet) -> Disk {
         Disk::holding(Contents {
             vote: Vote {
                 term: 1,
@@ -62,7 +77,7 @@ impl Disk {
             },
             log: vec![Entry {
                 log_id: FIRST,
-                payload: BLANK,
+                payload: Configuration::single(voters).encode(),
             }],
             applied: 0,
         })
@@ -94,6 +109,13 @@ impl Disk {
 
     pub fn write_and_sync(&mut self, change: impl FnOnce(&mut Contents)) {
         if self.write(change) {
+            self.sync(self.versions.len() - 1);
+        }
+    }
+
+    /// Drops older versions that only a crash could reveal, which merges states in an instance without crashes.
+    pub fn forget_versions(&mut self) {
+        if self.completions.is_empty() && self.durable().log == self.visible().log {
             self.sync(self.versions.len() - 1);
         }
     }

@@ -1,9 +1,18 @@
 //! The bounds of a search. Within them every order of steps is tried; delays cost nothing.
 
+use super::node_set::NodeSet;
 use super::planted::Bug;
+use super::script;
+use super::script::Script;
 
 #[derive(Clone, Debug)]
 pub struct Instance {
+    /// The voters at the bootstrap.
+    pub voters: NodeSet,
+    /// The voters after the membership change. Equals `voters` if there is none.
+    pub target: NodeSet,
+    /// The steps before the search.
+    pub script: Script,
     pub budget: Budget,
     /// The highest term.
     pub terms: u64,
@@ -15,6 +24,7 @@ pub struct Instance {
     /// Whether answers take their time, and so does the lull. Else only requests and disks do, which leaves far fewer
     /// states.
     pub has_late_answers: bool,
+    pub has_reads: bool,
     pub bug: Option<Bug>,
 }
 
@@ -44,9 +54,11 @@ pub enum Fault {
     StaleEnd,
     /// A follower is left behind at a proposal, and catches up from the log.
     Lag,
+    /// Full Raft sends only a prefix of its log.
+    PartialAppend,
 }
 
-const FAULTS: [(&str, Fault); 8] = [
+const FAULTS: [(&str, Fault); 9] = [
     ("loss", Fault::Loss),
     ("reordering", Fault::Reordering),
     ("duplicate", Fault::Duplicate),
@@ -55,6 +67,7 @@ const FAULTS: [(&str, Fault); 8] = [
     ("hibernation", Fault::Hibernation),
     ("stale_end", Fault::StaleEnd),
     ("lag", Fault::Lag),
+    ("partial_append", Fault::PartialAppend),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -70,13 +83,18 @@ impl Instance {
     /// Such as `entries=2 elections=1 terms=3 faults=2 crash loss late_tasks`. Faults are of all kinds if none is named.
     pub fn parse(text: &str) -> Instance {
         let mut instance = Instance {
+            voters: NodeSet::of(1..=3),
+            target: NodeSet::EMPTY,
+            script: Script::new(),
             budget: Budget::default(),
             terms: 3,
             kinds: Vec::new(),
             has_late_tasks: false,
             has_late_answers: false,
+            has_reads: false,
             bug: None,
         };
+        let mut starts_joint = false;
         for setting in text.split_whitespace() {
             let number = setting
                 .split_once('=')
@@ -87,16 +105,43 @@ impl Instance {
                 (Some(("elections", Ok(count))), _) => instance.budget.elections = count,
                 (Some(("faults", Ok(count))), _) => instance.budget.faults = count,
                 (Some(("terms", Ok(count))), _) => instance.terms = count.into(),
+                (Some(("voters", Ok(count))), _) => instance.voters = NodeSet::of(1..=count.into()),
+                (Some(("target", _)), _) => {
+                    let ids = setting.split(['=', ',']).skip(1);
+                    let ids = ids.map(|id| id.parse().expect("`target` lists node ids"));
+                    instance.target = NodeSet::of(ids);
+                }
                 (_, Some((_, fault))) => instance.kinds.push(*fault),
                 _ if setting == "late_tasks" => instance.has_late_tasks = true,
                 _ if setting == "late_answers" => instance.has_late_answers = true,
+                _ if setting == "reads" => instance.has_reads = true,
+                _ if setting == "joint" => starts_joint = true,
+                _ if setting == "figure_8" => {
+                    instance.voters = NodeSet::of(1..=5);
+                    instance.script = script::figure_8();
+                }
                 _ => panic!("`{setting}` is no setting of an instance: see docs/fault-tests.md"),
             }
         }
         if instance.kinds.is_empty() {
             instance.kinds = FAULTS.map(|(_, fault)| fault).to_vec();
         }
+        if instance.target == NodeSet::EMPTY {
+            instance.target = instance.voters;
+        }
+        if starts_joint {
+            instance.script = script::joint(instance.voters, instance.target);
+        }
         instance
+    }
+
+    pub fn has_crashes(&self) -> bool {
+        self.budget.faults > 0 && self.kinds.contains(&Fault::Crash)
+    }
+
+    /// Returns all nodes, from 1 to the highest id in the instance.
+    pub fn nodes(&self) -> NodeSet {
+        NodeSet::of(1..=self.voters.union(self.target).iter().max().unwrap())
     }
 
     /// What is left of a budget after a step; none if the step is out of bounds.

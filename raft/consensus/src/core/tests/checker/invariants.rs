@@ -6,10 +6,10 @@ use accord_storage::Entry;
 use accord_storage::LogId;
 use accord_transport::NodeId;
 
+use super::configuration::Configuration;
 use super::node::Node;
+use super::node_set::NodeSet;
 use crate::core::Role;
-
-const MAJORITY: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
@@ -21,7 +21,8 @@ pub enum Invariant {
     LeaderCompleteness,
     /// All nodes commit the same entry at an index, and apply only committed entries, in order.
     StateMachineSafety,
-    /// What any node takes for committed, and so may acknowledge, is durable on a majority from then on.
+    /// What any node takes for committed, and so may acknowledge, is durable from then on, on a quorum of the
+    /// configuration that committed it.
     Durability,
     /// The core saves one vote a term, leads only by a durable one, and appends without a gap, in its term.
     OrderlyStore,
@@ -29,6 +30,11 @@ pub enum Invariant {
     TrueLeadership,
     /// When nothing is under way, no campaign is open, a leader is idle, and its followers have applied its commits.
     Convergence,
+    /// A confirmed read includes every entry that was committed before it began.
+    LinearizableReads,
+    /// A core runs only on a voter whose last configuration is applied, is not joint and has no learners. It counts
+    /// exactly those voters.
+    SingleConfiguration,
 }
 
 /// All of a node that the invariants of Raft speak of.
@@ -68,12 +74,23 @@ impl Observed {
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct History {
     leaders: BTreeMap<u64, NodeId>,
-    /// Each with the term of the node that was the first to commit it.
-    committed: Vec<(Entry, u64)>,
+    committed: Vec<Committed>,
+}
+
+/// An entry, with the term and the configuration of the first node that committed it.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Committed {
+    entry: Entry,
+    term: u64,
+    configuration: Configuration,
 }
 
 impl History {
-    pub fn after(&self, nodes: [&Observed; 3]) -> Result<History, Invariant> {
+    pub fn commit_index(&self) -> u64 {
+        self.committed.len() as u64 - 1
+    }
+
+    pub fn after(&self, nodes: &[&Observed]) -> Result<History, Invariant> {
         let mut history = self.clone();
         for node in nodes {
             history.record(node)?;
@@ -82,17 +99,18 @@ impl History {
                 Invariant::LogMatching,
             )?;
         }
-        for (index, (entry, term)) in history.committed.iter().enumerate() {
-            let holders = nodes
-                .iter()
-                .filter(|node| node.durable.get(index) == Some(entry));
-            require(holders.count() >= MAJORITY, Invariant::Durability)?;
-            for node in nodes
-                .iter()
-                .filter(|node| node.log.get(index) != Some(entry))
-            {
-                let voters = nodes.iter().filter(|voter| voter.last() <= node.last());
-                let may_lead = (node.leads && node.term >= *term) || voters.count() >= MAJORITY;
+        let those = |is_meant: &dyn Fn(&Observed) -> bool| {
+            NodeSet::of(nodes.iter().filter(|it| is_meant(it)).map(|it| it.node))
+        };
+        for (index, committed) in history.committed.iter().enumerate() {
+            let entry = Some(&committed.entry);
+            let holders = those(&|node| node.durable.get(index) == entry);
+            let is_durable = committed.configuration.has_majorities(holders);
+            require(is_durable, Invariant::Durability)?;
+            for node in nodes.iter().filter(|node| node.log.get(index) != entry) {
+                let voters = those(&|voter| voter.last() <= node.last());
+                let may_lead = (node.leads && node.term >= committed.term)
+                    || Configuration::last_in(&node.log).has_majorities(voters);
                 require(!may_lead, Invariant::LeaderCompleteness)?;
             }
         }
@@ -110,8 +128,12 @@ impl History {
             .ok_or(Invariant::StateMachineSafety)?;
         for (index, entry) in committed.iter().enumerate() {
             match self.committed.get(index) {
-                Some((first, _)) => require(first == entry, Invariant::StateMachineSafety)?,
-                None => self.committed.push((entry.clone(), node.term)),
+                Some(first) => require(first.entry == *entry, Invariant::StateMachineSafety)?,
+                None => self.committed.push(Committed {
+                    entry: entry.clone(),
+                    term: node.term,
+                    configuration: Configuration::last_in(&node.log),
+                }),
             }
         }
         Ok(())
@@ -124,23 +146,38 @@ pub fn check_leadership(node: &Node) -> Result<(), Invariant> {
     require(is_true, Invariant::TrueLeadership)
 }
 
+pub fn check_configuration(node: &Node) -> Result<(), Invariant> {
+    let Some(core) = node.core() else {
+        return Ok(());
+    };
+    let (contents, voters) = (node.disk.visible(), NodeSet::of(core.voters().to_vec()));
+    let is_single = contents.configuration() == Configuration::single(voters)
+        && voters.contains(node.id)
+        && !contents.has_unapplied_configuration();
+    require(is_single, Invariant::SingleConfiguration)
+}
+
 /// For a state without messages. The fast path has no heartbeats, so what is missing now stays missing.
-pub fn check_convergence(nodes: [&Node; 3]) -> Result<(), Invariant> {
-    if nodes.iter().any(|node| node.has_work()) {
+pub fn check_convergence<'a>(
+    nodes: impl Iterator<Item = &'a Node> + Clone,
+) -> Result<(), Invariant> {
+    if nodes.clone().any(Node::has_work) {
         return Ok(());
     }
-    for node in nodes {
+    for node in nodes.clone() {
         let Some(core) = node.core() else {
             continue;
         };
-        let is_owed = |other: &&&Node| {
-            other.term() == node.term() && !other.is_fresh && !core.detached().contains(&other.id)
+        let is_owed = |other: &&Node| {
+            let is_attached =
+                core.voters().contains(&other.id) && !core.detached().contains(&other.id);
+            other.term() == node.term() && !other.is_fresh && is_attached
         };
-        let has_applied = |other: &&Node| other.disk.visible().applied >= core.log.committed.index;
+        let has_applied = |other: &Node| other.disk.visible().applied >= core.log.committed.index;
         let has_converged = match core.role {
             Role::Follower(_) => true,
             Role::Leader(_) => {
-                core.is_idle() && (node.is_fresh || nodes.iter().filter(is_owed).all(has_applied))
+                core.is_idle() && (node.is_fresh || nodes.clone().filter(is_owed).all(has_applied))
             }
             Role::Candidate(_) | Role::Ended => false,
         };

@@ -9,10 +9,12 @@ use super::instance::Instance;
 use super::invariants::History;
 use super::invariants::Invariant;
 use super::invariants::Observed;
+use super::invariants::check_configuration;
 use super::invariants::check_leadership;
 use super::message::Message;
 use super::node::Node;
 use super::node::Step;
+use super::node_set::PerNode;
 use super::numbered::Mixed;
 use super::numbered::Numbered;
 use super::shell::Shell;
@@ -36,7 +38,7 @@ pub struct Memo {
     observed: Vec<u32>,
     steps: Vec<Box<[(Step, Cost)]>>,
     outputs: HashMap<(u32, Input), Output, Mixed>,
-    checked: HashMap<(u32, [u32; 3]), u32, Mixed>,
+    checked: HashMap<(u32, PerNode), u32, Mixed>,
 }
 
 impl Memo {
@@ -71,6 +73,10 @@ impl Memo {
         }
         shell.broken.map_or(Ok(()), Err)?;
         check_leadership(&shell.node)?;
+        check_configuration(&shell.node)?;
+        if !instance.has_crashes() && shell.node.core().is_none() {
+            shell.node.disk.forget_versions();
+        }
         let sent = shell
             .sent
             .into_iter()
@@ -82,12 +88,13 @@ impl Memo {
     }
 
     /// Returns the history with what the nodes show now.
-    pub fn check(&mut self, history: u32, nodes: [u32; 3]) -> Result<u32, Invariant> {
-        let observed = nodes.map(|node| self.observed[node as usize]);
+    pub fn check(&mut self, history: u32, nodes: PerNode) -> Result<u32, Invariant> {
+        let observed: PerNode = nodes.iter().map(|it| self.observed[it as usize]).collect();
         if let Some(after) = self.checked.get(&(history, observed)) {
             return Ok(*after);
         }
-        let after = self.histories[history].after(observed.map(|it| &self.observations[it]))?;
+        let nodes: Vec<_> = observed.iter().map(|it| &self.observations[it]).collect();
+        let after = self.histories[history].after(&nodes)?;
         let after = self.histories.number(after);
         self.checked.insert((history, observed), after);
         Ok(after)

@@ -1,14 +1,18 @@
-//! Runs three real [`Core`](crate::core::Core)s through every schedule within some bounds, and checks Raft's
+//! Runs real [`Core`](crate::core::Core)s through every schedule within some bounds, and checks Raft's
 //! invariants after every step (docs/fault-tests.md). Disks, links and full Raft are models; the fast path is not.
 
+mod configuration;
 mod disk;
 mod instance;
 mod invariants;
 mod memo;
 mod message;
 mod node;
+mod node_set;
 mod numbered;
 mod planted;
+mod read;
+mod script;
 mod search;
 mod shell;
 mod textbook;
@@ -25,11 +29,22 @@ const USUAL: &[&str] = &[
     "entries=3 faults=1 lag",
     "entries=1 faults=2",
     "entries=2 elections=1",
-    "entries=1 elections=2",
+    "entries=1 elections=2 reads",
     "entries=1 elections=1 faults=1",
     "entries=1 elections=1 late_answers",
     "entries=1 elections=1 late_tasks",
     "entries=1 faults=1 late_answers late_tasks",
+    "voters=5 entries=2",
+    "voters=5 entries=1 faults=1",
+    "voters=5 elections=1",
+    "figure_8 elections=1 terms=4",
+    "target=2,3,4 elections=1 reads",
+    "target=2,3,4 faults=1",
+    "target=1,2,4 faults=3 hibernation",
+    "target=1,2,4 joint entries=1 elections=1 reads",
+    "target=1,2,3,4,5 joint elections=1 reads",
+    "voters=5 target=1,2,3 faults=2 hibernation",
+    "voters=1 target=1,2,3 entries=1 faults=1",
 ];
 
 #[test]

@@ -3,13 +3,14 @@
 use accord_storage::LogId;
 use accord_transport::NodeId;
 
-use super::super::VOTERS;
+use super::configuration::Configuration;
 use super::disk::Disk;
 use super::instance::Cost;
 use super::instance::Fault;
 use super::instance::Instance;
 use super::message::Body;
 use super::message::Call;
+use super::node_set::NodeSet;
 use super::textbook::Textbook;
 use crate::core::Core;
 use crate::core::Deferred;
@@ -63,11 +64,14 @@ pub enum Step {
     },
     FallBack,
     FullRaftCampaign {
-        voter: NodeId,
+        voters: NodeSet,
     },
     FullRaftReplicate {
         to: NodeId,
+        upto: u64,
     },
+    /// The leader falls back, and appends the next stage of the membership change.
+    ChangeMembership(Configuration),
     /// And wakes at once: a node that stays away is one that takes no step.
     Hibernate {
         down: Option<NodeId>,
@@ -166,8 +170,8 @@ impl Node {
                 add(Step::Readmit { node, last }, Cost::Fault(Fault::StaleEnd));
             }
         }
-        let others = VOTERS.into_iter().filter(|node| *node != self.id);
-        for down in others.clone().map(Some).chain([None]) {
+        let others = instance.nodes().without(self.id);
+        for down in others.iter().map(Some).chain([None]) {
             if is_fast && may_campaign {
                 add(Step::Campaign { down }, Cost::Election);
             }
@@ -176,13 +180,35 @@ impl Node {
                 add(Step::Crash { version, down }, Cost::Fault(Fault::Crash));
             }
         }
-        for other in others {
-            if may_campaign {
-                add(Step::FullRaftCampaign { voter: other }, Cost::Election);
+        steps.extend(self.full_raft_steps(may_campaign, instance));
+        steps
+    }
+
+    fn full_raft_steps(&self, may_campaign: bool, instance: &Instance) -> Vec<(Step, Cost)> {
+        let mut steps = Vec::new();
+        let contents = self.disk.visible();
+        let configuration = contents.configuration();
+        if may_campaign && configuration.all_voters().contains(self.id) {
+            for voters in configuration.electorates(self.id) {
+                steps.push((Step::FullRaftCampaign { voters }, Cost::Election));
             }
-            if !is_fast && self.leads() {
-                add(Step::FullRaftReplicate { to: other }, Cost::Free);
+        }
+        if self.leads() && self.core().is_none() {
+            // A node that is being removed receives entries until its removal is committed.
+            let members = contents.applied_configuration().members();
+            let followers = members.union(configuration.members()).without(self.id);
+            let last = contents.last().index;
+            for to in followers.iter() {
+                steps.push((Step::FullRaftReplicate { to, upto: last }, Cost::Free));
+                for upto in 1..last {
+                    let cost = Cost::Fault(Fault::PartialAppend);
+                    steps.push((Step::FullRaftReplicate { to, upto }, cost));
+                }
             }
+        }
+        if self.leads() && !contents.has_unapplied_configuration() {
+            let next = configuration.next(instance.target);
+            steps.extend(next.map(|next| (Step::ChangeMembership(next), Cost::Free)));
         }
         steps
     }

@@ -1,6 +1,8 @@
 //! Bugs that the checker must find. The core has no switches for them: a check is taken out by showing the core what
 //! passes it, and the shell breaks what the core relies on.
 
+use accord_storage::Entry;
+
 use super::disk::Completion;
 use super::instance::Instance;
 use super::invariants::Invariant;
@@ -12,7 +14,11 @@ use crate::core::Event;
 use crate::core::Facts;
 use crate::core::FastAppend;
 use crate::core::Role;
+use crate::core::Stored;
+use crate::core::quorum_tracker::PairTracker;
+use crate::membership::Membership;
 use crate::payload::BLANK;
+use crate::payload::is_plain;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
@@ -38,6 +44,17 @@ pub enum Bug {
     /// The product once had these two.
     FullRaftClaimsToFindCommitsOut,
     ReadmissionSendsNoNotification,
+    PairOfFiveCommits,
+    /// A new leader commits its whole log, because the majority that elected it holds that log.
+    EarlierTermIsCommittedByCounting,
+    ReadIsNotConfirmed,
+    /// When three voters grow to five, this equals counting a majority of the union.
+    ReadCountsOnlyNewVoters,
+    ReadCountsRemovedLeader,
+    FastPathAcceptsLearners,
+    FastPathAcceptsJointConfiguration,
+    FastPathIgnoresUnappliedMembership,
+    DecoderAcceptsMembership,
 }
 
 #[test]
@@ -67,6 +84,15 @@ fn every_planted_bug_is_found() {
         (RestartDoesNotSyncWhatItFinds, Durability, "entries=1 faults=1 crash"),
         (FullRaftClaimsToFindCommitsOut, Convergence, "entries=1 faults=1 fall_back"),
         (ReadmissionSendsNoNotification, Convergence, "entries=1 faults=1 loss"),
+        (PairOfFiveCommits, Durability, "voters=5 entries=2"),
+        (EarlierTermIsCommittedByCounting, LeaderCompleteness, "figure_8 elections=1 terms=4"),
+        (ReadIsNotConfirmed, LinearizableReads, "entries=1 elections=1 reads"),
+        (ReadCountsOnlyNewVoters, LinearizableReads, "target=1,2,4 joint entries=1 elections=1 reads"),
+        (ReadCountsRemovedLeader, LinearizableReads, "target=2,3,4 elections=1 reads"),
+        (FastPathAcceptsLearners, SingleConfiguration, "target=2,3,4 faults=1 hibernation"),
+        (FastPathAcceptsJointConfiguration, SingleConfiguration, "target=2,3,4 faults=1 hibernation"),
+        (FastPathIgnoresUnappliedMembership, SingleConfiguration, "target=2,3,4 faults=1 hibernation"),
+        (DecoderAcceptsMembership, SingleConfiguration, "target=1,2,4 faults=1 hibernation"),
     ];
     let missed = cases.into_iter().filter_map(|(bug, invariant, text)| {
         let instance = Instance {
@@ -92,6 +118,26 @@ impl Bug {
                 | (Bug::VoterAnswersBeforeFsync, Completion::Vote(_))
                 | (Bug::CandidateLeadsBeforeFsync, Completion::OwnVote)
         )
+    }
+
+    /// Hides from [`Core::open`] what it must decline.
+    pub fn alter(self, stored: &mut Stored) {
+        let membership = &stored.membership;
+        let flattened = Membership::single(membership.voters());
+        match self {
+            Bug::FastPathAcceptsLearners if !membership.learners().is_empty() => {
+                stored.membership = flattened
+            }
+            Bug::FastPathAcceptsJointConfiguration if membership.voter_sets().len() > 1 => {
+                stored.membership = flattened
+            }
+            Bug::FastPathIgnoresUnappliedMembership => {
+                let is_membership = |entry: &&mut Entry| !is_plain(&entry.payload);
+                let entries = stored.unapplied.iter_mut().filter(is_membership);
+                entries.for_each(|entry| entry.payload = BLANK);
+            }
+            _ => {}
+        }
     }
 
     /// [`Core::handle`] with this bug.
@@ -148,9 +194,18 @@ impl Bug {
                 Event::VoteRequest { request, .. },
                 Role::Follower(_),
             ) => drop(core.log.commit(request.commit)),
+            (Bug::PairOfFiveCommits, _, Role::Follower(follower))
+                if follower.pair_tracker == PairTracker::new(5) =>
+            {
+                follower.pair_tracker = PairTracker::new(3)
+            }
             _ => {}
         }
         core.handle(event, facts, actions)?;
+        let has_won = actions.iter().any(|it| matches!(it, Action::Lead { .. }));
+        if self == Bug::EarlierTermIsCommittedByCounting && has_won {
+            core.log.commit(last);
+        }
         actions.retain(|action| {
             !matches!(
                 (self, event, action),

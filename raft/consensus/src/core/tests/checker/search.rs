@@ -6,7 +6,6 @@ use std::hash::BuildHasher;
 
 use accord_transport::NodeId;
 
-use super::super::VOTERS;
 use super::instance::Budget;
 use super::instance::Cost;
 use super::instance::Fault;
@@ -17,8 +16,11 @@ use super::invariants::check_convergence;
 use super::memo::Input;
 use super::memo::Memo;
 use super::message::Body;
+use super::node::Node;
 use super::node::Step;
+use super::node_set::PerNode;
 use super::numbered::Mixed;
+use super::read::StaleRead;
 use super::shell::Shell;
 
 /// A schedule that breaks an invariant.
@@ -31,7 +33,8 @@ pub struct Counterexample {
 /// Returns the number of states.
 pub fn search(instance: &Instance) -> Result<usize, Counterexample> {
     let mut memo = Memo::default();
-    let nodes = VOTERS.map(|id| memo.add_node(Shell::bootstrap(id, instance), instance));
+    let bootstrap = |id| memo.add_node(Shell::bootstrap(id, instance), instance);
+    let nodes = instance.nodes().iter().map(bootstrap).collect();
     let empty = memo.histories.number(History::default());
     let history = memo.check(empty, nodes).unwrap();
     let mut search = Search {
@@ -39,11 +42,19 @@ pub fn search(instance: &Instance) -> Result<usize, Counterexample> {
         memo,
         seen: HashSet::default(),
     };
-    search.visit(&World {
+    let mut world = World {
         nodes,
         network: Vec::new(),
         history,
+        read: None,
         budget: instance.budget,
+    };
+    search.run_script(&mut world);
+    search.visit(&world).map_err(|mut found| {
+        let script = instance.script.iter().rev();
+        let script = script.map(|(node, step)| format!("node {node}: {step:?} (script)"));
+        found.moves.extend(script);
+        found
     })?;
     Ok(search.seen.len())
 }
@@ -51,10 +62,11 @@ pub fn search(instance: &Instance) -> Result<usize, Counterexample> {
 /// In the numbers of the [`Memo`].
 #[derive(Clone, Hash)]
 struct World {
-    nodes: [u32; 3],
+    nodes: PerNode,
     /// Sorted by link, and within a link by age.
     network: Vec<u32>,
     history: u32,
+    read: Option<StaleRead>,
     budget: Budget,
 }
 
@@ -63,6 +75,8 @@ enum Move {
     Node(NodeId, Step),
     /// With the message's place in the network.
     Network(Fate, usize),
+    /// A read starts, or one more voter confirms it.
+    Read(StaleRead),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +97,18 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    fn run_script(&mut self, world: &mut World) {
+        for &(node, step) in &self.instance.script {
+            let mut is_possible = false;
+            self.list_moves(world, |next, _| {
+                is_possible |= matches!(next, Move::Node(by, it) if (by, it) == (node, step));
+            });
+            assert!(is_possible, "node {node} cannot take the scripted {step:?}");
+            let made = self.make(Move::Node(node, step), world);
+            made.expect("a script keeps the invariants");
+        }
+    }
+
     fn visit(&mut self, world: &World) -> Result<(), Counterexample> {
         if !self.seen.insert(Mixed::default().hash_one(world)) || self.is_past_the_core(world) {
             return Ok(());
@@ -105,6 +131,7 @@ impl Search<'_> {
                     Move::Network(fate, place) => {
                         format!("{fate:?}: {:?}", self.memo.messages[world.network[place]])
                     }
+                    Move::Read(read) => format!("{read:?}"),
                 });
                 return Err(found);
             }
@@ -113,20 +140,27 @@ impl Search<'_> {
     }
 
     /// Whether only the model of full Raft is left: no core runs, none can be opened, and no request of one is on its way.
+    /// Reads are checked under full Raft too.
     fn is_past_the_core(&self, world: &World) -> bool {
-        let has_fallen_back = |node: &u32| self.memo.nodes[*node].core().is_none();
+        let has_fallen_back = |node| self.memo.nodes[node].core().is_none();
         world.budget.faults == 0
+            && !self.instance.has_reads
             && world.network.is_empty()
             && world.nodes.iter().all(has_fallen_back)
     }
 
     fn moves(&self, world: &World) -> Vec<(Move, Budget)> {
         let mut moves = Vec::with_capacity(16);
-        let mut add = |next, cost| {
+        self.list_moves(world, |next, cost| {
             if let Some(budget) = self.instance.pay(world.budget, cost) {
                 moves.push((next, budget));
             }
-        };
+        });
+        moves
+    }
+
+    /// Passes every possible move to `add`, whatever it costs.
+    fn list_moves(&self, world: &World, mut add: impl FnMut(Move, Cost)) {
         let mut link = None;
         for (place, message) in world.network.iter().enumerate() {
             let message = &self.memo.messages[*message];
@@ -142,14 +176,17 @@ impl Search<'_> {
                 add(Fate::ArrivesTwice, Cost::Fault(Fault::Duplicate));
             }
         }
-        for number in world.nodes {
+        for number in world.nodes.iter() {
             let node = &self.memo.nodes[number];
+            if let Some(read) = self.advance_read(world, node) {
+                add(Move::Read(read), Cost::Free);
+            }
             let mut add = |step, cost| add(Move::Node(node.id, step), cost);
             if node.leads() {
                 add(Step::Propose(world.budget.entries), Cost::Entry);
             }
-            if node.leads() && node.core().is_some() {
-                for other in VOTERS.into_iter().filter(|other| *other != node.id) {
+            if let Some(core) = node.core().filter(|_| node.leads()) {
+                for &other in core.voters().iter().filter(|other| **other != node.id) {
                     add(
                         Step::ProposeWithout(world.budget.entries, other),
                         Cost::EntryWith(Fault::Lag),
@@ -157,27 +194,32 @@ impl Search<'_> {
                 }
             }
             for &node in node.detached() {
-                let last = self.memo.nodes[world.nodes[place_of(node)]]
-                    .disk
-                    .visible()
-                    .last();
+                let last = self.memo.nodes[world.nodes.get(node)].disk.visible().last();
                 add(Step::Readmit { node, last }, Cost::Free);
             }
             for (step, cost) in self.memo.steps(number) {
                 add(*step, *cost);
             }
         }
-        moves
+    }
+
+    fn advance_read(&self, world: &World, node: &Node) -> Option<StaleRead> {
+        match world.read {
+            _ if !self.instance.has_reads => None,
+            Some(read) => read.ask(node),
+            None => StaleRead::start(node, self.memo.histories[world.history].commit_index()),
+        }
     }
 
     fn make(&mut self, next: Move, world: &mut World) -> Result<(), Invariant> {
         match next {
             Move::Node(node, step) => self.run(node, Input::Step(step), world)?,
             Move::Network(fate, place) => self.befall(fate, place, world)?,
+            Move::Read(read) => world.read.insert(read).check(self.instance.bug)?,
         }
         self.forget_dead_messages(world);
         match world.network.is_empty() {
-            true => check_convergence(world.nodes.map(|node| &self.memo.nodes[node])),
+            true => check_convergence(world.nodes.iter().map(|node| &self.memo.nodes[node])),
             false => Ok(()),
         }
     }
@@ -185,7 +227,7 @@ impl Search<'_> {
     /// Makes one of states that differ only in calls of a program that has ended, or in requests that can have no effect.
     fn forget_dead_messages(&mut self, world: &mut World) {
         let (nodes, messages) = (&self.memo.nodes, &mut self.memo.messages);
-        let node = |id| &nodes[world.nodes[place_of(id)]];
+        let node = |id| &nodes[world.nodes.get(id)];
         world.network.retain_mut(|number| {
             if let Some(call) = messages[*number].call() {
                 if node(call.caller).waits_for(call) {
@@ -225,10 +267,8 @@ impl Search<'_> {
     }
 
     fn run(&mut self, node: NodeId, input: Input, world: &mut World) -> Result<(), Invariant> {
-        let (after, sent) = self
-            .memo
-            .run(world.nodes[place_of(node)], input, self.instance)?;
-        world.nodes[place_of(node)] = after;
+        let (after, sent) = self.memo.run(world.nodes.get(node), input, self.instance)?;
+        world.nodes.set(node, after);
         world.history = self.memo.check(world.history, world.nodes)?;
         sent.iter()
             .try_for_each(|message| self.send(*message, world))
@@ -240,7 +280,7 @@ impl Search<'_> {
             Body::FullRaft(_) => true,
             Body::Answer(call, _) => {
                 !self.instance.has_late_answers
-                    && self.memo.nodes[world.nodes[place_of(message.to)]].waits_for(call)
+                    && self.memo.nodes[world.nodes.get(message.to)].waits_for(call)
             }
             Body::Append(..) | Body::Vote(..) => false,
         };
@@ -253,10 +293,6 @@ impl Search<'_> {
         world.network.insert(place, number);
         Ok(())
     }
-}
-
-fn place_of(node: NodeId) -> usize {
-    node as usize - 1
 }
 
 impl fmt::Display for Counterexample {

@@ -7,7 +7,6 @@ use accord_transport::NodeId;
 use bytes::Bytes;
 
 use super::super::Given;
-use super::super::VOTERS;
 use super::disk::Completion;
 use super::disk::Disk;
 use super::instance::Instance;
@@ -30,7 +29,7 @@ use crate::core::Knowledge;
 use crate::core::LearnsOfCommits;
 use crate::core::Missed;
 use crate::core::Stored;
-use crate::membership::Membership;
+use crate::payload::is_plain;
 
 /// The one node with listeners, so that a group has both kinds of followers.
 const LISTENING: NodeId = 2;
@@ -59,12 +58,12 @@ impl<'a> Shell<'a> {
     }
 
     pub fn bootstrap(id: NodeId, instance: &Instance) -> Node {
-        let program = Program::FullRaft(Textbook { leads: false });
+        let program = Program::FullRaft(Textbook::follower(id));
         let node = Node {
             id,
             program,
             knowledge: Knowledge::new(id, None, false),
-            disk: Disk::new(),
+            disk: Disk::new(instance.voters),
             deferred: Vec::new(),
             reads: Vec::new(),
             opening: 0,
@@ -121,12 +120,20 @@ impl<'a> Shell<'a> {
                 }
             }
             Step::FallBack => drop(self.fall_back()),
-            Step::FullRaftCampaign { voter } => {
-                let rpc = Textbook::campaign(self.node.id, self.fall_back().1);
-                self.send(voter, Body::FullRaft(rpc));
+            Step::FullRaftCampaign { voters } => {
+                let (raft, disk) = self.fall_back();
+                let rpc = raft.campaign(disk);
+                for voter in voters.iter() {
+                    self.send(voter, Body::FullRaft(rpc.clone()));
+                }
             }
-            Step::FullRaftReplicate { to } => {
-                self.send(to, Body::FullRaft(Textbook::replicate(&self.node.disk)));
+            Step::FullRaftReplicate { to, upto } => {
+                let rpc = Textbook::replicate(upto, &self.node.disk);
+                self.send(to, Body::FullRaft(rpc));
+            }
+            Step::ChangeMembership(next) => {
+                let (raft, disk) = self.fall_back();
+                raft.propose(next.encode(), disk);
             }
             Step::Hibernate { down } => {
                 let led = self.node.leadership().is_this_node();
@@ -165,7 +172,7 @@ impl<'a> Shell<'a> {
             }
             Body::FullRaft(ref rpc) => {
                 let (raft, disk) = self.fall_back();
-                if let Some(answer) = raft.handle(rpc, disk) {
+                if let Some(answer) = raft.handle(by, rpc, disk) {
                     self.send(by, Body::FullRaft(answer));
                 }
             }
@@ -175,11 +182,17 @@ impl<'a> Shell<'a> {
 
     fn propose(&mut self, batch: Bytes) {
         if !self.handle(Event::Propose(&batch), None) {
-            Textbook::propose(batch, self.fall_back().1);
+            let (raft, disk) = self.fall_back();
+            raft.propose(batch, disk);
         }
     }
 
     fn append(&mut self, request: &FastAppend, call: Option<Call>) {
+        // A catch-up can reach back to a membership entry. The product's decoder rejects such a request.
+        let is_decodable = request.payloads.iter().all(|payload| is_plain(payload));
+        if !is_decodable && !self.has(Bug::DecoderAcceptsMembership) {
+            return self.answer(call, Answer::Refused);
+        }
         if !self.handle(Event::Append(request), call) {
             let learns = match self.has(Bug::FullRaftClaimsToFindCommitsOut) {
                 true => LearnsOfCommits::ByItself,
@@ -213,14 +226,20 @@ impl<'a> Shell<'a> {
             Some(bug) => bug.handle(core, event, &self.facts, &mut actions),
         };
         assert!(handled.is_ok() || actions.is_empty());
-        let learns = core.learns_of_commits();
+        let (learns, voters) = (core.learns_of_commits(), core.voters().to_vec());
         for action in actions {
-            self.act(action, call, learns);
+            self.act(action, call, learns, &voters);
         }
         handled.is_ok()
     }
 
-    fn act(&mut self, action: Action, call: Option<Call>, learns: LearnsOfCommits) {
+    fn act(
+        &mut self,
+        action: Action,
+        call: Option<Call>,
+        learns: LearnsOfCommits,
+        voters: &[NodeId],
+    ) {
         let (caller, opening) = (self.node.id, self.node.opening);
         let new_call = |sent| {
             Some(Call {
@@ -244,7 +263,7 @@ impl<'a> Shell<'a> {
                 let end = request.last().unwrap_or(request.prev).index;
                 let is_decodable = request.commit.index.max(request.durable) <= end;
                 assert!(is_decodable || self.instance.bug.is_some(), "{request:?}");
-                for to in to.among(&VOTERS) {
+                for to in to.among(voters) {
                     self.send(to, Body::Append(request.clone(), new_call(Some(sent))));
                 }
             }
@@ -379,12 +398,13 @@ impl<'a> Shell<'a> {
     fn start_full_raft(&mut self) {
         let node = &mut self.node;
         node.knowledge.is_on_fast_path = false;
-        node.program = Program::FullRaft(Textbook::start(node.knowledge.resumes, &mut node.disk));
+        let raft = Textbook::start(node.id, node.knowledge.resumes, &mut node.disk);
+        node.program = Program::FullRaft(raft);
     }
 
     /// Ends the program, and waits for its writes.
     fn end(&mut self) {
-        self.node.program = Program::FullRaft(Textbook { leads: false });
+        self.node.program = Program::FullRaft(Textbook::follower(self.node.id));
         self.node.deferred.clear();
         self.node.reads.clear();
         self.node.is_fresh = true;
@@ -414,13 +434,16 @@ impl<'a> Shell<'a> {
         self.facts.down.extend(down);
         self.node.opening += 1;
         let (id, contents) = (self.node.id, self.node.disk.visible());
-        let stored = Stored {
-            membership: Membership::single(&VOTERS),
+        let mut stored = Stored {
+            membership: contents.applied_configuration().membership(),
             vote: contents.vote,
             applied: contents.id_at(contents.applied).unwrap(),
             last: contents.last(),
             unapplied: contents.from(contents.applied + 1).to_vec(),
         };
+        if let Some(bug) = self.instance.bug {
+            bug.alter(&mut stored);
+        }
         self.node.knowledge = Knowledge::new(id, Some(contents.vote), may_resume);
         let Some(core) = Core::open(id, stored, may_resume, &self.facts) else {
             return self.start_full_raft();
