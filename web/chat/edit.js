@@ -81,6 +81,7 @@ export function editView(room, message, edit) {
 async function save(room, { seq, message, data }, edit) {
   if (edit.isSaving) return;
   const text = edit.text.trimEnd();
+  const { era } = room.channel.state;
   edit.isSaving = true;
   edit.error = "";
   redraw();
@@ -92,7 +93,8 @@ async function save(room, { seq, message, data }, edit) {
     edit.isSaving = false;
     edit.error = `Not saved: ${reason(error)}`;
     // The user may have closed the field while the edit waited for a node.
-    if (!room.edits.has(seq)) room.edits.set(seq, edit);
+    // After a recovery, the number may belong to another message.
+    if (!room.edits.has(seq) && room.channel.state.era === era) room.edits.set(seq, edit);
     redraw();
   }
 }
