@@ -126,7 +126,7 @@ impl Target {
             // This node's replica has not applied the change yet.
             _ => read(Consistency::Linearizable).await,
         };
-        let (message, _) = found.map_err(|problem| problem.and("The change itself was saved."))?;
+        let (message, _) = found.map_err(Problem::after_saved_change)?;
         let mut response = reads::json_of_message(&message);
         response.extensions_mut().insert(HoldsMessage);
         Ok(self.with_position(response, pos))

@@ -185,6 +185,15 @@ impl Problem {
         self
     }
 
+    /// Converts the failure to read a message after its change was committed. The read's own status, such as 404
+    /// after a concurrent deletion, would tell the client that nothing was written.
+    pub fn after_saved_change(self) -> Problem {
+        let cause = self.detail;
+        let detail =
+            format!("The change was saved, but the message could not be read afterwards. {cause}");
+        Problem::new(Kind::OUTCOME_UNKNOWN, detail)
+    }
+
     pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Problem {
         Problem::new(Kind::BAD_REQUEST, detail)
     }
@@ -725,5 +734,17 @@ mod tests {
         check(read(ReadError::Storage(String::new())), 500, false);
         check(NameError::Blank { what: "It" }.into(), 400, false);
         check(NameError::Agent.into(), 400, false);
+    }
+
+    #[test]
+    fn a_saved_change_is_never_reported_as_not_written() {
+        for error in [
+            ReadError::NotFound,
+            ReadError::NoLeader,
+            ReadError::Trimmed { oldest: 9 },
+        ] {
+            let problem = Problem::of_read(error, Subject::Channel).after_saved_change();
+            assert_eq!(problem.fields().outcome, Some("unknown"));
+        }
     }
 }
