@@ -6,6 +6,8 @@ use std::sync::Arc;
 use accord_raft::ErasureStatus;
 use accord_raft::GroupStatus;
 use accord_raft::Metrics;
+use accord_raft::ReadError;
+use accord_raft::machine::directory::Object;
 use axum::extract::RawQuery;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,8 +17,10 @@ use uuid::Uuid;
 
 use super::json_of;
 use crate::ops::app::App;
+use crate::parse::parse_id;
 use crate::parse::query::Query;
 use crate::protocol::path::ChannelId;
+use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
@@ -233,9 +237,25 @@ pub async fn channel(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let of_read = |error| Problem::of_read(error, Subject::Channel);
-    let channel = app.node.find_channel(id).await.map_err(of_read)?;
-    let status = app.node.channel_status(&channel).await.map_err(of_read)?;
-    let hash = match Query::parse(query.as_deref())?.flag("hash", false)? {
+    let query = Query::parse(query.as_deref())?;
+    let server = query.text("server")?.map(|text| {
+        parse_id(text).ok_or_else(|| {
+            Problem::bad_request("The parameter \"server\" must be the id of a server.")
+        })
+    });
+    let server = server.transpose()?;
+    // A tombstone is stored under the server's id, so only a request with that id can tell the two cases apart.
+    let is_deleted = |server: Uuid| {
+        let object = Object::Channel(server.into_bytes(), id.into_bytes());
+        app.node.is_deleted(object) == Ok(true)
+    };
+    let of_lookup = |error| match error == ReadError::NotFound && server.is_some_and(is_deleted) {
+        true => Problem::new(Kind::GONE, "The channel or its server was deleted."),
+        false => of_read(error),
+    };
+    let channel = app.node.find_channel(id).await.map_err(of_lookup)?;
+    let status = app.node.channel_status(&channel).await.map_err(of_lookup)?;
+    let hash = match query.flag("hash", false)? {
         true => app.node.state_hash(&channel).await.map_err(of_read)?,
         false => None,
     };

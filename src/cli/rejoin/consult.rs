@@ -140,11 +140,16 @@ async fn find_missing(
 ) -> Option<Vec<StoredChannel>> {
     let mut lacking = Vec::new();
     for holding in wanted {
-        let path = format!("/api/cluster/channels/{}", holding.channel);
+        let path = format!(
+            "/api/cluster/channels/{}?server={}",
+            holding.channel, holding.server
+        );
         let (status, body) = probe.get(node, &path).await.ok()?;
         let has_all = match status {
             200 => serde_json::from_slice::<ChannelView>(&body).ok()?.head >= holding.head,
             404 => false,
+            // The channel was deleted after this store's last write, so no copy is needed.
+            410 => true,
             _ => return None,
         };
         if !has_all {

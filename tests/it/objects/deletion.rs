@@ -10,8 +10,8 @@ use super::{delete, get, patch, server_path, try_delete, try_patch};
 use crate::changes::connect;
 use crate::hibernation::{asleep, sleepy_cluster, wakes_of};
 use crate::multiplex::{ask, join, next};
-use crate::support::{SOON, assert_problem, options, own_cluster, rich, run, started};
-use crate::writer::fill;
+use crate::support::{NOBODY, SOON, assert_problem, options, own_cluster, rich, run, started};
+use crate::writer::{fill, wait_caught_up};
 
 async fn assert_gone(api: &Api, channel: &ChannelRef) {
     let path = channel.path();
@@ -241,6 +241,40 @@ fn a_node_rejoins_without_the_deleted_channels() {
         cluster.wait_ready(3).await.unwrap();
         assert_gone(&apis[2], &channels[0]).await;
         fill(&apis[2..], &channels[1], "after", 1).await;
+    });
+}
+
+#[test]
+fn a_node_rejoins_although_it_holds_the_only_copy_of_deleted_channels() {
+    run(120, async {
+        let cluster = own_cluster(3).await;
+        let apis = cluster.apis(&cluster.ids());
+        let alone = apis[0].new_channel().await.unwrap();
+        let with_server = apis[0].new_channel().await.unwrap();
+        for channel in [&alone, &with_server] {
+            let posted = fill(&apis, channel, "before", 3).await;
+            wait_caught_up(&apis[2], channel, &posted).await;
+        }
+        cluster.stop(3, SOON).await.unwrap();
+        for path in [alone.path(), server_path(&with_server)] {
+            // The stopped node may have led the directory.
+            let deleted = wait_until("the deletion", SOON, || async {
+                let response = try_delete(&apis[0], &path, &path).await;
+                (response.status == 204)
+                    .then_some(())
+                    .ok_or(response.text())
+            });
+            deleted.await.unwrap();
+        }
+        for (server, status) in [(&*alone.server, 410), (NOBODY, 404), ("no-id", 400)] {
+            let target = format!("/api/cluster/channels/{}?server={server}", alone.channel);
+            assert_problem(&apis[0].get(&target).await.unwrap(), status);
+        }
+        let output = cluster.run_command(3, "rejoin", &["--delete"]).unwrap();
+        assert!(output.status.success(), "{output:?}");
+        cluster.start_node(3).unwrap();
+        cluster.wait_all_ready().await.unwrap();
+        assert_gone(&apis[2], &alone).await;
     });
 }
 

@@ -35,6 +35,14 @@ impl Node {
         settings::of(&self.ctx().directory_rows(), object).map_err(storage_error)
     }
 
+    /// Returns whether the object or its server was deleted, by a stale, local read.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn is_deleted(&self, object: Object) -> Result<bool, ReadError> {
+        deletion::is_deleted(&self.ctx().directory_rows(), object).map_err(storage_error)
+    }
+
     /// Updates a server or channel. Later lookups on this node see the result.
     ///
     /// # Errors

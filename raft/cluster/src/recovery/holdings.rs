@@ -19,6 +19,7 @@ use crate::witness;
 /// A channel with a replica in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredChannel {
+    pub server: Uuid,
     pub channel: Uuid,
     pub name: String,
     /// The seq of the last acknowledged message known to this replica.
@@ -57,6 +58,7 @@ pub fn holdings(
         let head = head.map_err(storage_error)?.seq;
         if head > 0 {
             holdings.push(StoredChannel {
+                server: Uuid::from_bytes(found.server),
                 channel: Uuid::from_bytes(found.id),
                 name: found.name,
                 head,
