@@ -186,15 +186,19 @@ async fn erases_on_request(fast_path: bool) {
     }
     write_and_remove(&api, &channel, &unchanged, &first).await;
     fill(&cluster.apis(&[1]), &channel, "after", 40).await;
+    // An openraft leader postpones its purge while it retries a follower, so the other node must be the sender.
+    let leader = api.leader_of(&channel, SOON).await.unwrap();
+    cluster.stop(leader, SOON).await.unwrap();
     cluster.restart(3).await.unwrap();
-    let whole = read_whole(&api, &channel).await;
     read_whole(&cluster.api(3), &channel).await;
+    let sent = wait_until("a snapshot for node 3", SOON, || async {
+        let logs = cluster.log(1) + &cluster.log(2);
+        logs.contains("sent a snapshot").then_some(()).ok_or(logs)
+    });
+    sent.await.unwrap();
+    cluster.restart(leader).await.unwrap();
+    let whole = read_whole(&api, &channel).await;
     read_whole(&cluster.api(3), &unchanged).await;
-    assert!(
-        [1, 2]
-            .iter()
-            .any(|node| cluster.log(*node).contains("sent a snapshot"))
-    );
     // A restart moves node 2's texts into SST files and spare journal segments.
     cluster.restart(2).await.unwrap();
     for node in cluster.ids() {
