@@ -1,7 +1,12 @@
-//! Edits, deletions, reactions, threads, streams, retention, deleted channels and erasure under random faults.
+//! Edits, deletions, reactions, threads, streams, searches, retention, renames, deleted channels and erasure under
+//! random faults.
 //!
 //! Each node has writers and one subscriber. The subscriber's copy of the channel survives crashes, is updated
 //! from live batches and from replays, and must finally equal a fresh read on its node.
+
+mod expiry;
+mod names;
+mod search;
 
 use std::collections::BTreeMap;
 use std::mem::Discriminant;
@@ -57,17 +62,28 @@ fn subscribers_converge_whatever_goes_wrong() {
     let seeds = crate::seeds();
     for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
         let mut world = World::new(shape(seed));
-        let result = storm(&mut world).and_then(|()| converge(&mut world));
+        let result = storm(&mut world)
+            .and_then(|()| converge(&mut world))
+            .and_then(|()| read_finally(&mut world));
         assert_eq!(result, Ok(()), "seed {seed}");
         let changes = world.common.changes.borrow();
         eprintln!(
-            "seed {seed}: {} changes, {} replayed pages, {} deleted channels",
+            "seed {seed}: {} changes, {} replayed pages, {} deleted channels, {} renames, {} reused names, \
+             {} expired messages, {} search results",
             changes.by_position.len(),
             changes.pages,
-            changes.deleted_channels.len()
+            changes.deleted_channels.len(),
+            changes.names.acknowledged(),
+            changes.names.recreated,
+            changes.expiry.timestamps_ms.len(),
+            changes.searches.found
         );
         assert!(
-            changes.by_position.len() > 20 && changes.pages > 0,
+            changes.by_position.len() > 20
+                && changes.pages > 0
+                && changes.names.acknowledged() > 0
+                && !changes.expiry.timestamps_ms.is_empty()
+                && changes.searches.found > 0,
             "seed {seed} did too little"
         );
     }
@@ -169,6 +185,27 @@ fn converge(world: &mut World) -> Result<(), String> {
     })
 }
 
+/// Waits until every node has shown the final names, has searched the final messages, and lacks all expired ones.
+fn read_finally(world: &mut World) -> Result<(), String> {
+    let (nodes, began_ms) = (world.ids(), accord_raft::sim::EPOCH_MS + world.now_ms());
+    let mut on_all_nodes = |what, holds: &dyn Fn(&Changes, NodeId) -> bool| {
+        world.until(what, RECOVERY_MS_MAX, |world| {
+            let changes = world.common.changes.borrow();
+            nodes.iter().all(|node| holds(&changes, *node))
+        })
+    };
+    on_all_nodes("all old messages have expired", &|changes, node| {
+        changes.expiry.is_complete(node)
+    })?;
+    on_all_nodes("the final names are read", &|changes, node| {
+        changes.names.read_ms.get(&node) > Some(&began_ms)
+    })?;
+    on_all_nodes("searches agree with the final read", &|changes, node| {
+        let last = changes.subscribers.get(&node).map(|it| &it.through);
+        last.is_some() && changes.searches.agreed.get(&node) == last
+    })
+}
+
 /// The facts that the clients have learned.
 #[derive(Default)]
 pub struct Changes {
@@ -178,19 +215,22 @@ pub struct Changes {
     acknowledged: Acknowledged,
     /// The channels whose deletion was acknowledged.
     deleted_channels: Vec<Arc<Channel>>,
+    names: names::Names,
+    expiry: expiry::Expiry,
+    searches: search::Searches,
     head: u64,
     pages: u64,
     /// The number of streams that were left open on purpose.
     abandoned: u64,
-    /// Whether the subscribers have stopped reading, so that the channel can hibernate.
+    /// Whether the clients have stopped reading, so that the channel can hibernate.
     is_idle: bool,
 }
 
 /// The writes that a linearizable read must show, by `seq`.
 #[derive(Clone, Default)]
 struct Acknowledged {
-    /// The lowest possible `updated`.
-    updated: BTreeMap<u64, Pos>,
+    /// The text of each edit.
+    edits: BTreeMap<u64, BTreeMap<Pos, String>>,
     deleted: BTreeMap<u64, Pos>,
     appends: BTreeMap<u64, u64>,
 }
@@ -239,8 +279,15 @@ impl Acknowledged {
         if self.deleted.contains_key(&seq) && !(details.is_deleted && message.body.is_empty()) {
             return Err(format!("a deleted message is back: {message:?}"));
         }
-        if details.updated < self.updated.get(&seq).copied() {
-            return Err(format!("an acknowledged edit is lost: {message:?}"));
+        let mut edits = self.edits.get(&seq).into_iter().flatten();
+        if let Some((last, _)) = edits.next_back() {
+            if details.updated < Some(*last) {
+                return Err(format!("an acknowledged edit is lost: {message:?}"));
+            }
+            // Only posts contain this letter.
+            if message.body.contains('x') || edits.any(|(_, text)| message.body == **text) {
+                return Err(format!("replaced text is back: {message:?}"));
+            }
         }
         if message.username == BOT && !details.is_deleted {
             let count = message.body.matches(',').count() as u64;
@@ -265,10 +312,21 @@ pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     }
     tokio::task::spawn_local(manage(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(subscribe(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(search::run(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(names::write(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(names::read(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(expiry::write(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(expiry::read(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(expiry::watch_clock(Rc::clone(common)));
 }
 
 fn channel_of(common: &Common) -> Option<Arc<Channel>> {
     common.channels.borrow().first().cloned()
+}
+
+/// Returns the main channel, unless the clients leave it idle.
+fn active_channel(common: &Common) -> Option<Arc<Channel>> {
+    channel_of(common).filter(|_| !common.changes.borrow().is_idle)
 }
 
 async fn write(common: Rc<Common>, node: Node, writer: u64) {
@@ -312,9 +370,8 @@ async fn write_once(common: &Common, node: &Node, channel: &Arc<Channel>) {
                 bytes_max: 4_096,
             };
             if let Ok(changed) = node.submit_change(channel, &edit, key.is_some()).await {
-                let updated = &mut common.changes.borrow_mut().acknowledged.updated;
-                let known = updated.entry(seq).or_default();
-                *known = changed.pos.max(*known);
+                let edits = &mut common.changes.borrow_mut().acknowledged.edits;
+                edits.entry(seq).or_default().insert(changed.pos, text);
             }
         }
         20..23 => {
@@ -483,7 +540,7 @@ async fn subscribe(common: Rc<Common>, node: Node) {
     }
     loop {
         pause(1 + random() % 500).await;
-        let Some(channel) = channel_of(&common).filter(|_| !common.changes.borrow().is_idle) else {
+        let Some(channel) = active_channel(&common) else {
             continue;
         };
         while replay(&common, &node, &channel).await {}
