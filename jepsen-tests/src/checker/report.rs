@@ -200,7 +200,7 @@ impl Property {
             Property::P21 => "deleted text is never read or replayed",
             Property::P22 => "a streamed message is exactly its appends, once each and in order",
             Property::P23 => "retention removes the oldest messages for good, and no others",
-            Property::P24 => "a deleted channel acknowledges nothing and stays deleted",
+            Property::P24 => "deletions and renames of channels and servers are final",
         }
     }
 }

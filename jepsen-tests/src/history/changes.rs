@@ -21,10 +21,11 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// The creation was acknowledged. Retention is set to `max_messages` afterward.
+    /// The creation was acknowledged. Retention is set afterward, to at most one of these limits.
     Created {
         id: String,
         max_messages: Option<u64>,
+        max_age_ms: Option<u64>,
     },
     Write(Write),
     Read(Read),
@@ -37,6 +38,17 @@ pub enum Event {
     /// A request to delete the channel or its server.
     Deletion {
         acknowledged: Option<Nanos>,
+    },
+    Rename(Rename),
+    NameRead(NameRead),
+    /// A creation with the original name and key of a renamed object returned this id.
+    NameReused {
+        id: String,
+        invoked: Nanos,
+    },
+    /// After healing, the run waited for the expiry of all messages with a timestamp below this Unix time.
+    Expiry {
+        before_ms: u64,
     },
     /// After healing, this node answered 404 from its own state.
     Absent {
@@ -134,6 +146,25 @@ pub struct Ack {
     pub seq: u64,
     /// The write's position, or a later one: see [`Op::has_exact_ack`].
     pub pos: Pos,
+}
+
+/// A rename of a server or channel, with all its retries. The renames of one object never overlap.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rename {
+    pub id: String,
+    pub name: String,
+    pub invoked: Nanos,
+    pub acknowledged: Option<Nanos>,
+}
+
+/// A linearizable read of a server or channel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameRead {
+    pub node: u64,
+    pub id: String,
+    pub name: String,
+    pub invoked: Nanos,
+    pub returned: Nanos,
 }
 
 /// A read that succeeded.
@@ -312,6 +343,12 @@ impl Write {
             Outcome::Ok(ack) => Some(ack),
             Outcome::Fail | Outcome::Info => None,
         }
+    }
+}
+
+impl Rename {
+    pub fn ended_before(&self, time: Nanos) -> bool {
+        self.acknowledged.is_some_and(|at| at < time)
     }
 }
 

@@ -156,7 +156,8 @@ impl Rest {
             let mut servers: Vec<Server> = all_pages(&api, "/api/servers?limit=1000").await?;
             // The nemesis asks for a server of its own, to see whether nodes refuse writes; that
             // is no client's operation, and the checker would ask who made it.
-            servers.retain(|server| server.name != PROBE_SERVER);
+            // The servers of the `changes` workload have that name too, and a suffix once renamed.
+            servers.retain(|server| !server.name.starts_with(PROBE_SERVER));
             let listed = |it: Server| Listed {
                 id: it.id,
                 name: it.name,

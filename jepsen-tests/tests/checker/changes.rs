@@ -5,17 +5,19 @@
 
 use accord_jepsen::checker::{Property, Property::*, check};
 use accord_jepsen::history::changes::{
-    Ack, Change, Connection, Entry, Event, Frame, Message, Op, Outcome, Pos, Query, Read,
-    Transport, Write,
+    Ack, Change, Connection, Entry, Event, Frame, Message, NameRead, Op, Outcome, Pos, Query, Read,
+    Rename, Transport, Write,
 };
 use accord_jepsen::history::{History, Nanos, jsonl};
 use serde_json::{Value, json};
 
-use crate::sketch::{NODES, holding};
+use crate::sketch::{NODES, fault, holding};
 
 const PERMANENT: u32 = 0;
 const TRIMMED: u32 = 1;
 const DELETED: u32 = 2;
+const EXPIRING: u32 = 3;
+const SECOND: Nanos = 1_000_000_000;
 /// Writes begin at multiples of 10 and take 5. Everything that is read begins after them, at this time.
 const LATER: Nanos = 500;
 
@@ -254,6 +256,71 @@ const CASES: &[Case] = &[
         &[P23],
     ),
     (
+        "a young message expires",
+        |it| read_expired(it, 2 * SECOND),
+        &[P23],
+    ),
+    (
+        "a follower is told that a young message has expired",
+        |it| {
+            let trim = frame("3.1", json!({"type": "trimmed", "oldest": 3}));
+            add(it, EXPIRING, Event::Connection(connected("0", vec![trim])));
+        },
+        &[P23],
+    ),
+    (
+        "a message expires earlier than a skewed clock explains",
+        |it| {
+            it.faults.push(fault("clock_skew", 0, 2 * SECOND));
+            read_expired(it, 2 * SECOND);
+        },
+        &[P23],
+    ),
+    (
+        "a young message expires before a clock jumps",
+        |it| {
+            it.faults.push(fault("clock_jump", 3 * SECOND, 4 * SECOND));
+            read_expired(it, 2 * SECOND);
+        },
+        &[P23],
+    ),
+    (
+        "an old message never expires",
+        |it| add(it, EXPIRING, Event::Expiry { before_ms: 4 }),
+        &[P23],
+    ),
+    (
+        "an expired message returns",
+        |it| {
+            add(
+                it,
+                EXPIRING,
+                Event::Read(latest("4", (1..=4).map(plain).collect(), true)),
+            );
+        },
+        &[P23],
+    ),
+    (
+        "a rename is lost",
+        |it| read_name(it, 30, "original"),
+        &[P24],
+    ),
+    (
+        "an earlier rename returns",
+        |it| read_name(it, LATER, "first"),
+        &[P24],
+    ),
+    (
+        "a name is read before its rename",
+        |it| read_name(it, 30, "second"),
+        &[P24],
+    ),
+    (
+        "the old name returns the renamed object",
+        |it| reuse_name(it, 30, "renamed"),
+        &[P24],
+    ),
+    (
         "a deleted channel acknowledges a post",
         |it| add(it, DELETED, posted(200, 1)),
         &[P24],
@@ -334,6 +401,44 @@ const ALLOWED: &[Case] = &[
         &[],
     ),
     (
+        "an old message expires",
+        |it| read_expired(it, 3 * SECOND + 20),
+        &[],
+    ),
+    (
+        "a skewed clock expires a message a little early",
+        |it| {
+            it.faults.push(fault("clock_skew", 0, 2 * SECOND));
+            read_expired(it, 27 * SECOND / 10);
+        },
+        &[],
+    ),
+    (
+        "a clock jump expires a young message",
+        |it| {
+            it.faults.push(fault("clock_jump", SECOND, 2 * SECOND));
+            read_expired(it, 2 * SECOND);
+        },
+        &[],
+    ),
+    (
+        "reads race with a rename",
+        |it| {
+            read_name(it, 101, "first");
+            read_name(it, 101, "second");
+        },
+        &[],
+    ),
+    (
+        "an uncertain rename may take effect",
+        |it| {
+            rename(it, 200, "third", None);
+            read_name(it, LATER, "second");
+            read_name(it, LATER + 10, "third");
+        },
+        &[],
+    ),
+    (
         "a post races with the channel's deletion",
         |it| add(it, DELETED, posted(98, 1)),
         &[],
@@ -383,6 +488,15 @@ fn a_workload_that_achieved_nothing_proves_nothing() {
 }
 
 #[test]
+fn each_limit_of_retention_must_remove_a_message() {
+    for channel in [TRIMMED, EXPIRING] {
+        let mut history = correct();
+        history.changes.retain(|entry| entry.channel != channel);
+        assert!(matches!(check(&history).unchecked[..], [(P23, _)]));
+    }
+}
+
+#[test]
 fn a_saved_history_is_read_back_whole() {
     let history = correct();
     let mut file = Vec::new();
@@ -394,6 +508,11 @@ fn correct() -> History {
     let mut history = holding(&[]);
     add_permanent(&mut history);
     add_trimmed(&mut history);
+    add_expiring(&mut history);
+    rename(&mut history, 10, "first", Some(15));
+    reuse_name(&mut history, 20, "successor");
+    rename(&mut history, 100, "second", Some(105));
+    read_name(&mut history, LATER, "second");
     add(&mut history, DELETED, created(DELETED, None));
     add(
         &mut history,
@@ -507,6 +626,66 @@ fn add_trimmed(history: &mut History) {
     add_finals(history, TRIMMED, &[plain(2), plain(3), plain(4)]);
 }
 
+/// Of four messages, the first two have expired after 4 s under `max_age_ms = 3000`.
+fn add_expiring(history: &mut History) {
+    let created = Event::Created {
+        id: "expiring".into(),
+        max_messages: None,
+        max_age_ms: Some(3_000),
+    };
+    add(history, EXPIRING, created);
+    for seq in 1..=4 {
+        add(history, EXPIRING, posted(seq * 10, seq));
+    }
+    add(history, EXPIRING, Event::Expiry { before_ms: 3 });
+    for node in NODES {
+        let read = Read {
+            node,
+            query: Query::Final,
+            ..expired(4 * SECOND)
+        };
+        add(history, EXPIRING, Event::Read(read));
+    }
+}
+
+/// A read of the expiring channel that lacks the first two messages.
+fn expired(returned: Nanos) -> Read {
+    Read {
+        returned,
+        ..latest("4", vec![plain(3), plain(4)], false)
+    }
+}
+
+fn read_expired(history: &mut History, returned: Nanos) {
+    add(history, EXPIRING, Event::Read(expired(returned)));
+}
+
+fn rename(history: &mut History, invoked: Nanos, name: &str, acknowledged: Option<Nanos>) {
+    let rename = Rename {
+        id: "renamed".into(),
+        name: name.into(),
+        invoked,
+        acknowledged,
+    };
+    add(history, PERMANENT, Event::Rename(rename));
+}
+
+fn read_name(history: &mut History, invoked: Nanos, name: &str) {
+    let read = NameRead {
+        node: 2,
+        id: "renamed".into(),
+        name: name.into(),
+        invoked,
+        returned: invoked + 5,
+    };
+    add(history, PERMANENT, Event::NameRead(read));
+}
+
+fn reuse_name(history: &mut History, invoked: Nanos, id: &str) {
+    let id = id.into();
+    add(history, PERMANENT, Event::NameReused { id, invoked });
+}
+
 fn add_finals(history: &mut History, channel: u32, messages: &[Message]) {
     for node in NODES {
         let read = Read {
@@ -564,6 +743,7 @@ fn created(channel: u32, max_messages: Option<u64>) -> Event {
     Event::Created {
         id: format!("channel {channel}"),
         max_messages,
+        max_age_ms: None,
     }
 }
 

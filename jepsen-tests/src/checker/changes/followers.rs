@@ -75,7 +75,7 @@ impl Follower {
                 continue;
             }
             // After position 0, a replay begins with the oldest retained message.
-            let may_jump = cursor == Pos::default() && channel.max_messages.is_some();
+            let may_jump = cursor == Pos::default() && channel.has_retention();
             let expected = cursor.seq + u64::from(matches!(frame.change, Change::Message(_)));
             if pos.seq != expected && !may_jump {
                 add(
@@ -103,7 +103,7 @@ impl Follower {
         connection: &Connection,
         findings: &mut Findings<'_>,
     ) {
-        if channel.max_messages.is_some() {
+        if channel.has_retention() {
             return;
         }
         let (cursor, at) = (self.view.cursor, connection.ended);

@@ -7,9 +7,11 @@
 //! Each read costs its size, and each connection at most `COMPARED_MAX` messages besides its frames.
 
 mod deletion;
+mod expiry;
 mod followers;
 mod messages;
 mod model;
+mod names;
 mod positions;
 mod reads;
 mod view;
@@ -24,7 +26,7 @@ use crate::history::{History, Nanos};
 use model::Channel;
 
 /// Each of these must succeed at least once, or the run proves nothing about its property.
-const REQUIRED: [(&str, Property); 7] = [
+const REQUIRED: [(&str, Property); 10] = [
     ("changes_resume", Property::P18),
     ("changes_edit", Property::P20),
     ("changes_react", Property::P20),
@@ -32,6 +34,9 @@ const REQUIRED: [(&str, Property); 7] = [
     ("changes_delete", Property::P21),
     ("changes_append", Property::P22),
     ("changes_delete_channel", Property::P24),
+    ("changes_rename", Property::P24),
+    ("changes_read_name", Property::P24),
+    ("changes_reuse_name", Property::P24),
 ];
 
 pub fn check(history: &History, report: &mut Report) {
@@ -40,6 +45,7 @@ pub fn check(history: &History, report: &mut Report) {
         events.entry(*channel).or_default().push(event);
         count(event, report);
     }
+    let (mut has_trimmed, mut has_expired) = (false, false);
     for (number, events) in events {
         let channel = Channel::new(events);
         let mut findings = Findings {
@@ -47,9 +53,13 @@ pub fn check(history: &History, report: &mut Report) {
             report,
         };
         positions::check(&channel, &mut findings);
-        reads::check(&channel, &mut findings);
+        reads::check(&channel, &history.faults, &mut findings);
         followers::check(&channel, history.ending.is_some(), &mut findings);
         deletion::check(&channel, &mut findings);
+        names::check(&channel, &mut findings);
+        let shows_trim = channel.reads().any(|read| reads::oldest(read) > Some(1));
+        has_trimmed |= shows_trim && channel.max_messages.is_some();
+        has_expired |= shows_trim && channel.max_age_ms.is_some();
         if history.ending.is_some() {
             reads::check_final(&channel, &history.nodes, &mut findings);
             deletion::check_final(&channel, &history.nodes, &mut findings);
@@ -58,6 +68,12 @@ pub fn check(history: &History, report: &mut Report) {
     deletion::check_ids(&history.changes, report);
     if !history.changes.is_empty() {
         note_unproven(history, report);
+        for (limit, has_acted) in [("max_messages", has_trimmed), ("max_age_ms", has_expired)] {
+            if !has_acted {
+                let why = format!("{limit} removed no message");
+                report.unchecked.push((Property::P23, why));
+            }
+        }
     }
 }
 
@@ -81,6 +97,9 @@ fn count(event: &Event, report: &mut Report) {
         Event::Write(write) => write.op.name(),
         Event::Read(_) => "read",
         Event::Deletion { .. } => "delete_channel",
+        Event::Rename(_) => "rename",
+        Event::NameRead(_) => "read_name",
+        Event::NameReused { .. } => "reuse_name",
         // A connection that began with a replay.
         Event::Connection(it) if it.frames.first().is_some_and(|first| first.pos <= it.head) => {
             "resume"
@@ -92,6 +111,7 @@ fn count(event: &Event, report: &mut Report) {
         Event::Write(write) if write.outcome == Outcome::Fail => counts.fail += 1,
         Event::Write(write) if write.outcome == Outcome::Info => counts.info += 1,
         Event::Deletion { acknowledged: None } => counts.info += 1,
+        Event::Rename(rename) if rename.acknowledged.is_none() => counts.info += 1,
         _ => counts.ok += 1,
     }
 }
@@ -112,14 +132,5 @@ fn note_unproven(history: &History, report: &mut Report) {
                 .unchecked
                 .push((property, format!("no {name} succeeded")));
         }
-    }
-    let shows_trim = |entry: &Entry| match &entry.event {
-        Event::Read(read) => reads::oldest(read).is_some_and(|oldest| oldest > 1),
-        _ => false,
-    };
-    if !history.changes.iter().any(shows_trim) {
-        report
-            .unchecked
-            .push((Property::P23, "no message was trimmed".to_owned()));
     }
 }

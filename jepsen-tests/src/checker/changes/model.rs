@@ -10,6 +10,7 @@ use crate::history::changes::{Connection, Event, Frame, Message, Op, Outcome, Po
 pub struct Channel<'h> {
     pub events: Vec<&'h Event>,
     pub max_messages: Option<u64>,
+    pub max_age_ms: Option<u64>,
     /// Whether a deletion was requested, and when it was acknowledged.
     pub is_doomed: bool,
     pub deleted_at: Option<Nanos>,
@@ -58,6 +59,7 @@ impl<'h> Channel<'h> {
         let mut channel = Self {
             events: events.clone(),
             max_messages: None,
+            max_age_ms: None,
             is_doomed: false,
             deleted_at: None,
             messages: BTreeMap::new(),
@@ -66,7 +68,11 @@ impl<'h> Channel<'h> {
         };
         for event in events {
             match event {
-                Event::Created { max_messages, .. } => channel.max_messages = *max_messages,
+                Event::Created {
+                    max_messages,
+                    max_age_ms,
+                    ..
+                } => (channel.max_messages, channel.max_age_ms) = (*max_messages, *max_age_ms),
                 Event::Write(write) if write.outcome != Outcome::Fail => channel.add(write),
                 Event::Deletion { acknowledged } => {
                     channel.is_doomed = true;
@@ -77,6 +83,10 @@ impl<'h> Channel<'h> {
         }
         channel.frontier = channel.sightings();
         channel
+    }
+
+    pub fn has_retention(&self) -> bool {
+        self.max_messages.is_some() || self.max_age_ms.is_some()
     }
 
     pub fn writes(&self) -> impl Iterator<Item = &'h Write> {

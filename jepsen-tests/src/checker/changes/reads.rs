@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::Findings;
 use super::messages::{self, Sight};
 use super::model::Channel;
+use super::{Findings, expiry};
 use crate::checker::Property;
+use crate::history::FaultRecord;
 use crate::history::changes::{Change, Event, Pos, Query, Read};
 
-pub(super) fn check(channel: &Channel<'_>, findings: &mut Findings<'_>) {
-    let trims = trims(channel, findings);
+pub(super) fn check(channel: &Channel<'_>, faults: &[FaultRecord], findings: &mut Findings<'_>) {
+    let trims = trims(channel, faults, findings);
     for read in channel.reads() {
         let seen = match read.query.is_stale() {
             true => Pos::default(),
@@ -87,6 +88,7 @@ pub(super) fn check_final(channel: &Channel<'_>, nodes: &[u64], findings: &mut F
             );
             findings.add(Property::P20, read.returned, &what);
         }
+        expiry::check_final(channel, read, findings);
         // The run posts one more message after it has turned retention off.
         let count = read.messages.len() as u64;
         if let Some(max) = channel.max_messages.filter(|max| count > max + 1) {
@@ -136,7 +138,11 @@ fn is_contiguous(read: &Read) -> bool {
 }
 
 /// Checks that no trim went too far. Returns the oldest retained `seq` by position; both rise.
-fn trims(channel: &Channel<'_>, findings: &mut Findings<'_>) -> Vec<(Pos, u64)> {
+fn trims(
+    channel: &Channel<'_>,
+    faults: &[FaultRecord],
+    findings: &mut Findings<'_>,
+) -> Vec<(Pos, u64)> {
     let reads = channel
         .reads()
         .filter_map(|read| Some((read.pos?, oldest(read)?, read.returned)));
@@ -146,14 +152,18 @@ fn trims(channel: &Channel<'_>, findings: &mut Findings<'_>) -> Vec<(Pos, u64)> 
     });
     let mut trims = Vec::new();
     for (pos, oldest, at) in reads.chain(frames) {
-        let removable = pos
-            .seq
-            .saturating_sub(channel.max_messages.unwrap_or(u64::MAX));
+        let kept_min = match channel.max_age_ms {
+            Some(_) => 0,
+            None => channel.max_messages.unwrap_or(u64::MAX),
+        };
+        let removable = pos.seq.saturating_sub(kept_min);
         if oldest > removable + 1 {
             let what = format!(
                 "at position {pos} the oldest message is {oldest}, under max_messages = {:?}",
                 channel.max_messages
             );
+            findings.add(Property::P23, at, &what);
+        } else if let Err(what) = expiry::check_trim(channel, faults, oldest, at) {
             findings.add(Property::P23, at, &what);
         } else {
             trims.push((pos, oldest));

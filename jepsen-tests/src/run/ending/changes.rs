@@ -3,7 +3,7 @@
 //! A step that does not finish in time leaves its record out, or records what it last saw. The checker judges that.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -12,12 +12,13 @@ use tokio::time::timeout;
 use super::logs;
 use super::patience::Patience;
 use crate::history::Ending;
-use crate::history::changes::{Event, Op, Pos, Query};
+use crate::history::changes::{Event, Op, Pos, Query, Read};
 use crate::rng::Rng;
 use crate::wait::wait_until;
 use crate::workload::changes::requests::{Request, Requests};
-use crate::workload::changes::{Sender, Target, USERS, reader};
+use crate::workload::changes::{Sender, Target, USERS, names, reader};
 use crate::workload::context::{Context, NodeAddress};
+use crate::workload::rest::PAGE_MAX;
 
 /// Reads every channel from every node, once the followers have received everything.
 pub async fn look(context: &Arc<Context>, ending: &Ending, seed: u64) {
@@ -149,28 +150,23 @@ impl Look<'_> {
 
     /// Waits until retention has taken effect, and turns it off, so that the channel stops changing.
     async fn end_retention(&self) {
-        let Some(max) = self.target.max_messages else {
-            return;
-        };
         let rng = &mut Rng::new(self.seed);
         let node = self.context.pick_node(rng);
-        let is_trimmed = || async {
-            let query = Query::Latest {
-                limit: max + 1,
-                is_stale: false,
-            };
-            let read = reader::read(
-                self.context,
-                self.requests,
-                self.target,
-                node,
-                USERS[0],
-                query,
-            )
-            .await;
-            read.is_ok_and(|read| read.messages.len() as u64 <= max)
-        };
-        eventually(self.patience.trimmed, is_trimmed).await;
+        if let Some(max) = self.target.max_messages {
+            let is_trimmed = |read: Read| read.messages.len() as u64 <= max;
+            self.wait_for_page(node, max + 1, self.patience.trimmed, is_trimmed)
+                .await;
+        } else if let Some(max_ms) = self.target.max_age_ms {
+            // If most clocks were ahead, some timestamps lie in the future. Those messages stay.
+            let before_ms = unix_ms();
+            let has_expired = |read: Read| read.messages.iter().all(|it| it.timestamp >= before_ms);
+            let within = self.patience.trimmed + Duration::from_millis(max_ms);
+            self.wait_for_page(node, u64::from(PAGE_MAX), within, has_expired)
+                .await;
+            self.record(Event::Expiry { before_ms });
+        } else {
+            return;
+        }
         let request = Request {
             method: "PATCH",
             target: self.target.channel.path(),
@@ -185,7 +181,46 @@ impl Look<'_> {
         .await;
     }
 
+    async fn wait_for_page(
+        &self,
+        node: NodeAddress,
+        limit: u64,
+        within: Duration,
+        holds: impl Fn(Read) -> bool,
+    ) {
+        let has_page = || async {
+            let query = Query::Latest {
+                limit,
+                is_stale: false,
+            };
+            let read = reader::read(
+                self.context,
+                self.requests,
+                self.target,
+                node,
+                USERS[0],
+                query,
+            );
+            read.await.is_ok_and(&holds)
+        };
+        eventually(within, has_page).await;
+    }
+
+    async fn read_names(&self, node: NodeAddress) {
+        for path in [self.target.server_path(), self.target.channel.path()] {
+            let is_read = || async {
+                let read = names::read(self.context, self.requests, self.target, node, &path);
+                read.await.is_ok()
+            };
+            if !eventually(self.patience.caught_up, is_read).await {
+                let what = format!("node {} does not serve {path} after healing", node.id);
+                return self.context.odd(what);
+            }
+        }
+    }
+
     async fn read_final(&self, node: NodeAddress, head: Pos) {
+        self.read_names(node).await;
         for user in USERS {
             let read = wait_until("the final read", self.patience.caught_up, || async {
                 match reader::read(
@@ -212,6 +247,15 @@ impl Look<'_> {
     fn record(&self, event: Event) {
         self.context.recorder.change(self.target.entry(event));
     }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "timestamps are compared with the true time"
+)]
+fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 async fn eventually<F: Future<Output = bool>>(within: Duration, holds: impl Fn() -> F) -> bool {

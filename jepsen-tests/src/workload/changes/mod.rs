@@ -1,12 +1,13 @@
-//! Clients of channels whose messages change: edits, deletes, reactions, threads, streams and retention.
+//! Clients of channels whose messages change: edits, deletes, reactions, threads, streams, retention and renames.
 //!
-//! They use three channels at a time, one for each `Slot`. Each has a manager, a reader, and a writer and a follower
+//! They use four channels at a time, one for each `Slot`. Each has a manager, a reader, and a writer and a follower
 //! for each of three users. Every write is retried until it has a result, also after the load has ended, so the
 //! checker knows nearly every version of every message.
 
 mod follower;
 mod link;
 mod manager;
+pub(crate) mod names;
 pub(crate) mod reader;
 pub(crate) mod requests;
 mod sender;
@@ -38,16 +39,22 @@ const RATE_SHARE: f64 = 0.25;
 const PER_SECOND_MIN: f64 = 0.7;
 /// Clients react to, reply to and read this many of the newest messages.
 const RECENT_MAX: usize = 16;
+/// Small enough that a follower that is away for a second sometimes falls behind the oldest message.
+const MAX_MESSAGES: u64 = 6;
+/// Short, because every episode waits this long for the last messages to expire.
+const MAX_AGE_MS: u64 = 3_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
-    /// Keeps all messages.
+    /// Keeps all messages. It and its server are renamed every few seconds.
     Permanent,
     /// Has `max_messages`.
     Trimmed,
     /// Is deleted and created again every few seconds.
     Recreated,
+    /// Has `max_age_ms`. Its writers are slow, so it is sometimes empty.
+    Expiring,
 }
 
 /// The state that these clients share.
@@ -66,6 +73,7 @@ pub struct Target {
     slot: Slot,
     pub channel: ChannelRef,
     pub max_messages: Option<u64>,
+    pub max_age_ms: Option<u64>,
     /// Set before the request to delete the channel is sent.
     doomed: AtomicBool,
     recent: Mutex<VecDeque<Recent>>,
@@ -83,26 +91,33 @@ struct Recent {
 }
 
 pub(super) fn start(context: &Arc<Context>, rate: f64, mut seeds: Rng, clients: &mut Clients) {
-    let slots = [Slot::Permanent, Slot::Trimmed, Slot::Recreated];
-    let per_second = rate * RATE_SHARE / (slots.len() * USERS.len()) as f64;
-    let mut client = |index: u32| Client {
+    let busy = [Slot::Permanent, Slot::Trimmed, Slot::Recreated];
+    let per_second = rate * RATE_SHARE / (busy.len() * USERS.len()) as f64;
+    let mut client = |index: u32, slot: Slot| Client {
         context: Arc::clone(context),
         rng: Rng::new(seeds.next_u64()),
         name: USERS[index as usize].to_owned(),
         index,
-        per_second: per_second.max(PER_SECOND_MIN),
+        per_second: match busy.contains(&slot) {
+            true => per_second.max(PER_SECOND_MIN),
+            false => PER_SECOND_MIN,
+        },
     };
-    for slot in slots {
-        clients.finishers.spawn(manager::run(client(0), slot));
-        clients.askers.spawn(reader::run(client(0), slot));
+    for slot in busy.into_iter().chain([Slot::Expiring]) {
+        clients.finishers.spawn(manager::run(client(0, slot), slot));
+        clients.askers.spawn(reader::run(client(0, slot), slot));
         for index in (0..).take(USERS.len()) {
-            clients.finishers.spawn(writer::run(client(index), slot));
+            clients
+                .finishers
+                .spawn(writer::run(client(index, slot), slot));
             clients
                 .subscribers
-                .spawn(follower::run(client(index), slot));
+                .spawn(follower::run(client(index, slot), slot));
         }
     }
-    clients.askers.spawn(manager::erase(client(0)));
+    clients
+        .askers
+        .spawn(manager::erase(client(0, Slot::Permanent)));
 }
 
 impl Default for Board {
@@ -136,13 +151,14 @@ impl Board {
             .cloned()
     }
 
-    fn add(&self, slot: Slot, channel: ChannelRef, max_messages: Option<u64>) -> Arc<Target> {
+    fn add(&self, slot: Slot, channel: ChannelRef) -> Arc<Target> {
         let mut channels = lock(&self.channels);
         let target = Arc::new(Target {
             number: u32::try_from(channels.len()).expect("a run creates few channels"),
             slot,
             channel,
-            max_messages,
+            max_messages: (slot == Slot::Trimmed).then_some(MAX_MESSAGES),
+            max_age_ms: (slot == Slot::Expiring).then_some(MAX_AGE_MS),
             doomed: AtomicBool::new(false),
             recent: Mutex::default(),
             cursors: Mutex::default(),
@@ -160,6 +176,14 @@ impl Target {
         }
     }
 
+    pub fn has_retention(&self) -> bool {
+        self.max_messages.is_some() || self.max_age_ms.is_some()
+    }
+
+    pub fn server_path(&self) -> String {
+        format!("/api/servers/{}", self.channel.server)
+    }
+
     pub fn is_doomed(&self) -> bool {
         self.doomed.load(Ordering::SeqCst)
     }
@@ -171,7 +195,7 @@ impl Target {
 
     /// Whether a request for an existing message may get this status, because of a deletion or of retention.
     fn explains(&self, status: u16) -> bool {
-        (status == 404 && self.is_doomed()) || (status == 410 && self.max_messages.is_some())
+        (status == 404 && self.is_doomed()) || (status == 410 && self.has_retention())
     }
 
     fn remember(&self, message: Recent) {
