@@ -21,6 +21,9 @@ const RETRY_PAUSE_MS: u64 = 5_000;
 /// The delay while a trim is not possible. It is long because each attempt may wake the channel.
 const BLOCKED_PAUSE_MS: u64 = 30_000;
 
+/// The smallest step back of the cluster's time that reschedules the groups.
+const JUMP_MS_MIN: u64 = 1_000;
+
 /// The result of one attempt to trim a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -54,11 +57,14 @@ pub(super) struct Schedule {
     entries: BTreeMap<GroupId, Entry>,
     /// The groups that are not running, by time.
     order: BTreeSet<(u64, GroupId)>,
+    /// The latest time since the clock last went back.
+    latest_ms: u64,
 }
 
 impl Schedule {
     /// Schedules a group for `due_ms` at the latest.
     pub(super) fn request(&mut self, id: GroupId, due_ms: u64, now_ms: u64) {
+        self.set_time(now_ms);
         let is_crowded = self.entries.len() >= ENTRIES_MAX / 2;
         let horizon_ms = now_ms.saturating_add(if is_crowded { 0 } else { HORIZON_MS });
         // Overdue groups take turns, however long they are overdue.
@@ -82,6 +88,7 @@ impl Schedule {
 
     /// Returns the next due group, and whether this node should trim it even if another is responsible.
     pub(super) fn take(&mut self, now_ms: u64) -> Option<(GroupId, bool)> {
+        self.set_time(now_ms);
         let (_, id) = *self.order.first().filter(|(at_ms, _)| *at_ms <= now_ms)?;
         self.order.pop_first();
         let running = Entry::Running { requested_ms: None };
@@ -90,6 +97,7 @@ impl Schedule {
     }
 
     pub(super) fn finish(&mut self, id: GroupId, outcome: Outcome, now_ms: u64) {
+        self.set_time(now_ms);
         let Some(Entry::Running { requested_ms }) = self.entries.remove(&id) else {
             return;
         };
@@ -109,6 +117,28 @@ impl Schedule {
         self.entries.insert(id, Entry::Paused { is_late });
     }
 
+    /// Moves every group back with a clock that has jumped back. A pause would otherwise last for the whole jump. An
+    /// early attempt is harmless, because it checks what is due.
+    fn set_time(&mut self, now_ms: u64) {
+        let jump_ms = self.latest_ms.saturating_sub(now_ms);
+        self.latest_ms = self.latest_ms.max(now_ms);
+        if jump_ms < JUMP_MS_MIN {
+            return;
+        }
+        self.latest_ms = now_ms;
+        let earlier = |(at_ms, id): &(u64, GroupId)| (at_ms.saturating_sub(jump_ms), *id);
+        self.order = self.order.iter().map(earlier).collect();
+        for entry in self.entries.values_mut() {
+            if let Entry::Waiting { at_ms }
+            | Entry::Running {
+                requested_ms: Some(at_ms),
+            } = entry
+            {
+                *at_ms = at_ms.saturating_sub(jump_ms);
+            }
+        }
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.entries.len() >= ENTRIES_MAX
     }
@@ -122,6 +152,18 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clock_that_jumps_back_prolongs_no_wait() {
+        let (mut schedule, ahead_ms) = (Schedule::default(), 3_600_000);
+        schedule.request(GroupId(1), 0, ahead_ms);
+        assert_eq!(schedule.take(ahead_ms), Some((GroupId(1), false)));
+        schedule.finish(GroupId(1), Outcome::Trimmed, ahead_ms);
+        schedule.request(GroupId(2), 0, ahead_ms);
+        assert_eq!(schedule.take(10), Some((GroupId(2), false)));
+        assert_eq!(schedule.take(10), None);
+        assert_eq!(schedule.take(10 + TRIM_PAUSE_MS), Some((GroupId(1), false)));
+    }
 
     const GROUP: GroupId = GroupId(7);
 
