@@ -32,7 +32,7 @@ pub enum Error {
     /// The group already has a handle. Two owners would overwrite each other's changes.
     #[error("group {0} is already open")]
     GroupOpen(GroupId),
-    /// The group was destroyed, and cannot be opened again.
+    /// The group was destroyed or released, and cannot be opened.
     #[error("group {0} was destroyed")]
     Destroyed(GroupId),
     /// A snapshot is already being installed in this group.

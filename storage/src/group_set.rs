@@ -19,6 +19,11 @@ impl GroupSet {
         *word |= 1 << (group.0 % WORD_BITS);
     }
 
+    pub fn contains(&self, group: GroupId) -> bool {
+        let word = self.words.get(&(group.0 / WORD_BITS));
+        word.is_some_and(|word| word & (1 << (group.0 % WORD_BITS)) != 0)
+    }
+
     /// Removes `group` and returns whether it was present.
     pub fn remove(&mut self, group: GroupId) -> bool {
         let place = group.0 / WORD_BITS;
@@ -46,7 +51,8 @@ mod tests {
         some.iter().for_each(|group| groups.insert(*group));
         assert!(!groups.remove(GroupId(65)) && !groups.remove(GroupId(2)));
         for group in some {
-            assert!(groups.remove(group) && !groups.remove(group));
+            assert!(groups.contains(group) && groups.remove(group));
+            assert!(!groups.contains(group) && !groups.remove(group));
         }
         assert!(groups.words.is_empty());
     }

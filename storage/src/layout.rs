@@ -77,22 +77,27 @@ pub enum Garbage {
 
 impl Default for Layout {
     fn default() -> Self {
-        Self {
-            log: vec![Segment {
-                first: 0,
-                generation: 0,
-            }],
-            index: vec![IndexSegment {
-                after: None,
-                generation: 0,
-            }],
-            state_generation: 0,
-            next_generation: 1,
-        }
+        Self::at_generation(0)
     }
 }
 
 impl Layout {
+    /// Returns the layout of an empty group that has used all generations below `generation`.
+    pub fn at_generation(generation: u32) -> Self {
+        Self {
+            log: vec![Segment {
+                first: 0,
+                generation,
+            }],
+            index: vec![IndexSegment {
+                after: None,
+                generation,
+            }],
+            state_generation: generation,
+            next_generation: generation.saturating_add(1),
+        }
+    }
+
     /// Returns the first index of the local log, including purged entries.
     pub fn first(&self) -> u64 {
         self.log.first().map_or(0, |segment| segment.first)

@@ -1,4 +1,5 @@
-//! The writes that remove a group's data: rewriting entries, raising the floor, and destroying the group.
+//! The writes that remove a group's data: rewriting entries, raising the floor, and destroying or releasing
+//! the group.
 //!
 //! Invariant: only entries that are both purged and applied are rewritten or deleted. Raft never sends or
 //! applies those again.
@@ -8,18 +9,20 @@ use std::ops::{Bound, Range};
 use crate::due::{DUE_KEY, DueChange};
 use crate::engine::{Family, Step};
 use crate::error::Error;
-use crate::group::{self, Change, Group, POINT_DELETES_MAX, QueuedState};
+use crate::group::{self, Change, Group, POINT_DELETES_MAX, QueuedState, VisibleState};
 use crate::inline_rows::InlineRows;
 use crate::keys;
 use crate::layout::Layout;
 use crate::queue::Completion;
-use crate::records::{self, HardState, StaleRange};
+use crate::records::{self, HardState, Meta, StaleRange};
 use crate::store::Store;
-use crate::types::{Done, Entry, GroupId, Order, Table};
+use crate::types::{Done, Entry, GroupId, Order, Table, Vote};
 
 /// The key of the inline row that marks a destroyed group. Callers must not use it for their own rows.
 pub const TOMBSTONE_KEY: &[u8] = b"\0destroyed";
-const TOMBSTONE_VERSION: u8 = 1;
+/// The values of that row. A released group may be admitted again, and a destroyed one may not.
+const DESTROYED: u8 = 1;
+const RELEASED: u8 = 2;
 
 /// The oldest data that a replica must keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -174,6 +177,52 @@ impl Store {
     /// # Errors
     /// Passes [`Error::GroupOpen`] to `done` if the group has a handle.
     pub fn destroy(&self, id: GroupId, done: Done) {
+        self.remove(id, DESTROYED, done);
+    }
+
+    /// Like [`destroy`](Self::destroy), but [`admit`](Self::admit) makes the group usable again.
+    ///
+    /// # Errors
+    /// Passes [`Error::GroupOpen`] to `done` if the group has a handle.
+    pub fn release(&self, id: GroupId, done: Done) {
+        self.remove(id, RELEASED, done);
+    }
+
+    /// Prepares an empty or released group for a leader's entries: removes its tombstone, and saves `vote` unless
+    /// the stored vote has a later term. Calls `done` once that is durable.
+    ///
+    /// # Errors
+    /// Passes an error to `done`: [`Error::GroupOpen`] if the group is in use, [`Error::Destroyed`], or
+    /// [`Error::Misuse`] if the group has entries.
+    pub fn admit(&self, id: GroupId, vote: Vote, done: Done) {
+        let core = self.core();
+        // A snapshot install can outlive the group's handles, and must not write to the admitted group.
+        if core.groups.memory(id).is_some() {
+            return done(Err(Error::GroupOpen(id)));
+        }
+        let group = match core.groups.open(core, id) {
+            Ok(group) => group,
+            Err(error) => return done(Err(error)),
+        };
+        let shared = group.shared();
+        let mut mem = shared.mem();
+        if mem.hard.inline_rows.get(TOMBSTONE_KEY) == Some(&[RELEASED]) {
+            mem.is_destroyed = false;
+            *shared.written() = VisibleState::default();
+        }
+        drop(mem);
+        shared.change(done, |mem| {
+            if mem.last.is_some() {
+                return Err(Error::Misuse(format!("group {id} has entries")));
+            }
+            let later = mem.hard.vote.filter(|stored| stored.term > vote.term);
+            mem.hard.vote = later.or(Some(vote));
+            mem.hard.inline_rows = InlineRows::default();
+            Ok(Change::synced(vec![mem.put_hard_state(id)]))
+        });
+    }
+
+    fn remove(&self, id: GroupId, tombstone: u8, done: Done) {
         let group = match self.group(id) {
             Ok(group) => group,
             // The first call may not be durable yet.
@@ -185,17 +234,31 @@ impl Store {
             let due = mem.hard.inline_rows.get(DUE_KEY).map(records::decode_due);
             let was = due.transpose().map_err(Error::Read)?;
             let mut steps = DueChange { was, is: None }.steps(id);
+            // Whole files are dropped from an emptied range of the log, at any later time. So a group that may
+            // return continues with a generation above that range.
+            let generation = mem.hard.meta.layout.next_generation;
+            let layout = match tombstone {
+                RELEASED => Layout::at_generation(generation),
+                _ => Layout::default(),
+            };
             if !mem.is_pristine() || mem.hard.meta.staged.is_some() {
                 for family in [Family::Log, Family::Rows] {
-                    let (from, to) = keys::group_range(id);
+                    let (from, mut to) = keys::group_range(id);
+                    if tombstone == RELEASED && family == Family::Log {
+                        to = keys::entry(id, generation, 0).to_vec();
+                    }
                     steps.push(tasks.emptied(id, family, from.clone(), to.clone()));
                     steps.push(Step::DeleteRange { family, from, to });
                 }
             }
-            let tombstone = (TOMBSTONE_KEY.to_vec(), Some(vec![TOMBSTONE_VERSION]));
+            let tombstone = (TOMBSTONE_KEY.to_vec(), Some(vec![tombstone]));
             mem.hard = HardState {
                 vote: mem.hard.vote,
                 inline_rows: InlineRows::default().with([tombstone]),
+                meta: Meta {
+                    layout: layout.clone(),
+                    ..Meta::default()
+                },
                 ..HardState::default()
             };
             mem.last = None;
@@ -203,13 +266,13 @@ impl Store {
             mem.entry_cache.clear();
             steps.push(mem.put_hard_state(id));
             Ok(Change {
-                then: Completion::Switched(Layout::default(), mem.next_visible()),
+                then: Completion::Switched(layout, mem.next_visible()),
                 ..Change::synced(steps)
             })
         });
     }
 
-    /// Returns whether a group was destroyed. Queued writes are not visible.
+    /// Returns whether a group was destroyed or released. Queued writes are not visible.
     ///
     /// # Errors
     /// Fails if the hard state cannot be read.
