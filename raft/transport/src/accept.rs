@@ -138,7 +138,7 @@ async fn serve(shared: &Arc<Shared>, negotiated: Negotiated, stream: Stream) {
             ended,
         },
     );
-    if shared.is_stopped() {
+    if shared.is_stopped() || shared.peer(node).is_none() {
         mailbox.close();
     }
     if let Some(replaced) = replaced {
@@ -148,7 +148,7 @@ async fn serve(shared: &Arc<Shared>, negotiated: Negotiated, stream: Stream) {
     }
     shared.counters.accepts.add(1);
     debug!(peer = node, "accepted a peer connection");
-    if let Some(peer) = shared.peers.get(&node).filter(|peer| !peer.is_up()) {
+    if let Some(peer) = shared.peer(node).filter(|peer| !peer.is_up()) {
         // The peer is reachable, so skip the dial backoff.
         peer.redial.notify_one();
     }

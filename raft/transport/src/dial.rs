@@ -17,29 +17,34 @@ use super::mailbox::Mailbox;
 use super::peer::PeerState;
 use super::{NodeId, Rejection, Shared, Stream, Traffic};
 
-/// Dials a peer and runs its link until the transport stops. The stopping task closes an open link, which
-/// then shuts down normally here.
+/// Dials a peer and runs its link until the transport stops or drops the peer. The task that does so closes
+/// an open link, which then shuts down normally here.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
     let timing = &shared.config.timing;
     let mut backoff = Backoff::new(timing);
     let mut ups = 0_u64;
-    loop {
+    while !peer.is_dropped() {
         let mut is_refused = false;
         let attempt = tokio::select! {
             () = shared.until_stopped() => return,
-            attempt = connect(&shared, &peer) => attempt,
+            attempt = connect_any(&shared, &peer) => attempt,
         };
         match attempt {
-            Ok((negotiated, stream)) => {
+            Ok(connection) => {
                 let up_at = Instant::now();
-                is_refused = !run_link(&shared, &peer, negotiated, stream, ups > 0).await;
+                is_refused = !run_link(&shared, &peer, connection, ups > 0).await;
                 ups += u64::from(!is_refused);
                 // Keep backing off if the link broke soon after it came up.
                 if up_at.elapsed() >= timing.redial_max {
                     backoff.reset();
                 }
             }
-            Err(failure) => report_failure(&shared, &peer, &failure),
+            Err(failures) => {
+                // The preferred address comes last, so that its error is the one that operators see.
+                for (addr, failure) in failures.iter().rev() {
+                    report_failure(&shared, &peer, addr, failure);
+                }
+            }
         }
         let pause = backoff.pause(edge::random());
         // If this node rejected the link, an incoming connection must not cut the backoff short: both nodes
@@ -57,21 +62,50 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<PeerState>) {
     }
 }
 
-async fn connect(
+/// A connection that has completed its handshake.
+struct Connection {
+    addr: String,
+    negotiated: Negotiated,
+    stream: Stream,
+}
+
+/// Tries the peer's addresses in order. Returns each address with its error if all fail.
+async fn connect_any(
     shared: &Arc<Shared>,
     peer: &PeerState,
+) -> Result<Connection, Vec<(String, HandshakeError)>> {
+    let mut failures = Vec::new();
+    for addr in peer.addresses() {
+        match connect(shared, peer.node, &addr).await {
+            Ok((negotiated, stream)) => {
+                return Ok(Connection {
+                    addr,
+                    negotiated,
+                    stream,
+                });
+            }
+            Err(failure) => failures.push((addr, failure)),
+        }
+    }
+    Err(failures)
+}
+
+async fn connect(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    addr: &str,
 ) -> Result<(Negotiated, Stream), HandshakeError> {
     let attempt = async {
-        let tcp = open(&peer.addr).await?;
+        let tcp = open(addr).await?;
         let mut stream = match &shared.config.encryption {
             None => Stream::Plain(tcp),
-            Some(encryption) => match encryption.dial(&peer.addr, tcp).await {
+            Some(encryption) => match encryption.dial(addr, tcp).await {
                 Ok(Some(stream)) => stream,
-                Ok(None) => Stream::Plain(open(&peer.addr).await?),
+                Ok(None) => Stream::Plain(open(addr).await?),
                 Err(error) => return Err(HandshakeError::from_encryption_error(error)),
             },
         };
-        let negotiated = handshake::dial(shared, peer.node, &mut stream).await?;
+        let negotiated = handshake::dial(shared, node, &mut stream).await?;
         Ok((negotiated, stream))
     };
     match tokio::time::timeout(shared.config.timing.handshake_timeout, attempt).await {
@@ -96,10 +130,14 @@ async fn open(addr: &str) -> io::Result<TcpStream> {
 async fn run_link(
     shared: &Arc<Shared>,
     peer: &Arc<PeerState>,
-    negotiated: Negotiated,
-    stream: Stream,
+    connection: Connection,
     again: bool,
 ) -> bool {
+    let Connection {
+        addr,
+        negotiated,
+        stream,
+    } = connection;
     let mailbox = Arc::new(Mailbox::new(
         negotiated.has_flow_control,
         shared.config.queue_bytes_max,
@@ -120,16 +158,19 @@ async fn run_link(
         () = shared.until_stopped() => return false,
     };
     if let Err(failure) = introduced {
-        report_failure(shared, peer, &failure);
+        report_failure(shared, peer, &addr, &failure);
         return false;
     }
     peer.went_up(Arc::clone(&mailbox));
-    if shared.is_stopped() || shared.reconnections.load(Ordering::SeqCst) != reconnections {
+    if shared.is_stopped()
+        || peer.is_dropped()
+        || shared.reconnections.load(Ordering::SeqCst) != reconnections
+    {
         mailbox.close();
     }
     shared.counters.connects.add(1);
     shared.counters.reconnects.add(usize::from(again));
-    info!(peer = peer.node, addr = %peer.addr, "link to peer is up");
+    info!(peer = peer.node, %addr, "link to peer is up");
     shared.sightings_changed();
     shared.service.peer_up(peer.node);
 
@@ -171,18 +212,21 @@ async fn introduce(
     validated.map_err(stopping)?
 }
 
-fn report_failure(shared: &Shared, peer: &PeerState, failure: &HandshakeError) {
+fn report_failure(shared: &Shared, peer: &PeerState, addr: &str, failure: &HandshakeError) {
+    if matches!(failure, HandshakeError::RefusedByPeer(it) if it.reason == Reason::Removed) {
+        shared.service.removed();
+    }
     let text = match failure {
         HandshakeError::Broken(error) => {
-            format!("cannot reach node {} at {}: {error}", peer.node, peer.addr)
+            format!("cannot reach node {} at {addr}: {error}", peer.node)
         }
         HandshakeError::RefusedLocally(refusal) => {
-            format!("refusing node {} at {}: {refusal}", peer.node, peer.addr)
+            format!("refusing node {} at {addr}: {refusal}", peer.node)
         }
         HandshakeError::RefusedByPeer(refusal) => {
             format!(
-                "node {} at {} refused the connection: {refusal}",
-                peer.node, peer.addr
+                "node {} at {addr} refused the connection: {refusal}",
+                peer.node
             )
         }
     };

@@ -87,11 +87,12 @@ pub fn peer_hello(bytes: &[u8]) {
     assert_eq!(read(&canonical), Ok(message.clone()));
     if let Message::Hello(said) | Message::Welcome(said) = message {
         let own = own();
-        if hello::validate_dialler(&own, |node| node < 10, &said).is_ok() {
+        let settings = hello::validate_settings(&own, &said);
+        if hello::validate_dialler(&own, &said).is_ok() && settings.is_ok() {
             assert_eq!(said.cluster, own.cluster);
             assert_eq!(said.target, own.node);
         }
-        if let Err(refusal) = hello::validate_acceptor(&own, &said) {
+        if let Err(refusal) = hello::validate_acceptor(&own, &said).and(settings) {
             assert!(!refusal.text.chars().any(char::is_control));
         }
     }

@@ -4,10 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use accord_runtime as edge;
+use accord_runtime::lock::lock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::hello::{self, Hello, Message, PREFIX_BYTES, Prefix, Reason, Refusal};
-use super::{NodeId, Shared, Stream};
+use super::{NodeId, Settings, Shared, Stream};
 
 /// The reason that a connection could not be established.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +59,7 @@ pub(super) async fn dial(
     send(stream, &Message::Hello(own.clone())).await?;
     let validated = match receive(stream).await {
         Ok((Message::Welcome(other), prefix)) => match hello::validate_acceptor(&own, &other) {
-            Ok(()) => admit(shared, other, prefix).await,
+            Ok(()) => admit(shared, &own, other, prefix).await,
             Err(refusal) => Err(refusal),
         },
         Ok((Message::Refused(refusal), _)) => return Err(HandshakeError::RefusedByPeer(refusal)),
@@ -80,8 +81,8 @@ pub(super) async fn accept(
     let validated = match receive(stream).await {
         Ok((Message::Hello(other), prefix)) => {
             let own = local_hello(shared, other.node);
-            match hello::validate_dialler(&own, |node| shared.peers.contains_key(&node), &other) {
-                Ok(()) => admit(shared, other, prefix).await.map(|it| (it, own)),
+            match hello::validate_dialler(&own, &other) {
+                Ok(()) => admit(shared, &own, other, prefix).await.map(|it| (it, own)),
                 Err(refusal) => Err(refusal),
             }
         }
@@ -108,12 +109,26 @@ fn local_hello(shared: &Shared, target: NodeId) -> Hello {
         node: config.node,
         target,
         disk: config.disk,
-        fingerprint: config.fingerprint.clone(),
+        fingerprint: lock(&shared.fingerprint).clone(),
     }
 }
 
-/// Has the service check the peer's disk identity, on a blocking thread.
-async fn admit(shared: &Arc<Shared>, other: Hello, prefix: Prefix) -> Result<Negotiated, Refusal> {
+/// Checks the peer's membership and settings, and then its disk identity on a blocking thread.
+async fn admit(
+    shared: &Arc<Shared>,
+    own: &Hello,
+    other: Hello,
+    prefix: Prefix,
+) -> Result<Negotiated, Refusal> {
+    let settings = shared
+        .service
+        .check_settings(other.node, &other.fingerprint)?;
+    if shared.peer(other.node).is_none() {
+        return Err(hello::unknown_node(own, &other));
+    }
+    if settings == Settings::MustBeEqual {
+        hello::validate_settings(own, &other)?;
+    }
     let service = Arc::clone(&shared.service);
     let admitted = edge::blocking(move || service.admit(other.node, other.disk)).await;
     let validated =

@@ -93,10 +93,12 @@ pub enum Reason {
     BadFrame,
     /// The other end presented no valid certificate for this cluster. This reason is never sent to it.
     Certificate,
+    /// The node was removed from the cluster.
+    Removed,
 }
 
 impl Reason {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::BadMagic,
         Self::Version,
         Self::OtherCluster,
@@ -110,6 +112,7 @@ impl Reason {
         Self::OversizeFrame,
         Self::BadFrame,
         Self::Certificate,
+        Self::Removed,
     ];
 
     /// Returns the label used in logs and metrics.
@@ -128,6 +131,7 @@ impl Reason {
             Self::OversizeFrame => "oversize_frame",
             Self::BadFrame => "bad_frame",
             Self::Certificate => "certificate",
+            Self::Removed => "removed",
         }
     }
 
@@ -147,19 +151,21 @@ impl Reason {
             Self::OversizeFrame => 10,
             Self::BadFrame => 11,
             Self::Certificate => 12,
+            Self::Removed => 13,
         }
     }
 }
 
+/// The rejection of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub(super) struct Refusal {
-    pub(super) reason: Reason,
+pub struct Refusal {
+    pub reason: Reason,
     pub(super) text: String,
 }
 
 impl Refusal {
-    pub(super) fn new(reason: Reason, text: impl Into<String>) -> Self {
+    pub fn new(reason: Reason, text: impl Into<String>) -> Self {
         Self {
             reason,
             text: text.into(),
@@ -277,13 +283,9 @@ fn negotiate_version(ours: Versions, theirs: Versions) -> Result<u16, Refusal> {
     Err(Refusal::new(Reason::Version, text))
 }
 
-/// Validates a dialler's hello, except for its disk identity. Error texts name nodes by id, because both ends
+/// Validates the cluster and the node ids in a dialler's hello. Error texts name nodes by id, because both ends
 /// log them.
-pub(super) fn validate_dialler(
-    own: &Hello,
-    is_known: impl Fn(NodeId) -> bool,
-    dialler: &Hello,
-) -> Result<(), Refusal> {
+pub(super) fn validate_dialler(own: &Hello, dialler: &Hello) -> Result<(), Refusal> {
     validate_cluster(own, dialler)?;
     if dialler.target != own.node {
         let (wanted, reached) = (dialler.target, own.node);
@@ -297,14 +299,15 @@ pub(super) fn validate_dialler(
         let text = format!("both ends of the connection claim to be node {}", own.node);
         return Err(Refusal::new(Reason::UnknownNode, text));
     }
-    if !is_known(dialler.node) {
-        let text = format!(
-            "node {} is not in the configuration of node {}",
-            dialler.node, own.node
-        );
-        return Err(Refusal::new(Reason::UnknownNode, text));
-    }
-    validate_settings(own, dialler)
+    Ok(())
+}
+
+pub(super) fn unknown_node(own: &Hello, other: &Hello) -> Refusal {
+    let text = format!(
+        "node {} is not in the configuration of node {}",
+        other.node, own.node
+    );
+    Refusal::new(Reason::UnknownNode, text)
 }
 
 /// Validates an acceptor's hello. This repeats most of the acceptor's checks, because neither end assumes
@@ -318,7 +321,7 @@ pub(super) fn validate_acceptor(own: &Hello, acceptor: &Hello) -> Result<(), Ref
         );
         return Err(Refusal::new(Reason::OtherNode, text));
     }
-    validate_settings(own, acceptor)
+    Ok(())
 }
 
 fn validate_cluster(own: &Hello, other: &Hello) -> Result<(), Refusal> {
@@ -335,7 +338,7 @@ fn validate_cluster(own: &Hello, other: &Hello) -> Result<(), Refusal> {
     Err(Refusal::new(Reason::OtherCluster, text))
 }
 
-fn validate_settings(own: &Hello, other: &Hello) -> Result<(), Refusal> {
+pub(super) fn validate_settings(own: &Hello, other: &Hello) -> Result<(), Refusal> {
     if own.fingerprint == other.fingerprint {
         return Ok(());
     }
@@ -471,7 +474,11 @@ mod tests {
     #[test]
     fn dialler_is_judged() {
         let check = |dialler: Hello, expected: Option<(Reason, &str)>| {
-            let validated = validate_dialler(&welcome(), |node| node <= 3, &dialler);
+            let validated =
+                validate_dialler(&welcome(), &dialler).and_then(|()| match dialler.node <= 3 {
+                    true => validate_settings(&welcome(), &dialler),
+                    false => Err(unknown_node(&welcome(), &dialler)),
+                });
             let validated = validated
                 .err()
                 .map(|refusal| (refusal.reason, refusal.text));
@@ -532,6 +539,7 @@ mod tests {
         let check = |acceptor: Hello, expected: Option<Reason>| {
             assert_eq!(
                 validate_acceptor(&hello(), &acceptor)
+                    .and_then(|()| validate_settings(&hello(), &acceptor))
                     .err()
                     .map(|refusal| refusal.reason),
                 expected

@@ -52,7 +52,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use accord_runtime::TcpListener;
@@ -74,7 +74,7 @@ pub use call::{CallError, ResponseFuture};
 pub use disk::{Admitted, Disk};
 pub use frame::URGENT;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX};
-pub use hello::Reason;
+pub use hello::{Reason, Refusal};
 pub use liveness::{Reach, Sighting, View};
 pub use mailbox::{CALLS_MAX, Unsent};
 pub use outgoing::{LinkLoad, QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX};
@@ -97,13 +97,13 @@ pub struct Config {
     pub node: NodeId,
     pub disk: Disk,
     /// The settings that must match on all nodes, in readable form, for example `replication=3 nodes=1,2,3`
-    /// (at most 4,096 bytes).
+    /// (at most 4,096 bytes). See also [`Service::check_settings`] and [`Transport::set_fingerprint`].
     pub fingerprint: String,
     /// Port 0 picks a free port; see [`Transport::local_addr`].
     pub listen: SocketAddr,
     /// The encryption for links; `None` for plaintext.
     pub encryption: Option<Arc<dyn Encryption>>,
-    /// The other nodes. An entry for `node` itself is ignored.
+    /// The other nodes at startup. See [`Transport::set_peers`].
     pub peers: Vec<PeerAddress>,
     pub timing: Timing,
     /// The maximum number of bytes queued for one peer; at most [`QUEUE_BYTES_MAX`].
@@ -150,6 +150,14 @@ impl Default for Timing {
     }
 }
 
+/// A service's verdict on a peer's fingerprint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settings {
+    /// The peer's fingerprint must equal this node's.
+    MustBeEqual,
+    Compatible,
+}
+
 /// The callbacks that the user of the transport implements.
 pub trait Service: Send + Sync + 'static {
     /// Handles a request. Called in frame order, one at a time per connection, on the task that reads the
@@ -158,6 +166,18 @@ pub trait Service: Send + Sync + 'static {
     /// The body shares its buffer (at most 64 KiB, or the frame itself if larger) with neighbouring frames.
     /// Copy any data that you keep for long.
     fn request(&self, from: NodeId, kind: u8, body: Bytes, reply: Reply);
+
+    /// Checks the fingerprint in a peer's handshake. It may add an unknown peer with [`Transport::set_peers`].
+    /// Must not block.
+    ///
+    /// # Errors
+    /// Rejects the connection, and both nodes log the text.
+    fn check_settings(&self, _node: NodeId, _fingerprint: &str) -> Result<Settings, Refusal> {
+        Ok(Settings::MustBeEqual)
+    }
+
+    /// Reports that a peer refused a connection with [`Reason::Removed`]. Must not block.
+    fn removed(&self) {}
 
     /// Checks that `disk` is the one on record for `node`, trusting it on first use. An error rejects the
     /// connection, and both nodes log its text.
@@ -212,33 +232,75 @@ impl Transport {
         let local_addr = listener.local_addr()?;
         let shared = Arc::new(Shared::new(config, service));
         let mut tasks = JoinSet::new();
-        let is_stopped = || {
-            let shared = Arc::clone(&shared);
-            move || shared.is_stopped()
-        };
         let accepting = accept::run(Arc::clone(&shared), listener);
-        tasks.spawn(vital::lifelong("peer-accept", accepting, is_stopped()));
-        for peer in shared.peers.values() {
-            let dialling = dial::run(Arc::clone(&shared), Arc::clone(peer));
-            tasks.spawn(vital::lifelong("peer-dial", dialling, is_stopped()));
-        }
-        Ok(Self {
+        let state = Arc::clone(&shared);
+        tasks.spawn(vital::lifelong("peer-accept", accepting, move || {
+            state.is_stopped()
+        }));
+        let transport = Self {
             shared,
             local_addr,
             tasks: Mutex::new(Some(tasks)),
-        })
+        };
+        transport.set_peers(&transport.shared.config.peers);
+        Ok(transport)
+    }
+
+    /// Replaces the set of peers. A node with several entries is dialled at each address in turn, and an entry
+    /// for this node is ignored. The links of nodes without an entry close; all other links stay up. Must be
+    /// called on a Tokio runtime.
+    pub fn set_peers(&self, entries: &[PeerAddress]) {
+        let shared = &self.shared;
+        let mut addresses: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+        for entry in entries.iter().filter(|it| it.node != shared.config.node) {
+            let known = addresses.entry(entry.node).or_default();
+            if !known.contains(&entry.addr) {
+                known.push(entry.addr.clone());
+            }
+        }
+        let mut tasks = lock(&self.tasks);
+        let Some(tasks) = tasks.as_mut() else {
+            return;
+        };
+        while tasks.try_join_next().is_some() {}
+        let mut peers = shared.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut dropped = peers.clone();
+        dropped.retain(|node, _| !addresses.contains_key(node));
+        peers.retain(|node, _| addresses.contains_key(node));
+        for (node, addresses) in addresses {
+            if let Some(peer) = peers.get(&node) {
+                peer.set_addresses(addresses);
+                continue;
+            }
+            let peer = Arc::new(PeerState::new(node, addresses, shared.config.node));
+            peers.insert(node, Arc::clone(&peer));
+            let dialling = dial::run(Arc::clone(shared), Arc::clone(&peer));
+            let shared = Arc::clone(shared);
+            let may_end = move || shared.is_stopped() || peer.is_dropped();
+            tasks.spawn(vital::lifelong("peer-dial", dialling, may_end));
+        }
+        drop(peers);
+        for (node, peer) in dropped {
+            peer.drop_link();
+            if let Some(incoming) = lock(&shared.incoming).get(&node) {
+                incoming.mailbox.close();
+            }
+        }
+    }
+
+    /// Replaces the fingerprint that later handshakes send.
+    pub fn set_fingerprint(&self, fingerprint: &str) {
+        let fingerprint = hello::truncate_utf8(fingerprint, hello::FINGERPRINT_BYTES_MAX);
+        fingerprint.clone_into(&mut lock(&self.shared.fingerprint));
     }
 
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Returns a handle for calls to `node`, or `None` if it is not a configured peer.
+    /// Returns a handle for calls to `node`, or `None` if it is not a peer.
     pub fn peer(&self, node: NodeId) -> Option<Peer> {
-        self.shared
-            .peers
-            .get(&node)
-            .map(|state| Peer::new(Arc::clone(state)))
+        self.shared.peer(node).map(Peer::new)
     }
 
     /// Returns whether `node` can reach this node, even if the outgoing link is down. A frozen node's
@@ -247,7 +309,7 @@ impl Transport {
     pub fn has_incoming_link(&self, node: NodeId) -> bool {
         let timing = &self.shared.config.timing;
         let silence_max = timing.ping_every * CALLERS_SILENCE + timing.silent_after;
-        let lost_at = self.shared.peers.get(&node).and_then(|peer| peer.lost_at());
+        let lost_at = self.shared.peer(node).and_then(|peer| peer.lost_at());
         let incoming = lock(&self.shared.incoming);
         let heard_at = incoming.get(&node).map(|it| it.mailbox.heard_at());
         heard_at.is_some_and(|at| at.elapsed() < silence_max && Some(at) > lost_at)
@@ -256,7 +318,8 @@ impl Transport {
     /// Returns the peers whose outgoing link is up, each with the nodes that it listed in its last ping.
     /// Changes are sent to peers immediately, without waiting for the next scheduled ping.
     pub fn alive(&self) -> View {
-        let sightings = self.shared.peers.values().filter_map(|peer| {
+        let peers = self.shared.peers();
+        let sightings = peers.values().filter_map(|peer| {
             let (node, sees) = (peer.node, peer.sees());
             peer.is_up().then_some(Sighting { node, sees })
         });
@@ -302,7 +365,8 @@ impl Drop for Transport {
 struct Shared {
     config: Config,
     service: Arc<dyn Service>,
-    peers: BTreeMap<NodeId, Arc<PeerState>>,
+    fingerprint: Mutex<String>,
+    peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     /// The current incoming connection of each peer. A newer one replaces it.
     incoming: Mutex<BTreeMap<NodeId, Incoming>>,
     /// The nodes that this node lists in its pings.
@@ -317,14 +381,11 @@ struct Shared {
 
 impl Shared {
     fn new(config: Config, service: Arc<dyn Service>) -> Self {
-        let others = config.peers.iter().filter(|peer| peer.node != config.node);
-        let peers = others
-            .map(|peer| (peer.node, Arc::new(PeerState::new(peer, config.node))))
-            .collect();
         Self {
+            fingerprint: Mutex::new(config.fingerprint.clone()),
             config,
             service,
-            peers,
+            peers: RwLock::default(),
             incoming: Mutex::default(),
             sightings: Sightings::default(),
             alive_changes: watch::Sender::new(0),
@@ -333,6 +394,14 @@ impl Shared {
             stopped: watch::Sender::new(false),
             reconnections: AtomicU64::new(0),
         }
+    }
+
+    fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Arc<PeerState>>> {
+        self.peers.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn peer(&self, node: NodeId) -> Option<Arc<PeerState>> {
+        self.peers().get(&node).cloned()
     }
 
     fn is_stopped(&self) -> bool {
@@ -354,12 +423,10 @@ impl Shared {
     /// Recomputes the set of connected peers and sends it on every link. The lazy iterator runs under the
     /// set's lock, so concurrent updates cannot overwrite each other.
     fn sightings_changed(&self) {
-        let up = self
-            .peers
-            .values()
-            .filter(|peer| peer.is_up())
-            .map(|peer| peer.node);
-        self.sightings.set(up);
+        let peers = self.peers();
+        let up = peers.values().filter(|peer| peer.is_up());
+        self.sightings.set(up.map(|peer| peer.node));
+        drop(peers);
         self.each_mailbox(|mailbox| mailbox.wake_link());
         self.alive_changed();
     }
@@ -369,7 +436,7 @@ impl Shared {
     }
 
     fn each_mailbox(&self, act: impl Fn(&mailbox::Mailbox)) {
-        self.peers
+        self.peers()
             .values()
             .filter_map(|peer| peer.mailbox())
             .for_each(|mailbox| act(&mailbox));
@@ -406,11 +473,6 @@ fn check(config: &Config) -> Result<(), Rejection> {
     }
     if config.peers.len() > NODES_MAX {
         return Err(format!("a cluster has at most {NODES_MAX} nodes").into());
-    }
-    let mut nodes: Vec<NodeId> = config.peers.iter().map(|peer| peer.node).collect();
-    nodes.sort_unstable();
-    if let Some(twice) = nodes.windows(2).find(|pair| pair[0] == pair[1]) {
-        return Err(format!("node {} is named twice among the peers", twice[0]).into());
     }
     if timing.ping_every.is_zero() || timing.silent_after < timing.ping_every * 3 {
         return Err("silent_after must be at least three times ping_every".into());

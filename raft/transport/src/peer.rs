@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::call::{CallError, ResponseFuture};
 use super::liveness::{Reach, WayBack};
 use super::mailbox::{Mailbox, Unsent, Waiter};
-use super::{LinkLoad, NodeId, PeerAddress, Traffic};
+use super::{LinkLoad, NodeId, Traffic};
 
 /// The size bounds of a catch-up chunk: large enough to be worth a request, small enough to hold in memory.
 const BULK_BYTES_MIN: usize = 64 << 10;
@@ -42,8 +42,7 @@ impl Peer {
     /// Creates a test peer that accepts every request and never responds.
     #[cfg(any(test, feature = "fuzzing"))]
     pub fn silent(node: NodeId) -> Self {
-        let addr = String::new();
-        let state = PeerState::new(&PeerAddress { node, addr }, 0);
+        let state = PeerState::new(node, Vec::new(), 0);
         state.went_up(Arc::new(Mailbox::new(true, super::QUEUE_BYTES_MAX)));
         Self(Arc::new(state))
     }
@@ -213,7 +212,10 @@ pub(super) struct PeerState {
     pub(super) node: NodeId,
     /// The id of the local node.
     this_node: NodeId,
-    pub(super) addr: String,
+    /// The addresses to try, in order.
+    addresses: Mutex<Vec<String>>,
+    /// Whether the node is no longer a peer.
+    is_dropped: AtomicBool,
     /// Interrupts the dial backoff when the peer connects to this node.
     pub(super) redial: Notify,
     /// The mailbox of the outgoing connection, while it is up.
@@ -236,11 +238,12 @@ pub(super) struct PeerState {
 }
 
 impl PeerState {
-    pub(super) fn new(peer: &PeerAddress, this_node: NodeId) -> Self {
+    pub(super) fn new(node: NodeId, addresses: Vec<String>, this_node: NodeId) -> Self {
         Self {
-            node: peer.node,
+            node,
             this_node,
-            addr: peer.addr.clone(),
+            addresses: Mutex::new(addresses),
+            is_dropped: AtomicBool::new(false),
             redial: Notify::new(),
             mailbox: RwLock::default(),
             sees: Mutex::default(),
@@ -253,6 +256,31 @@ impl PeerState {
             bulk_lock: Arc::default(),
             lost_at: Mutex::default(),
         }
+    }
+
+    pub(super) fn addresses(&self) -> Vec<String> {
+        lock(&self.addresses).clone()
+    }
+
+    pub(super) fn set_addresses(&self, addresses: Vec<String>) {
+        let mut known = lock(&self.addresses);
+        if *known != addresses {
+            *known = addresses;
+            self.redial.notify_one();
+        }
+    }
+
+    /// Closes the outgoing link permanently. The dialling task checks the flag after a link has come up, so no
+    /// link stays open.
+    pub(super) fn drop_link(&self) {
+        self.is_dropped.store(true, Ordering::SeqCst);
+        if let Some(mailbox) = self.mailbox() {
+            mailbox.close();
+        }
+    }
+
+    pub(super) fn is_dropped(&self) -> bool {
+        self.is_dropped.load(Ordering::SeqCst)
     }
 
     pub(super) fn is_up(&self) -> bool {

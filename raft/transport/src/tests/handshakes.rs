@@ -294,11 +294,6 @@ async fn contradictory_configurations_are_refused_at_once() {
     )
     .await;
     refuses(
-        |config| config.peers.push(config.peers[0].clone()),
-        "node 2 is named twice",
-    )
-    .await;
-    refuses(
         |config| config.timing.silent_after = config.timing.ping_every,
         "three times",
     )

@@ -335,3 +335,39 @@ async fn answers_are_flushed_before_a_stop() {
     assert_eq!(call.await, Ok(number(4)));
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn peers_can_be_dropped_and_added_with_several_addresses() {
+    let cluster = pair().await;
+    let (node, other) = (&cluster.nodes[&1], &cluster.nodes[&2]);
+    node.transport.set_peers(&[]);
+    assert!(node.transport.peer(2).is_none());
+    until("node 2 is refused", || {
+        node.refused(Reason::UnknownNode) > 0
+    })
+    .await;
+    until("both links are down", || {
+        node.transitions().len() == 2 && !other.peer(1).is_up()
+    })
+    .await;
+
+    // The first address is this node's own, so the handshake fails there.
+    let addresses = [node, other].map(|it| PeerAddress {
+        node: 2,
+        addr: it.transport.local_addr().to_string(),
+    });
+    node.transport.set_peers(&addresses);
+    cluster.all_up().await;
+    assert_eq!(
+        node.peer(2).call(ECHO, number(9), LONG).await,
+        Ok(number(9))
+    );
+
+    node.transport.set_peers(&addresses[..1]);
+    assert_eq!(
+        node.peer(2).call(ECHO, number(8), LONG).await,
+        Ok(number(8)),
+        "a link that is up stays up"
+    );
+    cluster.stop().await;
+}
