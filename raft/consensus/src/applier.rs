@@ -330,6 +330,8 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | SetNodes(_)
                 | RaiseLevel(_)
                 | ChangeRule(_)
+                | Cluster(_)
+                | Reconcile(_)
         )
     };
     Batch::read(batch).is_ok_and(|batch| {

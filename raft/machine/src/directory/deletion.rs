@@ -14,10 +14,11 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::keys::{self, KeyRange, Leftover, ObjectRow};
+use super::moves::Placement;
 use super::rules::{self, Change, List};
 use super::{
-    CHANNEL_VERSION, Channel, Object, Record, channel_of_group, channel_rows, count_replicas,
-    generations, get, next_group, put, scan, settings,
+    CHANNEL_VERSION, Channel, Object, Record, channel_of_group, channel_rows, generations, get,
+    moves, next_group, put, scan, settings,
 };
 use crate::{MachineError, Overlay, Row, View, codec};
 
@@ -52,9 +53,8 @@ impl Holders {
         self.replicas_min = self.replicas_min.into_iter().chain(count).min();
     }
 
-    fn add_channel(&mut self, channel: &Channel) {
-        let replicas = &channel.replicas;
-        self.add(replicas.iter().copied(), Some(replicas.len()));
+    fn add_channel(&mut self, placement: &Placement) {
+        self.add(placement.holders(), Some(placement.voters_min()));
     }
 }
 
@@ -128,7 +128,7 @@ pub fn holders(view: &dyn View, object: Object) -> Result<Holders, MachineError>
             };
             after = Some(*last);
             for (_, channel) in &page {
-                holders.add_channel(channel);
+                holders.add_channel(&moves::placement(view, channel)?);
             }
         }
     }
@@ -248,8 +248,7 @@ fn remove_channel(
     rows.delete(Table::State, key);
     rows.delete(Table::State, keys::channel_id(&channel.id));
     rows.delete(Table::State, keys::group(channel.group));
-    count_replicas(rows, &channel.replicas, -1)?;
-    holders.add_channel(channel);
+    holders.add_channel(&moves::remove(rows, channel)?);
     log(rows, Deletion::Group(channel.group))
 }
 

@@ -27,6 +27,12 @@
 //! | `24` number u64 BE | deletion |
 //! | `25` | the revision of the last retention change |
 //! | `26` revision u64 BE | the object whose retention policy changed |
+//! | `27` | the roster |
+//! | `28` | the idempotency keys of the last cluster changes |
+//! | `29` group u64 BE | the placement of a channel that has moved |
+//! | `2a` | the groups with a move in progress |
+//! | `2b` | the revision of the last placement change |
+//! | `2c` slot u64 BE | a revision, and the group whose placement changed in it |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -59,6 +65,12 @@ const DELETIONS_TAG: u8 = 0x23;
 const DELETION_TAG: u8 = 0x24;
 const RETENTION_REVISION_TAG: u8 = 0x25;
 const RETENTION_CHANGE_TAG: u8 = 0x26;
+const ROSTER_TAG: u8 = 0x27;
+const CLUSTER_REQUESTS_TAG: u8 = 0x28;
+const PLACEMENT_TAG: u8 = 0x29;
+const MOVES_TAG: u8 = 0x2a;
+const PLACEMENT_REVISION_TAG: u8 = 0x2b;
+const PLACEMENT_CHANGE_TAG: u8 = 0x2c;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -221,6 +233,30 @@ pub(super) fn retention_revision() -> Vec<u8> {
 
 pub(super) fn retention_change(revision: u64) -> Vec<u8> {
     key(RETENTION_CHANGE_TAG, &[&revision.to_be_bytes()])
+}
+
+pub(super) fn roster() -> Vec<u8> {
+    vec![ROSTER_TAG]
+}
+
+pub(super) fn cluster_requests() -> Vec<u8> {
+    vec![CLUSTER_REQUESTS_TAG]
+}
+
+pub(super) fn placement(group: u64) -> Vec<u8> {
+    key(PLACEMENT_TAG, &[&group.to_be_bytes()])
+}
+
+pub(super) fn moves() -> Vec<u8> {
+    vec![MOVES_TAG]
+}
+
+pub(super) fn placement_revision() -> Vec<u8> {
+    vec![PLACEMENT_REVISION_TAG]
+}
+
+pub(super) fn placement_change(slot: u64) -> Vec<u8> {
+    key(PLACEMENT_CHANGE_TAG, &[&slot.to_be_bytes()])
 }
 
 /// Parses the key of an [`ObjectRow`].

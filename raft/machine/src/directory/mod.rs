@@ -7,14 +7,17 @@
 //! - An id always refers to the same server or channel. Creating it again returns the existing record, until
 //!   a rename or deletion releases the id's key (`generations.rs`).
 //! - No lookup returns a deleted server or channel, or a channel of a deleted server.
-//! - Each node's counts of replicas and preferred leaderships match the channel records, even after the node
-//!   is removed.
+//! - Each node's counts of replicas and preferred leaderships match the channels' voters, even after the
+//!   node is removed.
 
 pub mod deletion;
 mod generations;
 mod keys;
+pub mod moves;
 mod ops;
 mod placement;
+pub mod planner;
+pub mod roster;
 pub mod rules;
 pub mod settings;
 #[cfg(test)]
@@ -62,6 +65,8 @@ pub const RULES_LEVEL: u32 = 3;
 pub const PLACEMENT_LEVEL: u32 = 4;
 /// The feature level that introduced changes to messages, channels and servers.
 pub const CHANGES_LEVEL: u32 = 5;
+/// The feature level that introduced the roster and replica moves.
+pub const MEMBERSHIP_LEVEL: u32 = 6;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 
@@ -81,7 +86,8 @@ pub struct Channel {
     pub name: String,
     /// The number of the channel's Raft group, from 1.
     pub group: u64,
-    /// The nodes with the initial replicas, starting with the preferred leader.
+    /// The nodes with the initial replicas, starting with the first leader. See [`moves::placement`] for the
+    /// current ones.
     pub replicas: Vec<u64>,
     /// The creation time, in Unix milliseconds by the directory's clock.
     pub created_ms: u64,

@@ -7,12 +7,14 @@ use bincode::{BorrowDecode, Encode};
 use super::{DirectoryOp, State};
 use crate::directory::{
     LEVEL_VERSION, NODE_VERSION, REPLICATION_MAX, ZONE_BYTES_MAX, keys, level, node_rows, put,
+    roster,
 };
 use crate::operation::ALWAYS;
 use crate::response::tag;
 use crate::{ApplyResult, MachineError, NODES_MAX, NoRejection, Operation, View};
 
-/// Sets the cluster's nodes and the replication factor of new channels.
+/// Sets the cluster's nodes and the replication factor of new channels. Once there is a roster, it sets only
+/// the replication factor and the zones, and only until the roster is managed.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct SetNodes<'a> {
     /// From 1 to [`REPLICATION_MAX`].
@@ -42,6 +44,17 @@ impl DirectoryOp for SetNodes<'_> {
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let members: BTreeMap<u64, Option<&str>> = self.nodes.iter().copied().collect();
+        if let Some(mut roster) = roster::of(state.rows)? {
+            if !roster.is_managed {
+                (state.head.replication, roster.replication) = (self.replication, self.replication);
+                for (id, zone) in members {
+                    let member = roster.members.entry(id);
+                    member.and_modify(|it| it.zone = zone.map(str::to_owned));
+                }
+                roster::store(state.rows, &mut roster)?;
+            }
+            return Ok(Ok(()));
+        }
         let mut rows = node_rows(state.rows)?;
         for id in members.keys() {
             rows.entry(*id).or_default();

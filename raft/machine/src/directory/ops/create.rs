@@ -7,7 +7,8 @@ use super::{DirectoryOp, State};
 use crate::directory::keys::{self, ChannelKey};
 use crate::directory::{
     Avoided, CHANNEL_VERSION, Channel, NAME_BYTES_MAX, Object, PLACEMENT_LEVEL, POINTER_VERSION,
-    SERVER_VERSION, Server, channel, count_replicas, generations, nodes, placement, put, server,
+    SERVER_VERSION, Server, channel, count_replicas, generations, nodes, placement, put, roster,
+    server,
 };
 use crate::operation::ALWAYS;
 use crate::response::tag;
@@ -122,7 +123,11 @@ impl CreateChannel<'_> {
         if server(state.rows, &self.server)?.is_none() {
             return Ok(Err(CreateChannelRejection::NoSuchServer));
         }
-        let replicas = placement::choose(&nodes(state.rows)?, state.head.replication, avoided);
+        let mut nodes = nodes(state.rows)?;
+        if let Some(roster) = roster::of(state.rows)? {
+            nodes.retain(|node| roster.state(node.id).is_some_and(|it| it.holds_replicas()));
+        }
+        let replicas = placement::choose(&nodes, state.head.replication, avoided);
         if replicas.is_empty() {
             return Ok(Err(CreateChannelRejection::NoNodes));
         }

@@ -3,12 +3,14 @@
 mod cluster;
 mod create;
 mod delete;
+mod membership;
 mod rule;
 mod update;
 
 pub use cluster::*;
 pub use create::*;
 pub use delete::*;
+pub use membership::*;
 pub use rule::*;
 pub use update::*;
 
@@ -29,6 +31,8 @@ commands! {
         Update(Update<'a>),
         Delete(Delete<'a>),
         Purge(Purge),
+        Cluster(Cluster<'a>),
+        Reconcile(Reconcile),
     }
 }
 

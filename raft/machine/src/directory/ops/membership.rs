@@ -1,0 +1,212 @@
+//! Changes the roster and the placement of channels: the operator's requests, and the steps that carry them out.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{DirectoryOp, State};
+use crate::directory::roster::{
+    self, ADDRESS_BYTES_MAX, ClusterChange, ClusterRejection, Member, NodeState, Roster,
+};
+use crate::directory::{MEMBERSHIP_LEVEL, fingerprint, get, keys, moves, nodes, put};
+use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
+
+/// The number of changes whose idempotency keys are remembered.
+const REQUESTS_MAX: usize = 256;
+const REQUESTS_VERSION: u8 = 1;
+
+/// The fingerprints of a request's key and change, and its output.
+type Request = ([u8; 16], [u8; 16], Option<u64>);
+
+/// Applies an operator's change. The output is the node that it concerns.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Cluster<'a> {
+    /// The idempotency key. A repeat with this key changes nothing, and has the same output.
+    pub key: &'a str,
+    pub change: ClusterChange,
+}
+
+impl Operation for Cluster<'_> {
+    const LEVEL: u32 = MEMBERSHIP_LEVEL;
+    type Output = Option<u64>;
+    type Rejection = ClusterRejection;
+
+    /// More nodes or fewer replicas are remedies for full disks.
+    fn frees_space(&self) -> bool {
+        true
+    }
+}
+
+impl DirectoryOp for Cluster<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let Some(mut roster) = roster::of(state.rows)? else {
+            return Ok(Err(ClusterRejection::NoRoster));
+        };
+        let row = keys::cluster_requests();
+        let requests = get(state.rows, &row, REQUESTS_VERSION, "cluster requests")?;
+        let mut requests: Vec<Request> = requests.unwrap_or_default();
+        let (key, change) = (fingerprint(&self.key), fingerprint(&self.change));
+        match requests.iter().find(|request| request.0 == key) {
+            Some((_, earlier, node)) if *earlier == change => return Ok(Ok(*node)),
+            Some(_) => return Ok(Err(ClusterRejection::KeyReused)),
+            None => {}
+        }
+        let node = match roster.change(&self.change) {
+            Ok(node) => node,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        requests.push((key, change, node));
+        requests.drain(..requests.len().saturating_sub(REQUESTS_MAX));
+        put(state.rows, row, REQUESTS_VERSION, &requests);
+        state.head.replication = roster.replication;
+        roster::store(state.rows, &mut roster)?;
+        Ok(Ok(node))
+    }
+}
+
+/// A step that a node takes by itself. Each does nothing if its precondition no longer holds, so it may be
+/// repeated or delayed.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum Reconcile {
+    /// Creates the roster from the recorded nodes, with these addresses.
+    CreateRoster(Vec<Addresses>),
+    SetAddresses(Addresses),
+    /// A joining node has copied the directory.
+    Activate(u64),
+    /// A leaving node no longer votes in the directory. It is removed if it holds no replica.
+    Retire(u64),
+    /// Sets the target of each group, given with the epoch of its placement.
+    BeginMoves(Vec<(u64, u64, Vec<u64>)>),
+    /// Each group has committed the target of this epoch as its membership.
+    FinishMoves(Vec<(u64, u64)>),
+    /// A scan for the plan with this id has found no channel to move.
+    EndPlan(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Addresses {
+    pub node: u64,
+    pub api: String,
+    pub peer: String,
+}
+
+impl Operation for Reconcile {
+    const LEVEL: u32 = MEMBERSHIP_LEVEL;
+    type Output = ();
+    type Rejection = NoRejection;
+
+    fn frees_space(&self) -> bool {
+        true
+    }
+
+    fn output_if_lost(&self) -> Option<()> {
+        Some(())
+    }
+}
+
+impl DirectoryOp for Reconcile {
+    fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
+        let fits = |it: &Addresses| it.api.len().max(it.peer.len()) <= ADDRESS_BYTES_MAX;
+        Ok(match self {
+            Reconcile::CreateRoster(all) => all.iter().all(fits),
+            Reconcile::SetAddresses(addresses) => fits(addresses),
+            Reconcile::BeginMoves(all) => all.len() <= moves::MOVES_MAX,
+            Reconcile::FinishMoves(all) => all.len() <= moves::MOVES_MAX,
+            Reconcile::Activate(_) | Reconcile::Retire(_) | Reconcile::EndPlan(_) => true,
+        })
+    }
+
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let before = roster::of(state.rows)?;
+        let after = match (before.clone(), self) {
+            (None, Reconcile::CreateRoster(addresses)) => first_roster(state, addresses)?,
+            (None, _) => None,
+            (Some(roster), _) => Some(self.step(state, roster)?),
+        };
+        if after != before
+            && let Some(mut roster) = after
+        {
+            roster::store(state.rows, &mut roster)?;
+        }
+        Ok(Ok(()))
+    }
+}
+
+impl Reconcile {
+    fn step(&self, state: &mut State<'_, '_>, mut roster: Roster) -> Result<Roster, MachineError> {
+        let rows = &mut *state.rows;
+        match self {
+            Reconcile::CreateRoster(_) => {}
+            Reconcile::SetAddresses(Addresses { node, api, peer }) => {
+                if let Some(member) = roster.members.get_mut(node) {
+                    (member.api, member.peer) = (api.clone(), peer.clone());
+                }
+            }
+            Reconcile::Activate(node) => {
+                let member = roster.members.get_mut(node);
+                if let Some(member) = member.filter(|it| it.state == NodeState::Joining) {
+                    member.state = NodeState::Active;
+                }
+            }
+            Reconcile::Retire(node) => {
+                if roster.state(*node) == Some(NodeState::Leaving) && !holds_replicas(rows, *node)?
+                {
+                    roster.retire(*node);
+                }
+            }
+            Reconcile::BeginMoves(all) => {
+                for (group, epoch, target) in all {
+                    moves::begin(rows, &roster, *group, *epoch, target)?;
+                }
+            }
+            Reconcile::FinishMoves(all) => {
+                for (group, epoch) in all {
+                    moves::finish(rows, *group, *epoch)?;
+                }
+            }
+            Reconcile::EndPlan(id) => {
+                let mut is_done = moves::moving_groups(rows)?.is_empty();
+                for node in roster.nodes(|state| state == NodeState::Leaving) {
+                    is_done &= !holds_replicas(rows, node)?;
+                }
+                roster.plan.take_if(|plan| plan.id == *id && is_done);
+            }
+        }
+        Ok(roster)
+    }
+}
+
+/// Whether a node is a holder of any channel.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn holds_replicas(view: &dyn View, node: u64) -> Result<bool, MachineError> {
+    let is_voter = nodes(view)?
+        .iter()
+        .any(|it| it.id == node && it.channels > 0);
+    Ok(is_voter
+        || moves::in_progress(view)?
+            .iter()
+            .any(|(_, it)| it.is_held_by(node)))
+}
+
+/// Returns `None` unless every recorded node has addresses.
+fn first_roster(
+    state: &State<'_, '_>,
+    addresses: &[Addresses],
+) -> Result<Option<Roster>, MachineError> {
+    let members = nodes(state.rows)?.into_iter().map(|node| {
+        let found = addresses.iter().find(|it| it.node == node.id)?;
+        let member = Member {
+            api: found.api.clone(),
+            peer: found.peer.clone(),
+            zone: node.zone,
+            state: NodeState::Active,
+        };
+        Some((node.id, member))
+    });
+    let roster = members.collect::<Option<_>>().map(|members| Roster {
+        replication: state.head.replication,
+        members,
+        ..Roster::default()
+    });
+    Ok(roster.filter(|roster| !roster.members.is_empty()))
+}
