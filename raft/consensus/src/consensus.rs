@@ -20,6 +20,8 @@ use tokio::time::Instant;
 
 use crate::applier::Commits;
 use crate::applier::Progress;
+use crate::copies::ReplicaCopy;
+use crate::copies::Throttle;
 use crate::core::Core;
 use crate::core::Deferred;
 use crate::core::Event;
@@ -36,6 +38,8 @@ use crate::opening::LeaderPosition;
 use crate::opening::Opening;
 use crate::openraft::FullRaft;
 use crate::openraft::IncomingSnapshot;
+use crate::openraft::reconfiguration::Reconfiguration;
+use crate::openraft::reconfiguration::ReconfigurationError;
 use crate::openraft::wire::AppendRequest;
 use crate::openraft::wire::decode_vote_request;
 use crate::openraft::wire::encode_higher_vote;
@@ -363,6 +367,34 @@ impl Consensus {
         if let Some(raft) = self.engine.full_raft() {
             raft.allow_elections();
         }
+    }
+
+    /// Falls back to full Raft, and begins a membership change in the term that this node leads.
+    ///
+    /// # Errors
+    /// `NotLeader` unless this node leads, or if it stops leading before a quorum has confirmed it.
+    pub async fn reconfigure(&self) -> Result<Reconfiguration, ReconfigurationError> {
+        if !self.leadership().is_this_node() {
+            return Err(ReconfigurationError::NotLeader);
+        }
+        let raft = self.engine.fall_back("the membership changes").await;
+        let raft = raft.map_err(|_| ReconfigurationError::NotLeader)?;
+        let mut changes = self.leader_changes();
+        while matches!(self.leadership(), Leadership::ThisNodeUnconfirmed { .. })
+            && changes.changed().await
+        {}
+        Reconfiguration::begin(raft).await
+    }
+
+    /// Throttles and counts the entries up to `last` and the snapshots that are sent to `node`, until the result is
+    /// dropped.
+    pub fn begin_copy(
+        &self,
+        node: NodeId,
+        last: u64,
+        throttle: &Arc<Throttle>,
+    ) -> Arc<ReplicaCopy> {
+        self.engine.parts.copies.begin(node, last, throttle)
     }
 
     pub async fn transfer_leader(&self, to: NodeId) {

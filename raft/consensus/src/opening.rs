@@ -30,8 +30,7 @@ pub struct Opening<'a> {
     /// bootstrapped it before: a disk that went back would give the places of the first entries to others. Else it
     /// asks for the next term.
     pub may_begin: bool,
-    /// The replicas that the directory gave the group. One that holds nothing is bootstrapped with them:
-    /// the first leads its first term.
+    /// The voters with which an empty replica is bootstrapped. The first leads the first term.
     pub replicas: Option<Vec<NodeId>>,
     /// Given back once it is open, or waits for others.
     pub turn: SemaphorePermit<'a>,

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::applier::Applier;
 use crate::applier::Commits;
 use crate::applier::Published;
+use crate::copies::Copies;
 use crate::core::Knowledge;
 use crate::opening::ConsensusOptions;
 
@@ -28,6 +29,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) peer: PeerOf,
     /// The highest index through which a purge has stopped waiting for followers.
     pub(crate) overdue_purge: Arc<AtomicU64>,
+    pub(crate) copies: Copies,
     knowledge: watch::Sender<Knowledge>,
 }
 
@@ -47,6 +49,7 @@ impl ReplicaParts {
             published: Arc::default(),
             peer,
             overdue_purge: Arc::default(),
+            copies: Copies::default(),
             knowledge: watch::Sender::new(Knowledge::new(options.node, None, false)),
         })
     }

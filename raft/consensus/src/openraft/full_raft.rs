@@ -48,7 +48,7 @@ use crate::wire;
 /// A cheap handle. Commands without a result fail only when the replica has stopped, and then nothing needs them.
 #[derive(Clone)]
 pub(crate) struct FullRaft {
-    raft: Raft<TypeConfig, StateMachine>,
+    pub(super) raft: Raft<TypeConfig, StateMachine>,
     /// Aborts the purging task when the last handle is dropped.
     _purging: Arc<JoinSet<()>>,
 }
@@ -64,10 +64,7 @@ impl FullRaft {
         // openraft's own policy asserts that no purge beyond its target is pending, which `purge_through` violates.
         let keep_entries = std::mem::replace(&mut config.max_in_snapshot_log_to_keep, u64::MAX);
         config.enable_leader_restore = Some(parts.knowledge().resumes);
-        let peer = Arc::clone(&parts.peer);
-        let network = Network::new(group, Arc::clone(&parts.overdue_purge), move |node| {
-            peer(node)
-        });
+        let network = Network::new(parts);
         let log = LogStore::new(parts.group.clone());
         let raft = Raft::new(parts.options.node, Arc::new(config), network, log, machine).await;
         let raft = raft.map_err(io::Error::other)?;

@@ -27,6 +27,21 @@ pub(crate) fn applied(group: &storage::Group) -> io::Result<crate::membership::M
     Ok(types::membership_of(&load(group)?))
 }
 
+/// Returns the applied membership of a group that need not be open. It has no voters if the replica is empty.
+///
+/// # Errors
+/// If the row cannot be read.
+pub fn stored(
+    store: &storage::Store,
+    id: storage::GroupId,
+) -> io::Result<crate::membership::Membership> {
+    let row = store.state_row(id, KEY).map_err(io::Error::other)?;
+    let stored = row.map(|row| types::decode_stored_membership(&row));
+    Ok(types::membership_of(
+        &stored.transpose()?.unwrap_or_default(),
+    ))
+}
+
 /// The entry that makes these nodes the voters, and the row that applying it writes.
 ///
 /// # Errors

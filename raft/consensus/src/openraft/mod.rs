@@ -10,6 +10,7 @@ mod log_store;
 pub(crate) mod membership;
 mod network;
 mod pipeline;
+pub(crate) mod reconfiguration;
 mod runtime;
 #[cfg(test)]
 mod seeds;

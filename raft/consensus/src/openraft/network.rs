@@ -42,25 +42,27 @@ use super::snapshot::send_snapshot;
 use super::types::TypeConfig;
 use super::types::Vote;
 use super::wire;
+use crate::copies::Copies;
 use crate::kind;
+use crate::parts::PeerOf;
+use crate::parts::ReplicaParts;
 
 /// Makes the clients of one group.
+#[derive(Clone)]
 pub struct Network {
     group: u64,
     overdue_purge: Arc<AtomicU64>,
-    peer: Box<dyn Fn(NodeId) -> Option<Peer> + Send + Sync>,
+    copies: Copies,
+    peer: PeerOf,
 }
 
 impl Network {
-    pub fn new(
-        group: u64,
-        overdue_purge: Arc<AtomicU64>,
-        peer: impl Fn(NodeId) -> Option<Peer> + Send + Sync + 'static,
-    ) -> Self {
+    pub fn new(parts: &ReplicaParts) -> Self {
         Network {
-            group,
-            overdue_purge,
-            peer: Box::new(peer),
+            group: parts.group.id().0,
+            overdue_purge: Arc::clone(&parts.overdue_purge),
+            copies: parts.copies.clone(),
+            peer: Arc::clone(&parts.peer),
         }
     }
 }
@@ -71,23 +73,24 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> Client {
         Client {
             group: self.group,
-            overdue_purge: Arc::clone(&self.overdue_purge),
-            peer: (self.peer)(target),
+            target,
+            network: self.clone(),
         }
     }
 }
 
-/// One group's way to one other node.
+/// Sends one group's requests to one other node.
 pub struct Client {
     group: u64,
-    overdue_purge: Arc<AtomicU64>,
-    peer: Option<Peer>,
+    target: NodeId,
+    network: Network,
 }
 
 impl Client {
-    fn peer(&self) -> Result<&Peer, RPCError<TypeConfig>> {
-        let peer = self.peer.as_ref();
-        peer.ok_or_else(|| unreachable("no such node in the configuration"))
+    /// Looks the peer up for each use, because the log may name a node before this node has learned of it.
+    fn peer(&self) -> Result<Peer, RPCError<TypeConfig>> {
+        let peer = (self.network.peer)(self.target);
+        peer.ok_or_else(|| unreachable("the node is not a member of the cluster"))
     }
 
     async fn call(
@@ -111,7 +114,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut sent = Sent::new(self.group, self.peer()?, Traffic::Live(self.group), request);
+        let mut sent = Sent::new(
+            self.group,
+            &self.peer()?,
+            Traffic::Live(self.group),
+            request,
+        );
         sent.answer().await.map(Into::into)
     }
 
@@ -128,8 +136,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let answers = match self.peer() {
             Ok(peer) => Pipeline::new(
                 self.group,
-                peer.clone(),
-                Arc::clone(&self.overdue_purge),
+                peer,
+                Arc::clone(&self.network.overdue_purge),
+                self.network.copies.clone(),
                 input,
             )
             .answers()
@@ -166,10 +175,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let peer = self.peer()?.clone();
+        let peer = self.peer()?;
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            result = send_snapshot(peer, self.group, vote, snapshot) => match result {
+            result = send_snapshot(peer, self.group, &self.network.copies, vote, snapshot) => match result {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
                     tracing::warn!(group = self.group, %error, "a snapshot was not taken");

@@ -27,6 +27,7 @@ use super::types::LogId;
 use super::types::TypeConfig;
 use super::wire;
 use super::wire::AppendRequest;
+use crate::copies::Copies;
 use crate::kind;
 use crate::kind::REPLICATION_DEADLINE;
 
@@ -47,6 +48,7 @@ pub(super) struct Pipeline<S> {
     peer: Peer,
     /// See `ReplicaParts::overdue_purge`.
     overdue_purge: Arc<AtomicU64>,
+    copies: Copies,
     /// `None` once it has ended.
     input: Option<S>,
     sent: VecDeque<Sent>,
@@ -63,11 +65,18 @@ pub(super) struct Sent {
 }
 
 impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
-    pub(super) fn new(group: u64, peer: Peer, overdue_purge: Arc<AtomicU64>, input: S) -> Self {
+    pub(super) fn new(
+        group: u64,
+        peer: Peer,
+        overdue_purge: Arc<AtomicU64>,
+        copies: Copies,
+        input: S,
+    ) -> Self {
         Pipeline {
             group,
             peer,
             overdue_purge,
+            copies,
             input: Some(input),
             sent: VecDeque::new(),
             is_matched: false,
@@ -134,6 +143,10 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
         }
         // No client waits for entries that are committed already.
         let is_catch_up = is_large && last_of(&request) <= request.leader_commit;
+        if is_catch_up && let Some(first) = request.entries.first() {
+            let (index, bytes) = (first.log_id.index(), wire::payload_bytes(&request));
+            self.copies.pace(self.peer.node(), index, bytes).await;
+        }
         let (traffic, _turn) = match is_catch_up {
             true => (
                 Traffic::Bulk(self.group),

@@ -16,6 +16,7 @@ use super::types;
 use super::types::SnapshotMeta;
 use super::types::TypeConfig;
 use super::types::Vote;
+use crate::copies::Copies;
 use crate::kind;
 use crate::kind::REPLICATION_DEADLINE;
 use crate::store::completion;
@@ -49,6 +50,7 @@ pub enum SendError {
 pub async fn send_snapshot(
     peer: Peer,
     group: u64,
+    copies: &Copies,
     vote: Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotData>,
 ) -> Result<Vote, SendError> {
@@ -81,6 +83,7 @@ pub async fn send_snapshot(
             transfer,
             number,
         };
+        copies.pace(peer.node(), 0, chunk.len()).await;
         let parts = wire::encode_parts(&header, chunk);
         let turn = peer.acquire_bulk_permit().await;
         let call = peer.call_parts(

@@ -102,7 +102,7 @@ pub fn stored_log_id(id: &LogId) -> storage::LogId {
     }
 }
 
-fn committed(term: u64) -> openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig> {
+pub fn committed(term: u64) -> openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig> {
     // The voted-for node is no part of a committed leader's id in standard Raft.
     openraft::impls::leader_id_std::LeaderId::new(term, 0).to_committed()
 }
