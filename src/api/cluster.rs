@@ -262,7 +262,7 @@ pub async fn channel(
     Ok(json_of(&ChannelView {
         channel: id,
         group: status.channel.group,
-        replicas: &status.channel.replicas,
+        replicas: &status.replicas,
         leader: status.raft.leader,
         term: status.raft.term,
         head: status.head,

@@ -201,6 +201,8 @@ impl Config {
             node: own.id,
             members: self.nodes.iter().map(member).collect(),
             replication: self.replication,
+            join: false,
+            moves: accord_raft::MoveOptions::default(),
             data_dir: own.data_dir.clone(),
             listen,
             encryption,
@@ -241,6 +243,7 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
 
 fn member(node: &NodeConfig) -> Member {
     Member {
+        api: node.api.clone(),
         node: node.id,
         peer: node.peer.clone(),
         zone: node.zone.clone(),

@@ -3,6 +3,7 @@
 //! Every write error states whether the write certainly did not happen or may have happened.
 
 mod agenda;
+mod cluster;
 mod history;
 
 use std::net::SocketAddr;
@@ -30,6 +31,7 @@ use uuid::Uuid;
 use crate::memory::Memory;
 
 pub use agenda::*;
+pub use cluster::*;
 pub use history::*;
 
 pub use accord_machine::directory::Channel;
@@ -42,10 +44,15 @@ pub struct NodeOptions {
     pub cluster: String,
     /// This node's id.
     pub node: NodeId,
-    /// All nodes, including this one. The ids must agree.
+    /// The nodes of a new cluster, including this one. Their ids must agree. In an existing cluster, they are only
+    /// addresses to try.
     pub members: Vec<Member>,
-    /// The number of replicas of each channel. Must agree.
+    /// The number of replicas of each channel. Must agree, and is ignored once an operator has changed the nodes
+    /// or the replication factor.
     pub replication: usize,
+    /// Whether an empty data directory joins a running cluster, instead of bootstrapping one.
+    pub join: bool,
+    pub moves: MoveOptions,
     pub data_dir: PathBuf,
     /// The listen address for peer connections.
     pub listen: SocketAddr,
@@ -66,10 +73,12 @@ pub struct NodeOptions {
     pub fast_path: bool,
 }
 
-/// A node as the configuration describes it.
+/// A node's id, addresses and zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub node: NodeId,
+    /// The `host:port` that clients connect to.
+    pub api: String,
     /// The `host:port` of the node's peer listener, resolved for each connection attempt.
     pub peer: String,
     /// The node's failure domain. A channel's replicas are spread across zones.
@@ -295,6 +304,11 @@ pub enum StartError {
     Listen(#[from] std::io::Error),
     #[error("the data could not be read: {0}")]
     Read(#[from] ReadError),
+    #[error(
+        "node {0} was removed from the cluster, and its id is never used again. Delete its data directory. To use \
+         this machine again, add it with `accord cluster add`"
+    )]
+    Removed(NodeId),
     #[error("{0}")]
     OutOfDate(String),
     #[error(
@@ -304,8 +318,8 @@ pub enum StartError {
     NewerLevel { found: u32, supported: u32 },
     #[error(
         "the configuration names the nodes {named}, but the data of node {node} belongs to a cluster of the \
-         nodes {listed}. Nodes cannot be added to a cluster or removed from it: restore the old list, or \
-         start a new cluster with new data directories. Nothing was changed"
+         nodes {listed}. Restore the old list, finalize the upgrade, and then change the nodes with \
+         `accord cluster add` and `accord cluster remove`. Nothing was changed"
     )]
     OtherNodes {
         node: NodeId,
@@ -350,8 +364,8 @@ pub enum ReadError {
 /// lookup.
 pub trait Delivery: Send + Sync + 'static {
     /// Adds a batch that directly follows the channel's previous one, starting after [`Attachment::head`].
-    /// Batches may also arrive for channels without an attachment. While this node's disk is full, batches
-    /// come from other nodes, and some may be repeated afterwards. Readers can see the batch at once, but no
+    /// Batches may also arrive for channels without an attachment. While this node's disk is full or its
+    /// replica moves, batches come from other nodes, and some may be repeated. Readers can see the batch at once, but no
     /// socket is woken before [`Delivery::announce`].
     fn committed(&self, channel: GroupId, batch: &Arc<Committed>);
 
@@ -434,6 +448,9 @@ pub struct Status {
     pub cluster: String,
     pub node: NodeId,
     pub members: Vec<MemberStatus>,
+    pub replication: usize,
+    /// An estimate of the moves that have not finished. It is 0 only once the cluster has settled.
+    pub moves_pending: u64,
     pub groups_open: usize,
     pub groups_leading: usize,
     pub directory: GroupStatus,
@@ -447,6 +464,10 @@ pub struct Status {
 pub struct MemberStatus {
     pub member: Member,
     pub up: bool,
+    /// A node counts as joining until it votes in the directory.
+    pub state: NodeState,
+    /// The number of channels in which the node votes.
+    pub replicas: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -464,6 +485,8 @@ pub struct GroupStatus {
 #[derive(Clone, Debug)]
 pub struct ChannelStatus {
     pub channel: Arc<Channel>,
+    /// The current voters, starting with the preferred leader.
+    pub replicas: Vec<NodeId>,
     pub raft: GroupStatus,
     /// The `seq` of the last message applied on this node.
     pub head: u64,

@@ -1,12 +1,12 @@
 //! The state that all components of a node share: options, store, transport, clocks and shutdown signals.
 
 use std::sync::Arc;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use accord_consensus::UnopenedRows;
 use accord_machine::Committed;
 use accord_machine::DIRECTORY;
+use accord_machine::directory::roster::NodeState;
 use accord_runtime::beat::Beat;
 use accord_runtime::vital;
 use accord_storage::GroupId;
@@ -22,6 +22,7 @@ use crate::api::NodeOptions;
 use crate::clocks::Clocks;
 use crate::disk_space::known::SpaceReports;
 use crate::leadership::half_linked::HalfLinked;
+use crate::members::Members;
 use crate::vitals::board::ReportTable;
 
 pub(crate) struct Context {
@@ -34,7 +35,7 @@ pub(crate) struct Context {
     pub(crate) vitals: ReportTable,
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) draining: watch::Sender<bool>,
-    transport: OnceLock<Transport>,
+    pub(crate) members: Members,
     started: Instant,
     /// The schedule that aligns periodic work.
     beat: Beat,
@@ -44,6 +45,7 @@ impl Context {
     pub(crate) fn new(
         options: NodeOptions,
         store: Store,
+        members: Members,
         delivery: Arc<dyn Delivery>,
     ) -> Arc<Context> {
         Arc::new(Context {
@@ -56,22 +58,14 @@ impl Context {
             vitals: ReportTable::default(),
             stopping: watch::Sender::new(false),
             draining: watch::Sender::new(false),
-            transport: OnceLock::new(),
+            members,
             started: Instant::now(),
             beat: Beat::process_wide().unwrap_or_else(|| Beat::new(Instant::now())),
         })
     }
 
-    /// Sets the transport. Must be called exactly once, after the transport has started.
-    pub(crate) fn set_transport(&self, transport: Transport) {
-        assert!(
-            self.transport.set(transport).is_ok(),
-            "a node has one transport"
-        );
-    }
-
     pub(crate) fn transport(&self) -> Option<&Transport> {
-        self.transport.get()
+        self.members.transport()
     }
 
     /// Returns a reader for the locally applied directory rows. It works even if the directory's replica is
@@ -84,20 +78,24 @@ impl Context {
         self.options.node
     }
 
-    /// Returns all nodes, in configuration order.
+    /// Returns all nodes that may vote, sorted by id. A joining node is not among them, so that a node that never
+    /// starts blocks nothing.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        self.options
-            .members
-            .iter()
-            .map(|member| member.node)
-            .collect()
+        self.members
+            .view()
+            .nodes(|state| state != NodeState::Joining)
+    }
+
+    /// Returns the number of replicas that each channel should have.
+    pub(crate) fn replication(&self) -> usize {
+        self.members.view().replication as usize
     }
 
     pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {
         self.transport()?.peer(node)
     }
 
-    /// Returns all other nodes.
+    /// Returns the other nodes among [`Context::nodes`].
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let nodes = self.nodes().into_iter();
         nodes.filter_map(|node| self.peer(node)).collect()
@@ -173,6 +171,16 @@ impl Context {
     pub(crate) fn deliver(&self, channel: GroupId, batch: Committed) {
         self.delivery.committed(channel, &Arc::new(batch));
         self.delivery.announce(channel);
+    }
+
+    /// Runs `work` until the node stops.
+    pub(crate) async fn until_stopping<T>(&self, work: impl Future<Output = T>) {
+        let mut stopping = self.stopping.subscribe();
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            _ = work => {}
+        }
     }
 
     /// Spawns a task that must run until the node stops. The process exits if the task ends sooner.

@@ -26,9 +26,11 @@ use crate::feed::wire::FollowRequest;
 use crate::feed::wire::Update;
 use crate::group::submit::Submitted;
 use crate::hibernation;
+use crate::members;
 use crate::messages::ReadRequest;
 use crate::messages::decode_response;
 use crate::messages::encode_response;
+use crate::moves;
 use crate::query;
 use crate::query::QueryRequest;
 use crate::status::StatusResponse;
@@ -83,12 +85,26 @@ fn check_commands_round_trip(batch: &Batch<'_>) {
     }
 }
 
+fn move_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
+    assert_round_trip(body, moves::wire::decode::<T>, |it| {
+        moves::wire::encode(&it)
+    });
+}
+
 /// Decodes the body of a peer request or response. The first byte selects its kind.
 pub fn peer_body(bytes: &[u8]) {
     accord_consensus::fuzzing::peer_body(bytes);
     let Some((kind, body)) = bytes.split_first() else {
         return;
     };
+    match kind {
+        32 => move_body::<moves::wire::Admit>(body),
+        33 => move_body::<moves::wire::Advance>(body),
+        34 => move_body::<moves::wire::Step>(body),
+        35 => move_body::<moves::wire::Report>(body),
+        36 => members::fuzz_fingerprint(body),
+        _ => {}
+    }
     match kind % 32 {
         9 => assert_round_trip(
             body,

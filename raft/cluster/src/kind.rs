@@ -64,8 +64,15 @@ pub(crate) const QUERY: u8 = 32;
 pub(crate) const FOLLOW: u8 = 33;
 /// Exchanges the progress of erasure, or lists the groups that have text to erase.
 pub(crate) const ERASURE: u8 = 34;
-/// Waits until the receiver has stopped the groups of all deleted channels. Sent from feature level 5.
+/// Waits until the receiver has caught up with the directory, and has stopped the groups of all deleted channels.
+/// Sent from feature level 5.
 pub(crate) const CONFIRM_DELETIONS: u8 = 35;
+/// Asks a node to accept a new replica of a group. This and the next two are sent from feature level 6.
+pub(crate) const ADMIT: u8 = 36;
+/// Asks a group's leader to advance its move.
+pub(crate) const MOVE: u8 = 37;
+/// Requests the progress of all moves from the directory's leader.
+pub(crate) const MOVES: u8 = 38;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

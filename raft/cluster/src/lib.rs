@@ -5,7 +5,7 @@
 //! every replica. Nodes without a replica receive it through `feed`.
 //!
 //! ```text
-//! node, peer ──▶ background tasks: witness, recovery, hibernation, agenda, vitals, leadership
+//! node, peer ──▶ background tasks: witness, recovery, hibernation, agenda, vitals, leadership, moves
 //!                    │
 //!                    ▼
 //!                  groups ──▶ elections ──▶ group: lane, replica, reads ──▶ accord_consensus
@@ -34,8 +34,10 @@ mod hibernation;
 mod history;
 mod kind;
 mod leadership;
+mod members;
 mod memory;
 mod messages;
+mod moves;
 mod node;
 mod peer;
 #[cfg(feature = "planted-bugs")]

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::erasure::Erasure;
 use crate::groups::Groups;
 use crate::hibernation::Hibernation;
+use crate::moves::Moves;
 use crate::recovery::state::Recovery;
 use crate::sequence::Sequences;
 use crate::witness::Witness;
@@ -22,6 +23,7 @@ pub(crate) struct Services {
     pub(crate) groups: Arc<Groups>,
     pub(crate) hibernation: Arc<Hibernation>,
     pub(crate) erasure: Arc<Erasure>,
+    pub(crate) moves: Arc<Moves>,
 }
 
 impl Services {
@@ -37,6 +39,7 @@ impl Services {
         Arc::new(Services {
             hibernation: Hibernation::new(&groups, &recovery),
             erasure: Erasure::new(&groups, &recovery, &witness),
+            moves: Moves::new(&groups),
             ctx,
             recovery,
             witness,

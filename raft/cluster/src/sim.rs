@@ -3,6 +3,7 @@
 //!
 //! All simulation state is thread-local, as in `accord_storage::sim`.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -26,8 +27,33 @@ use crate::Node;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 
+/// A deliberate bug in membership changes, which the simulation must catch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// A read is confirmed by a majority of only the new voters of a joint configuration.
+    HalfJointRead,
+    /// An admitted replica bootstraps its channel again, with the target of the move.
+    SecondBootstrap,
+    /// A returning replica votes before its log has reached its admission.
+    EarlyVote,
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+/// Enables a bug until the next simulation begins.
+pub fn plant(bug: Bug) {
+    PLANTED.set(Some(bug));
+}
+
+pub(crate) fn is_planted(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
+
 /// Starts a simulation on this thread, in this crate and its dependencies.
 pub fn begin(seed: u64) {
+    PLANTED.set(None);
     accord_runtime::sim::begin(seed);
     accord_storage::sim::begin();
     accord_runtime::shaped::reset();

@@ -52,6 +52,10 @@ impl OffsetTracker {
         }
     }
 
+    pub(super) fn set_alone(&mut self, is_alone: bool) {
+        self.is_alone = is_alone;
+    }
+
     /// Returns the median from the last call to [`OffsetTracker::judge`], or `None` if this node has no clock to
     /// compare with.
     pub(super) fn agreed(&self) -> Option<i64> {

@@ -59,6 +59,7 @@ pub(crate) async fn run(ctx: Arc<Context>, yield_leadership: impl FnMut() + Send
         // Read the clock once: the judge must not see a jump that the survey has missed.
         let own = offset_us(clock::wall_us());
         let mut up = ctx.nodes();
+        monitor.judge.set_alone(up == [ctx.node()]);
         up.retain(|node| ctx.peer(*node).is_some_and(|peer| peer.is_up()));
         let due = monitor.survey.poll(own, &up);
         requests.extend(

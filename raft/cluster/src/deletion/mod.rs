@@ -38,7 +38,6 @@ const ERROR_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(crate) async fn run(groups: Arc<Groups>) {
-    let mut stopping = groups.ctx.stopping.subscribe();
     let steps = async {
         let directory = groups.opened_directory().await;
         tokio::join!(
@@ -47,11 +46,7 @@ pub(crate) async fn run(groups: Arc<Groups>) {
             persevere(|| purge::run(&groups, &directory)),
         )
     };
-    tokio::select! {
-        biased;
-        _ = stopping.wait_for(|stopping| *stopping) => {}
-        _ = steps => {}
-    }
+    groups.ctx.until_stopping(steps).await;
 }
 
 /// Restarts a step whenever it fails. Each step returns only with an error.

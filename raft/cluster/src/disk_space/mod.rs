@@ -174,7 +174,7 @@ fn has_quorum_without_full_nodes(ctx: &Context) -> bool {
     };
     let is_excluded = |node: &&NodeId| is_away(**node) || is_full(ctx, **node);
     let out = nodes.iter().filter(is_excluded).count();
-    let replicas = ctx.options.replication.min(nodes.len());
+    let replicas = ctx.replication().min(nodes.len());
     out + quorum(replicas) <= replicas
 }
 

@@ -58,22 +58,25 @@ pub(super) async fn campaign_in_turn(
         let first = others(&group, &earlier_candidates).await;
         let behind = first.iter().filter(|other| other.is_behind(&group));
         if behind.count() < earlier_candidates.len() {
-            wait_for_leader(stagger, &replica, ctx, dead).await;
+            wait_for_leader(stagger, &replica, &group, dead).await;
         }
     }
     let is_over = |dead: Option<NodeId>| {
-        let returned = dead.is_some_and(|dead| ctx.may_lead(group.id, dead));
+        let returned = dead.is_some_and(|dead| group.may_lead(dead));
         // A draining node must not win back a group that it is handing over.
         let is_out = group.is_recovering()
+            || !replica.is_admitted()
+            || replica.is_released()
+            || has_no_vote(&replica, ctx.node())
             || disk_space::abstains_from_elections(ctx, group.id)
             || ctx.is_draining()
             || ctx.has_resigned(ctx.node());
-        has_live_leader(&replica, ctx, dead) || returned || is_out
+        has_live_leader(&replica, &group, dead) || returned || is_out
     };
     let mut waits = 0;
     for tries in 0..ATTEMPTS_MAX {
         if let Some(dead) = dead
-            && !confirm_dead(&replica, ctx, dead).await
+            && !confirm_dead(&replica, &group, dead).await
         {
             // Wait without a permit: if a majority is down, a campaign cannot succeed anyway.
             if is_over(Some(dead)) {
@@ -83,10 +86,10 @@ pub(super) async fn campaign_in_turn(
             continue;
         }
         let permit = elections.turn(line).await;
-        dead = dead.or_else(|| dead_confirmed_leader(&replica, ctx));
+        dead = dead.or_else(|| dead_confirmed_leader(&replica, &group));
         if dead.is_none()
-            && let Some(gone) = dead_stored_leader(&replica, ctx)
-            && confirm_dead(&replica, ctx, gone).await
+            && let Some(gone) = dead_stored_leader(&replica, &group)
+            && confirm_dead(&replica, &group, gone).await
         {
             // Treat it as dead, because another replica may still honour its lease and reject a pre-vote.
             dead = Some(gone);
@@ -100,7 +103,7 @@ pub(super) async fn campaign_in_turn(
         }
         if earlier_candidates.is_empty()
             && let Some(dead) = dead
-            && confirm_dead(&replica, ctx, dead).await
+            && confirm_dead(&replica, &group, dead).await
             && replica.consensus.replace_dead_leader(dead).await
         {
             return;
@@ -112,7 +115,7 @@ pub(super) async fn campaign_in_turn(
             false => others(&group, &replica.consensus.voters()).await,
         };
         confirm_leader(&group, &replica, &others);
-        if has_live_leader(&replica, ctx, dead) || ctx.is_draining() {
+        if has_live_leader(&replica, &group, dead) || ctx.is_draining() {
             // A leader was elected during the status requests. A campaign now would depose it, and both
             // nodes would then wait for its lease to expire.
             return;
@@ -130,11 +133,11 @@ pub(super) async fn campaign_in_turn(
             _ if yields => {}
             None => {
                 replica.consensus.campaign(true).await;
-                wait_for_leader(RETRY_DELAY, &replica, ctx, dead).await;
+                wait_for_leader(RETRY_DELAY, &replica, &group, dead).await;
             }
             Some(dead) => {
                 candidacy.announce();
-                if confirm_dead(&replica, ctx, dead).await {
+                if confirm_dead(&replica, &group, dead).await {
                     // The candidate that this node voted for may have won. A campaign would depose it before
                     // its first request arrives.
                     let consensus = &replica.consensus;
@@ -143,7 +146,7 @@ pub(super) async fn campaign_in_turn(
                     {
                         consensus.campaign(false).await;
                     }
-                    wait_for_leader(RETRY_DELAY, &replica, ctx, Some(dead)).await;
+                    wait_for_leader(RETRY_DELAY, &replica, &group, Some(dead)).await;
                 }
             }
         }
@@ -153,26 +156,35 @@ pub(super) async fn campaign_in_turn(
     }
 }
 
+/// Whether the replica has a membership in which `node` is not a voter.
+fn has_no_vote(replica: &Replica, node: NodeId) -> bool {
+    let membership = replica.consensus.membership();
+    !membership.voters().is_empty() && !membership.voters().contains(&node)
+}
+
 /// Whether the replica has a confirmed, live leader. The leader in a stored vote does not count, because it
 /// may have died before a restart.
-pub(super) fn has_live_leader(replica: &Replica, ctx: &Context, dead: Option<NodeId>) -> bool {
+pub(super) fn has_live_leader(replica: &Replica, group: &Group, dead: Option<NodeId>) -> bool {
     let leader = replica.consensus.leadership().confirmed();
-    leader.is_some_and(|leader| {
-        Some(leader) != dead && ctx.is_up(leader) && !ctx.has_resigned(leader)
-    })
+    leader.is_some_and(|leader| Some(leader) != dead && !is_gone(group, leader))
+}
+
+/// Whether a leader is down, has resigned or has left the group.
+fn is_gone(group: &Group, leader: NodeId) -> bool {
+    !group.ctx.is_up(leader) || group.ctx.has_resigned(leader) || group.has_left(leader)
 }
 
 /// Returns the confirmed leader if it is down or has resigned. If its first request arrived after its failure
 /// was detected, no election has started to replace it, and its lease would reject every pre-vote.
-fn dead_confirmed_leader(replica: &Replica, ctx: &Context) -> Option<NodeId> {
+fn dead_confirmed_leader(replica: &Replica, group: &Group) -> Option<NodeId> {
     let leader = replica.consensus.leadership().confirmed();
-    leader.filter(|leader| !ctx.is_up(*leader) || ctx.has_resigned(*leader))
+    leader.filter(|leader| is_gone(group, *leader))
 }
 
 /// Returns the leader of the stored vote, if it is down or has resigned.
-fn dead_stored_leader(replica: &Replica, ctx: &Context) -> Option<NodeId> {
+fn dead_stored_leader(replica: &Replica, group: &Group) -> Option<NodeId> {
     let leader = replica.consensus.leadership().likely();
-    leader.filter(|leader| !may_lead(replica, ctx, *leader))
+    leader.filter(|leader| !group.may_lead(*leader))
 }
 
 /// Whether the replica has voted for a fast-path candidate other than `dead`.
@@ -191,15 +203,11 @@ fn takes_part(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
     ctx.takes_part(replica.consensus.group().id(), node)
 }
 
-fn may_lead(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
-    ctx.may_lead(replica.consensus.group().id(), node)
-}
-
 /// Whether a majority sees the leader as dead. Waits briefly for the peers' liveness reports.
-async fn confirm_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
-    if ctx.is_up(dead) && !may_lead(replica, ctx, dead) {
-        // The node itself reports that it cannot lead: it has lost its disk, has no disk space, or has
-        // resigned.
+async fn confirm_dead(replica: &Replica, group: &Group, dead: NodeId) -> bool {
+    let ctx = &group.ctx;
+    if ctx.is_up(dead) && !group.may_lead(dead) {
+        // The node cannot lead: it has lost its disk, has no disk space, has resigned, or has left the group.
         return true;
     }
     let Some(links) = ctx.transport() else {
@@ -223,11 +231,11 @@ async fn confirm_dead(replica: &Replica, ctx: &Context, dead: NodeId) -> bool {
 pub(super) async fn wait_for_leader(
     time: Duration,
     replica: &Replica,
-    ctx: &Context,
+    group: &Group,
     dead: Option<NodeId>,
 ) {
     let mut changes = replica.consensus.leader_changes();
-    let led = async { while !has_live_leader(replica, ctx, dead) && changes.changed().await {} };
+    let led = async { while !has_live_leader(replica, group, dead) && changes.changed().await {} };
     // On timeout, the caller retries.
     let _ = tokio::time::timeout(time, led).await;
 }
@@ -306,7 +314,7 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<VoterStatus>
 /// nodes must compute the same order, or two would yield to each other. The preferred leader comes first
 /// while all replicas are up. Otherwise the failover order applies.
 fn earlier_candidates(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
-    let replicas = group.replicas()?;
+    let replicas = group.holders()?;
     let is_up = |node: &NodeId| Some(*node) != dead && group.ctx.may_lead(group.id, *node);
     let up: Vec<NodeId> = replicas.iter().copied().filter(is_up).collect();
     let order = match up.len() == replicas.len() {

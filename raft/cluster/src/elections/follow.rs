@@ -16,12 +16,12 @@ use crate::group::Replica;
 pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &Arc<Replica>) {
     let mut changes = replica.consensus.leader_changes();
     let (id, node, group) = (group.id, elections.ctx.node(), group.downgrade());
-    let elections = Arc::downgrade(elections);
+    let (elections, mut released) = (Arc::downgrade(elections), replica.released());
     let following = async move {
         let mut led_term = None;
         let mut had_leader = false;
         let mut last_leader = changes.leadership().likely();
-        loop {
+        while !*released.borrow() {
             let leadership = changes.leadership();
             // This also counts a local leader that still waits for a quorum to confirm it.
             let has_leader = leadership.confirmed().is_some() || leadership.is_this_node();
@@ -61,9 +61,16 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 elections.timers.release_jobs(id);
             }
             led_term = leads;
-            if !changes.changed().await {
+            // The changes hold the replica's engine, which a release must drop.
+            let has_changed = tokio::select! {
+                biased;
+                has_changed = changes.changed() => has_changed,
+                Ok(()) = released.changed() => return,
+            };
+            if !has_changed {
                 let stopping = elections.upgrade().is_none_or(|it| it.ctx.is_stopping());
-                let closes = group.upgrade().is_none_or(|group| group.is_retired());
+                let closes =
+                    *released.borrow() || group.upgrade().is_none_or(|group| group.is_retired());
                 if !stopping && !closes {
                     // The replica could not read its state or log, or found corruption. Its responses can no
                     // longer be trusted.

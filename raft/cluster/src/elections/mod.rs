@@ -91,6 +91,16 @@ impl Elections {
         }
     }
 
+    /// Replaces a leader that has left the group without a successor.
+    pub(crate) fn placement_changed(self: &Arc<Self>, group: &GroupHandle) {
+        let leader = group
+            .open_replica()
+            .and_then(|it| it.consensus.leadership().likely());
+        if let Some(leader) = leader.filter(|leader| group.has_left(*leader)) {
+            tokio::spawn(Arc::clone(self).replace_leader(group.clone(), leader));
+        }
+    }
+
     /// Starts leader discovery after the presumed leader has rejected a request.
     pub(crate) fn leader_refused(self: &Arc<Self>, group: &GroupHandle) {
         self.ensure_leader(group, CampaignQueue::Incoming);
@@ -110,24 +120,20 @@ impl Elections {
         let Some(replica) = group.open_replica() else {
             return;
         };
-        let ctx = &self.ctx;
         let leadership = replica.consensus.leadership();
-        if leadership.is_this_node() || has_live_leader(&replica, ctx, None) {
+        if leadership.is_this_node() || has_live_leader(&replica, &group, None) {
             return;
         }
-        if let Some(leader) = leadership
-            .likely()
-            .filter(|leader| ctx.may_lead(group.id, *leader))
-        {
+        if let Some(leader) = leadership.likely().filter(|leader| group.may_lead(*leader)) {
             // Usually the leader's own request opened the group, so its confirmation is imminent.
-            wait_for_leader(CONTACT_TIMEOUT, &replica, ctx, None).await;
-            if !has_live_leader(&replica, ctx, None) {
+            wait_for_leader(CONTACT_TIMEOUT, &replica, &group, None).await;
+            if !has_live_leader(&replica, &group, None) {
                 // The leader may be hibernating. A status request wakes it.
                 confirm_leader(&group, &replica, &others(&group, &[leader]).await);
-                wait_for_leader(RETRY_DELAY, &replica, ctx, None).await;
+                wait_for_leader(RETRY_DELAY, &replica, &group, None).await;
             }
         }
-        if !has_live_leader(&replica, ctx, None) {
+        if !has_live_leader(&replica, &group, None) {
             self.elect_leader(group, line).await;
         }
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use futures_util::StreamExt;
@@ -134,10 +135,10 @@ impl Erasure {
         let held = blocking(move || {
             let mut held = Vec::new();
             for id in groups.into_iter().filter(|id| *id != DIRECTORY) {
-                let channel = directory::channel_of_group(&rows, id.0).map_err(storage_error)?;
-                if let Some(channel) = channel.filter(|it| it.replicas.contains(&node)) {
+                let found = moves::placed_channel(&rows, id.0).map_err(storage_error)?;
+                if let Some((_, placement)) = found.filter(|(_, it)| it.voters.contains(&node)) {
                     let has_staged = store.has_staged(id).map_err(storage_error)?;
-                    held.push((id, channel.replicas, has_staged));
+                    held.push((id, placement.voters, has_staged));
                 }
             }
             Ok(held)
@@ -176,6 +177,8 @@ impl Erasure {
             Ok(replica) => replica.consensus.discard_incoming_snapshot(),
             // The channel has been deleted.
             Err(ReadError::NotFound) => {}
+            // Its release erases the replica.
+            Err(_) if self.groups.has_moved_away(id)? => {}
             Err(error) => return Err(error),
         }
         Ok(())

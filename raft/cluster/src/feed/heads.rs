@@ -44,6 +44,11 @@ impl FeedHeads {
         followed.insert(group, it);
     }
 
+    /// Removes a channel whose replica has moved away, which ends the long polls that wait for it.
+    pub(crate) fn remove(&self, group: GroupId) {
+        lock(&self.followed).remove(&group);
+    }
+
     /// Removes the channels without a recent feed request.
     pub(crate) fn prune(&self) {
         let mut followed = lock(&self.followed);

@@ -10,12 +10,17 @@ use std::time::Duration;
 
 use accord_machine::Committed;
 use accord_machine::Pos;
+use accord_machine::channel;
+use accord_machine::directory::moves;
+use accord_machine::directory::moves::Placement;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::api::Channel;
 use crate::context::Context;
+use crate::disk_space;
 use crate::kind;
 use crate::messages;
 use crate::query;
@@ -29,7 +34,11 @@ use wire::WAIT_MAX;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(800);
 
-/// Delivers all events after `after`, until the sender of `hold` is dropped or the node stops.
+/// The interval at which a feed that receives events reads the channel's placement again.
+const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delivers all events after `after`, until the sender of `hold` is dropped, a replica has moved to this node, or the
+/// node stops.
 pub(crate) async fn run(
     ctx: Arc<Context>,
     channel: Arc<Channel>,
@@ -39,10 +48,22 @@ pub(crate) async fn run(
     let mut stopping = ctx.stopping.subscribe();
     let follow = async {
         let (mut turn, mut retry_pause) = (0, RETRY_PAUSE);
+        let (mut placement, mut read_at) = (Placement::initial(&channel), None::<Instant>);
+        let mut was_elsewhere = false;
         loop {
-            let answer = long_poll(&ctx, &channel, after, turn).await;
-            if answer.is_some() {
-                retry_pause = RETRY_PAUSE;
+            if read_at.is_none_or(|at| at.elapsed() >= PLACEMENT_INTERVAL) {
+                placement = moves::placement(&ctx.directory_rows(), &channel).unwrap_or(placement);
+                read_at = Some(Instant::now());
+                let is_here = placement.voters.contains(&ctx.node());
+                was_elsewhere |= !is_here;
+                if was_elsewhere && is_here && has_delivered_locally(&ctx, &channel, after) {
+                    return;
+                }
+            }
+            let answer = long_poll(&ctx, &channel, &placement, after, turn).await;
+            match answer {
+                Some(_) => retry_pause = RETRY_PAUSE,
+                None => read_at = None,
             }
             match answer {
                 Some(Update::Events(batch)) if batch.through > after => {
@@ -70,8 +91,24 @@ pub(crate) async fn run(
     }
 }
 
-async fn long_poll(ctx: &Context, channel: &Channel, after: Pos, turn: usize) -> Option<Update> {
-    let up = ctx.readable(GroupId(channel.group), &channel.replicas);
+/// Whether the local replica has delivered the events up to `pos`, and can deliver the next ones.
+fn has_delivered_locally(ctx: &Context, record: &Channel, pos: Pos) -> bool {
+    let row = ctx
+        .store
+        .state_row(GroupId(record.group), &channel::head_key())
+        .ok();
+    let head = row.and_then(|row| channel::decode_head(row.as_deref()).ok());
+    head.is_some_and(|head| head.pos() >= pos) && !disk_space::is_full(ctx, ctx.node())
+}
+
+async fn long_poll(
+    ctx: &Context,
+    channel: &Channel,
+    placement: &Placement,
+    after: Pos,
+    turn: usize,
+) -> Option<Update> {
+    let up = ctx.readable(GroupId(channel.group), &placement.voters);
     // Start with the last replica: the first is the preferred leader, which has the most load.
     let node = up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))?;
     let peer = ctx.peer(*node)?;

@@ -1,5 +1,6 @@
 //! Passes the leader's append requests to this node's replica, in arrival order.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
@@ -11,9 +12,12 @@ use accord_runtime::vital;
 use accord_transport::Reply;
 use futures_util::FutureExt;
 use futures_util::StreamExt;
+use futures_util::stream;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::mpsc;
+use tokio::sync::watch;
 
+use super::Replica;
 use super::handle::GroupHandle;
 use super::handle::WeakGroupHandle;
 
@@ -113,7 +117,7 @@ impl GroupHandle {
     /// Handles a fast-path request inline, without a task. Returns the reply handle if the replica is not
     /// open, earlier requests are queued, or the request needs full Raft.
     fn try_append_inline(&self, request: &Append, reply: Reply) -> Result<(), Reply> {
-        let (Append::Fast(request), Some(replica)) = (request, self.replica.get()) else {
+        let (Append::Fast(request), Some(replica)) = (request, self.replica_slot()) else {
             return Err(reply);
         };
         if !self.appends.is_empty() {
@@ -128,22 +132,40 @@ impl GroupHandle {
 ///
 /// The task holds a group handle only while it opens the replica. Queued requests keep the group awake.
 async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
-    let (replica, mut stopping) = loop {
-        let Some(group) = group.upgrade() else {
+    let mut next = requests.recv().await;
+    while let Some(first) = next {
+        let Some(handle) = group.upgrade() else {
             return;
         };
-        let error = match group.replica().await {
-            Ok(replica) => break (replica, group.ctx.stopping.subscribe()),
-            Err(_) if group.ctx.is_stopping() => return,
-            Err(error) => error,
-        };
-        drop(group);
-        let Some(request) = requests.recv().await else {
-            return;
-        };
-        let (_, reply, _turn) = *request;
-        reply.refuse(&error.to_string());
-    };
+        let (opened, stopping) = (handle.replica().await, handle.ctx.stopping.subscribe());
+        drop(handle);
+        match opened {
+            _ if *stopping.borrow() => return,
+            Ok(replica) => pass_on(&group, replica, first, &mut requests, stopping).await,
+            Err(error) => first.1.refuse(&error.to_string()),
+        }
+        next = requests.recv().await;
+    }
+}
+
+/// Serves requests until the replica is released, the group closes, or the node stops.
+async fn pass_on(
+    group: &WeakGroupHandle,
+    replica: Arc<Replica>,
+    first: Queued,
+    requests: &mut mpsc::Receiver<Queued>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let mut released = replica.released();
+    let mut ended = pin!(async {
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            _ = released.wait_for(|released| *released) => {}
+        }
+    });
+    let mut requests =
+        stream::iter([first]).chain(stream::poll_fn(|context| requests.poll_recv(context)));
     let mut in_flight = FuturesOrdered::new();
     loop {
         // Requests that wait for a fall back would resume out of order, so only one of them waits at a time.
@@ -153,8 +175,8 @@ async fn serve(group: WeakGroupHandle, mut requests: mpsc::Receiver<Queued>) {
         };
         tokio::select! {
             biased;
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-            request = requests.recv(), if in_flight.len() < in_flight_max => match request.map(|it| *it) {
+            () = &mut ended => return,
+            request = requests.next(), if in_flight.len() < in_flight_max => match request.map(|it| *it) {
                 Some((Append::FullRaft(request), reply, turn)) => {
                     let replica = Arc::clone(&replica);
                     let answer = async move { replica.consensus.on_append(request).await };

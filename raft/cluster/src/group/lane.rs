@@ -467,7 +467,11 @@ impl Lane {
 
     /// Proposes or forwards all commands that can be sent now.
     async fn dispatch(&mut self, group: &GroupHandle) {
-        if self.replica.is_none() {
+        if self
+            .replica
+            .as_ref()
+            .is_none_or(|replica| replica.is_released())
+        {
             self.replica = group.open_replica();
             self.leader_changes = self
                 .replica
@@ -525,17 +529,22 @@ impl Lane {
             // The local replica is opening, and will soon know more than a guess.
             return Destination::NoLeader;
         }
-        let up = |node: &NodeId| group.ctx.may_lead(group.id, *node);
+        let up = |node: &NodeId| group.may_lead(*node);
         let leadership = self
             .leader_changes
             .as_ref()
             .map_or(Leadership::Unknown { term: 0 }, LeaderChanges::leadership);
-        let leads = |node: &NodeId| group.ctx.is_up(*node) && !group.ctx.has_resigned(*node);
+        let leads = |node: &NodeId| {
+            group.ctx.is_up(*node) && !group.ctx.has_resigned(*node) && !group.has_left(*node)
+        };
         if let Some(leader) = leadership.confirmed().filter(leads) {
             return Destination::Leader(leader);
         }
-        // A replica learns of a new leader through Raft. Only nodes without a replica follow redirects.
-        let hint = self.hint.filter(up).filter(|_| self.replica.is_none());
+        // A voter learns of a new leader through Raft. Only other nodes follow redirects.
+        let hint = self
+            .hint
+            .filter(up)
+            .filter(|_| self.replica.is_none() || !group.has_local_replica());
         let remembered = leadership.likely().filter(up).filter(|_| self.turn == 0);
         match hint.or(remembered).or_else(|| group.up(self.turn)) {
             Some(node) => Destination::Guess(node),

@@ -20,6 +20,8 @@ pub(crate) mod tap;
 
 use std::sync::Arc;
 use std::sync::OnceLock;
+use std::sync::PoisonError;
+use std::sync::RwLock;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::AtomicUsize;
@@ -28,12 +30,15 @@ use std::time::Duration;
 
 use accord_machine::DIRECTORY;
 use accord_machine::EncodedCommand;
+use accord_machine::directory::moves;
+use accord_machine::directory::moves::Placement;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::ResponseFuture;
 use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::sync::MutexGuard;
 use tokio::sync::Notify;
-use tokio::sync::OnceCell;
 
 use crate::api::Channel;
 use crate::api::GroupStatus;
@@ -50,6 +55,7 @@ use lane::LaneHandle;
 pub(crate) use appends::Append;
 pub(crate) use handle::GroupHandle;
 pub(crate) use replica::Replica;
+pub(crate) use replica::has_reached;
 
 pub(crate) struct Group {
     pub(crate) id: GroupId,
@@ -59,7 +65,11 @@ pub(crate) struct Group {
     handles: AtomicUsize,
     /// The group's directory record. Set once a task on this node has read it, so its name may be outdated.
     record: OnceLock<Arc<Channel>>,
-    replica: OnceCell<Arc<Replica>>,
+    /// The channel's placement in the local directory. Set with the record, and reloaded after each change.
+    placement: RwLock<Option<Arc<Placement>>>,
+    replica: RwLock<Option<Arc<Replica>>>,
+    /// Held while the replica is opened, admitted or released.
+    replica_lock: Mutex<()>,
     /// Whether the group's own marker shows that it has recovered. See [`Group::is_recovering`].
     recovered: AtomicBool,
     /// Created when this node first writes to the group or leads it. Most followers never need a lane.
@@ -98,7 +108,9 @@ impl Group {
             id,
             handles: AtomicUsize::new(0),
             record: OnceLock::new(),
-            replica: OnceCell::new(),
+            placement: RwLock::default(),
+            replica: RwLock::default(),
+            replica_lock: Mutex::default(),
             recovered: AtomicBool::new(recovered),
             lane: OnceLock::new(),
             appends: Appends::default(),
@@ -129,7 +141,35 @@ impl Group {
 
     /// Caches the group's directory record.
     pub(crate) fn set_record(&self, record: &Arc<Channel>) {
-        self.record.get_or_init(|| Arc::clone(record));
+        self.record.get_or_init(|| {
+            self.load_placement(record);
+            Arc::clone(record)
+        });
+    }
+
+    /// Reads the placement again, unless the record has not been loaded yet.
+    pub(crate) fn reload_placement(&self) {
+        if let Some(record) = self.record.get() {
+            self.load_placement(record);
+        }
+    }
+
+    /// Reads under the lock, so that an earlier placement cannot overwrite a later one.
+    fn load_placement(&self, record: &Channel) {
+        let mut cached = self
+            .placement
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        match moves::placement(&self.ctx.directory_rows(), record) {
+            Ok(placement) => *cached = Some(Arc::new(placement)),
+            Err(error) => tracing::debug!(group = self.id.0, %error, "a placement cannot be read"),
+        }
+    }
+
+    /// Returns the channel's placement, once its record is loaded.
+    pub(crate) fn placement(&self) -> Option<Arc<Placement>> {
+        let cached = self.placement.read();
+        cached.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Loads the group's record from the local copy of the directory, unless it is cached.
@@ -166,23 +206,55 @@ impl Group {
         self.record.get().is_some()
     }
 
-    /// Returns the nodes that hold replicas, with the preferred leader first, or `None` if they are not known
-    /// yet.
+    /// Returns the voters according to the directory, with the preferred leader first, or `None` if they are not
+    /// known yet. They serve routing: a quorum must come from the replica's own membership.
     pub(crate) fn replicas(&self) -> Option<Vec<NodeId>> {
         if self.id == DIRECTORY {
             return Some(self.ctx.nodes());
         }
-        if let Some(record) = self.record.get() {
-            return Some(record.replicas.clone());
+        match self.placement() {
+            Some(placement) => Some(placement.voters.clone()),
+            None => self
+                .replica_slot()
+                .map(|replica| replica.consensus.voters()),
         }
-        self.replica.get().map(|replica| replica.consensus.voters())
     }
 
-    /// Whether this node is known to hold a replica.
+    /// Like [`Group::replicas`], followed by the nodes that a move in progress adds.
+    pub(crate) fn holders(&self) -> Option<Vec<NodeId>> {
+        match self.placement() {
+            Some(placement) => Some(placement.holders().collect()),
+            None => self.replicas(),
+        }
+    }
+
+    /// Whether this node is known to be a voter.
     pub(crate) fn has_local_replica(&self) -> bool {
         let this_node = self.ctx.node();
-        self.replicas()
-            .is_some_and(|replicas| replicas.contains(&this_node))
+        let votes =
+            |replica: Arc<Replica>| replica.consensus.membership().voters().contains(&this_node);
+        match self.placement() {
+            Some(placement) if !placement.voters.contains(&this_node) => false,
+            // The log shows the end of a move before the directory does.
+            Some(placement) => {
+                placement.target().contains(&this_node) || self.replica_slot().is_none_or(votes)
+            }
+            None => self.id == DIRECTORY || self.replica_slot().is_some_and(votes),
+        }
+    }
+
+    /// Whether a node has been removed from the group. Its lease as leader then protects nothing.
+    pub(crate) fn has_left(&self, node: NodeId) -> bool {
+        let has_moved_away = |it: Arc<Placement>| it.has_moved && !it.is_held_by(node);
+        // The local directory may not show yet that the node has joined.
+        let is_voter =
+            |replica: Arc<Replica>| replica.consensus.membership().voters().contains(&node);
+        self.placement().is_some_and(has_moved_away) && !self.replica_slot().is_some_and(is_voter)
+    }
+
+    /// Whether a node is eligible as the group's leader or as a candidate.
+    pub(crate) fn may_lead(&self, node: NodeId) -> bool {
+        self.ctx.may_lead(self.id, node) && !self.has_left(node)
     }
 
     /// Whether the local replica can serve requests. The other replicas serve them while this one is
@@ -225,7 +297,7 @@ impl Group {
     /// Picks a reachable replica in round-robin order. The first one campaigns first, and is the most likely
     /// to know the leader.
     pub(crate) fn up(&self, turn: usize) -> Option<NodeId> {
-        let replicas = self.replicas()?.into_iter();
+        let replicas = self.holders()?.into_iter();
         let serves = |node: &NodeId| *node != self.ctx.node() || self.can_serve_locally();
         let up = replicas.filter(|node| self.ctx.may_lead(self.id, *node) && serves(node));
         let up: Vec<_> = up.collect();
@@ -234,7 +306,40 @@ impl Group {
 
     /// Returns the replica if it is already open, and its channel is not deleted.
     pub(crate) fn open_replica(&self) -> Option<Arc<Replica>> {
-        self.replica.get().filter(|_| !self.is_deleted()).cloned()
+        self.replica_slot().filter(|_| !self.is_deleted())
+    }
+
+    fn replica_slot(&self) -> Option<Arc<Replica>> {
+        let slot = self.replica.read();
+        slot.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_replica(&self, replica: Option<Arc<Replica>>) -> Option<Arc<Replica>> {
+        let mut slot = self.replica.write().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut slot, replica)
+    }
+
+    /// Waits until no other task opens, admits, releases or closes the replica, and keeps them from doing so.
+    pub(crate) async fn lock_replica(&self) -> ReplicaGuard<'_> {
+        self.mark_wanted();
+        if let Some(before) = self.before() {
+            before.ended().await;
+        }
+        ReplicaGuard {
+            _locked: self.replica_lock.lock().await,
+        }
+    }
+
+    /// Stops the replica, and makes the tasks that hold it let go. Returns whether it was open.
+    pub(crate) async fn release_replica(&self, _: &ReplicaGuard<'_>) -> bool {
+        let Some(replica) = self.set_replica(None) else {
+            return false;
+        };
+        replica.set_released();
+        replica.consensus.stop().await;
+        replica.consensus.discard_incoming_snapshot();
+        self.check_leader();
+        true
     }
 
     /// Whether this node is discovering the leader or campaigning.
@@ -246,13 +351,12 @@ impl Group {
     /// was deposed, the next request to it reveals that.
     pub(crate) fn is_led_on_fast_path(&self, replica: &Replica) -> bool {
         let leader = replica.consensus.leadership().likely();
-        replica.consensus.is_on_fast_path()
-            && leader.is_some_and(|leader| self.ctx.may_lead(self.id, leader))
+        replica.consensus.is_on_fast_path() && leader.is_some_and(|leader| self.may_lead(leader))
     }
 
     /// Signals that a peer waits for the replica to open.
     pub(crate) fn mark_wanted(&self) {
-        if self.replica.get().is_none() {
+        if self.replica_slot().is_none() {
             self.wanted.notify_one();
         }
     }
@@ -320,12 +424,13 @@ impl Group {
     /// Stops the replica of a deleted channel, also if it is still opening. Returns whether there was one.
     pub(crate) async fn stop_replica(&self) -> bool {
         self.mark_wanted();
-        // This waits for an opening in progress, and opens nothing itself.
-        let opened = self.replica.get_or_try_init(|| async { Err(()) }).await;
-        if let Ok(replica) = opened {
-            replica.consensus.stop().await;
-        }
-        opened.is_ok()
+        // This waits for an opening in progress.
+        let _exclusive = self.replica_lock.lock().await;
+        let Some(replica) = self.replica_slot() else {
+            return false;
+        };
+        replica.consensus.stop().await;
+        true
     }
 
     pub(crate) fn before(&self) -> Option<Closing> {
@@ -377,6 +482,11 @@ impl Group {
                 }
             })
     }
+}
+
+/// The guard returned by [`Group::lock_replica`].
+pub(crate) struct ReplicaGuard<'a> {
+    _locked: MutexGuard<'a, ()>,
 }
 
 /// The timeout for a request that the leader fall back.

@@ -13,6 +13,7 @@ use accord_runtime::pause;
 use futures_util::FutureExt;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::handle::GroupHandle;
@@ -37,10 +38,19 @@ pub(crate) struct Replica {
     /// The length of the log when the replica opened. Set to 0 once the commit index has been requested from
     /// the leader.
     opened_length: AtomicU64,
+    /// The index that the log must reach before the replica votes, if a move has admitted it.
+    admission_index: Option<u64>,
+    /// Set when the replica stops because it has moved to another node.
+    is_released: watch::Sender<bool>,
 }
 
 impl Replica {
-    pub(crate) fn new(consensus: Consensus, tap: Arc<DeliveryBuffer>, rows: GroupRows) -> Replica {
+    pub(crate) fn new(
+        consensus: Consensus,
+        tap: Arc<DeliveryBuffer>,
+        rows: GroupRows,
+        admission_index: Option<u64>,
+    ) -> Replica {
         let last = consensus.group().log_state().last;
         Replica {
             opened_length: AtomicU64::new(last.map_or(0, |last| last.index + 1)),
@@ -49,7 +59,29 @@ impl Replica {
             rows,
             reads: ReadBatcher::default(),
             confirmations: ReadBatcher::default(),
+            admission_index,
+            is_released: watch::Sender::new(false),
         }
+    }
+
+    /// Whether the log has reached the point of the replica's admission. Until then, the replica must not vote,
+    /// campaign or serve reads.
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.admission_index
+            .is_none_or(|index| has_reached(self.consensus.group(), index))
+    }
+
+    pub(super) fn set_released(&self) {
+        self.is_released.send_replace(true);
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        *self.is_released.borrow()
+    }
+
+    /// Returns a receiver that changes once, when the replica is released.
+    pub(crate) fn released(&self) -> watch::Receiver<bool> {
+        self.is_released.subscribe()
     }
 
     /// Whether the replica takes part in fast-path elections and replication, directly or through openraft.
@@ -58,10 +90,18 @@ impl Replica {
     }
 }
 
+/// Whether a group's log has an entry at `index` or after it.
+pub(crate) fn has_reached(stored: &accord_storage::Group, index: u64) -> bool {
+    stored
+        .log_state()
+        .last
+        .is_some_and(|last| last.index >= index)
+}
+
 impl GroupHandle {
     /// Opens the replica in the background, if this node holds one and it is not open yet.
     pub(crate) fn wake(&self) {
-        if self.replica.get().is_none() && self.can_serve_locally() {
+        if self.replica_slot().is_none() && self.can_serve_locally() {
             let group = self.clone();
             tokio::spawn(async move { group.replica().await.map(drop) });
         }
@@ -72,7 +112,8 @@ impl GroupHandle {
     /// # Errors
     /// - `Stopping` during shutdown.
     /// - `Recovering` if the replica lost its disk and has not recovered its vote yet.
-    /// - `NoLeader` if the replica is empty and the channel's directory record does not arrive in time.
+    /// - `NoLeader` if the replica is empty and the channel's directory record does not arrive in time, or
+    ///   if this node does not hold the channel.
     /// - `NotFound` if the channel was deleted.
     /// - `Storage` if the group's state cannot be read.
     pub(crate) async fn replica(&self) -> Result<Arc<Replica>, ReadError> {
@@ -100,24 +141,25 @@ impl GroupHandle {
         // Spawn a task: the caller may be cancelled, and a half-opened replica would block the next attempt.
         let group = self.clone();
         let opening = tokio::spawn(async move {
-            let mut fresh = false;
-            let open = || {
-                fresh = true;
-                group.host.open(&group)
-            };
-            let replica = group.replica.get_or_try_init(open).await.cloned();
-            if fresh {
-                match &replica {
-                    Ok(replica) => group.host.opened(&group, replica),
-                    Err(
-                        ReadError::Stopping
-                        | ReadError::NoLeader
-                        | ReadError::NotFound
-                        | ReadError::Recovering,
-                    ) => {}
-                    Err(error) => {
-                        tracing::error!(group = group.id.0, %error, "a replica could not be opened")
-                    }
+            let exclusive = group.replica_lock.lock().await;
+            if let Some(replica) = group.replica_slot() {
+                return Ok(replica);
+            }
+            let replica = group.host.open(&group).await;
+            match &replica {
+                Ok(replica) => {
+                    group.set_replica(Some(Arc::clone(replica)));
+                    drop(exclusive);
+                    group.host.opened(&group, replica);
+                }
+                Err(
+                    ReadError::Stopping
+                    | ReadError::NoLeader
+                    | ReadError::NotFound
+                    | ReadError::Recovering,
+                ) => {}
+                Err(error) => {
+                    tracing::error!(group = group.id.0, %error, "a replica could not be opened")
                 }
             }
             replica
@@ -137,6 +179,24 @@ impl GroupHandle {
         let caught_up = tokio::time::timeout(timeout, self.catch_up(consistency));
         let caught_up = caught_up.await.unwrap_or(Err(ReadError::NoLeader));
         self.check_exists().and(caught_up)
+    }
+
+    /// Like [`GroupHandle::caught_up`], but returns `None` if another replica must serve the read, also if the local one
+    /// has moved away meanwhile.
+    ///
+    /// # Errors
+    /// See [`GroupHandle::caught_up`].
+    pub(crate) async fn caught_up_locally(
+        &self,
+        consistency: Consistency,
+    ) -> Result<Option<Arc<Replica>>, ReadError> {
+        if !self.can_serve_locally() {
+            return Ok(None);
+        }
+        match self.caught_up(consistency).await {
+            Err(ReadError::NoLeader) if !self.has_local_replica() => Ok(None),
+            caught_up => caught_up.map(Some),
+        }
     }
 
     /// Fails with `NotFound` if the channel was deleted.
@@ -175,6 +235,7 @@ impl GroupHandle {
             self.recover_commit_index(&replica);
         }
         let mut stopping = self.ctx.stopping.subscribe();
+        let mut released = replica.released();
         let mut overdue_after = OVERDUE_AFTER;
         loop {
             let reached = progress.wait_for(|progress| progress.applied_next >= wanted);
@@ -184,6 +245,7 @@ impl GroupHandle {
                     Err(_) => return Err(ReadError::Stopping),
                 },
                 _ = stopping.wait_for(|stopping| *stopping) => return Err(ReadError::Stopping),
+                _ = released.wait_for(|released| *released) => return Err(ReadError::NoLeader),
                 () = pause(overdue_after) => {}
             }
             self.check_exists()?;
@@ -227,7 +289,7 @@ impl GroupHandle {
             if self.ctx.is_stopping() {
                 return Err(ReadError::Stopping);
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline || self.replica_slot().is_none() {
                 return Err(ReadError::NoLeader);
             }
             // Poll, because the leader can change without a local notification.
@@ -236,7 +298,7 @@ impl GroupHandle {
     }
 
     async fn try_read_index(&self) -> Option<u64> {
-        let replica = self.replica.get()?;
+        let replica = self.replica_slot()?;
         let leader = replica.consensus.leadership().likely()?;
         if leader == self.ctx.node() {
             return self.confirm().await.ok();

@@ -11,7 +11,9 @@ use accord_machine::MachineError;
 use accord_machine::ToCommand;
 use accord_machine::View;
 use accord_machine::directory;
+use accord_machine::directory::Reconcile;
 use accord_machine::directory::deletion;
+use accord_machine::directory::roster;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use uuid::Uuid;
@@ -187,11 +189,16 @@ impl Groups {
         Some((channels, nodes.iter().map(|node| node.channels).sum()))
     }
 
-    /// Whether the directory's nodes, zones and replication factor match the configuration.
+    /// Whether the directory has recorded the nodes. Until the roster is managed, their zones and the replication
+    /// factor must match the configuration.
     pub(crate) fn knows_nodes(&self) -> bool {
         let Some(replica) = self.directory().open_replica() else {
             return false;
         };
+        let roster = roster::of(&replica.rows).ok().flatten();
+        if roster.as_ref().is_some_and(|roster| roster.is_managed) {
+            return true;
+        }
         let wanted = u32::try_from(self.ctx.options.replication).ok();
         let replication = directory::replication(&replica.rows).ok();
         let nodes = directory::nodes(&replica.rows).unwrap_or_default();
@@ -200,9 +207,25 @@ impl Groups {
         let mut configured: Vec<_> = members
             .map(|member| (member.node, member.zone.clone()))
             .collect();
+        if roster.is_some() {
+            // The roster decides which nodes exist.
+            configured.retain(|(node, _)| known.iter().any(|it| it.0 == *node));
+            known.retain(|(node, _)| configured.iter().any(|it| it.0 == *node));
+        }
         known.sort();
         configured.sort();
         replication == wanted && known == configured
+    }
+
+    /// Proposes steps in order, and waits until their rows can be read. The caller learns the results from those rows.
+    pub(crate) async fn reconcile(&self, steps: &[Reconcile]) {
+        if steps.is_empty() {
+            return;
+        }
+        let directory = self.directory();
+        let submit = |step: &Reconcile| directory.lane().submit(step.to_command());
+        futures_util::future::join_all(steps.iter().filter_map(submit)).await;
+        let _ = directory.caught_up(Consistency::Stale).await;
     }
 
     /// Builds the command that records the configured nodes in the directory.

@@ -1,6 +1,7 @@
 //! All groups of a node: the registry of awake groups, the opening of replicas, and directory lookups.
 
 pub(crate) mod directory;
+pub(crate) mod holding;
 mod open;
 pub(crate) mod openings;
 pub(crate) mod registry;
@@ -17,6 +18,7 @@ use accord_machine::DIRECTORY;
 use accord_machine::directory::deletion;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
+use accord_storage::GroupSet;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -53,6 +55,8 @@ pub(crate) struct Groups {
     pub(crate) deletions_stopped: watch::Sender<u64>,
     /// The groups that opened since the retention task last took this set. It does so every second.
     recently_opened: Mutex<BTreeSet<GroupId>>,
+    /// The groups whose replicas this process has released, and that it has not read linearizably since.
+    released: Mutex<GroupSet>,
     lane_resources: LaneResources,
     openings: OpeningQueue,
     recovery: Arc<Recovery>,
@@ -97,6 +101,7 @@ impl Groups {
             elections: Elections::new(ctx, timers),
             deletions_stopped: watch::Sender::new(deletions),
             recently_opened: Mutex::default(),
+            released: Mutex::default(),
             lane_resources: LaneResources::new(&options.memory, sequences),
             openings: OpeningQueue::new(),
             recovery: Arc::clone(recovery),
@@ -168,6 +173,20 @@ impl Groups {
         std::mem::take(&mut lock(&self.recently_opened))
     }
 
+    fn record_released(&self, id: GroupId) {
+        lock(&self.released).insert(id);
+    }
+
+    /// Whether this node may have served reads from a replica that it has released since. A stale read from another
+    /// replica could then go back in time.
+    pub(crate) fn was_released(&self, id: GroupId) -> bool {
+        lock(&self.released).contains(id)
+    }
+
+    pub(crate) fn forget_released(&self, id: GroupId) {
+        lock(&self.released).remove(id);
+    }
+
     pub(crate) fn record_trim(&self) {
         self.trims.fetch_add(1, Ordering::Relaxed);
     }
@@ -198,6 +217,7 @@ impl Host for Groups {
     fn opened(&self, group: &GroupHandle, replica: &Arc<Replica>) {
         lock(&self.recently_opened).insert(group.id);
         self.elections.opened(group, replica);
+        holding::allow_elections_once_admitted(group, replica);
     }
 
     fn leader_refused(&self, group: &GroupHandle) {

@@ -11,11 +11,16 @@ use accord_consensus::GroupRows;
 use accord_consensus::Opening;
 use accord_machine::DIRECTORY;
 use accord_machine::Kind;
+use accord_machine::directory::moves;
+use accord_storage as storage;
+use accord_transport::NodeId;
 
 use super::Groups;
+use super::holding;
 use crate::api::ReadError;
 use crate::group::GroupHandle;
 use crate::group::Replica;
+use crate::group::has_reached;
 use crate::group::storage_error;
 use crate::group::tap::DeliveryBuffer;
 use crate::recovery::promise::promise;
@@ -35,7 +40,7 @@ impl Groups {
         // If this disk was restored from an old copy, it may lack votes that the node has cast. The peers'
         // introductions reveal that.
         self.witness.wait_for_introductions().await;
-        let (turn, stored) = loop {
+        let (turn, stored, moved) = loop {
             let turn = self.openings.turn(group.wait_until_wanted()).await;
             if ctx.is_stopping() {
                 return Err(ReadError::Stopping);
@@ -45,9 +50,20 @@ impl Groups {
                 group.set_deleted();
                 return Err(ReadError::NotFound);
             }
-            let stored = ctx.store.group(id).map_err(storage_error)?;
+            let moved =
+                moves::changed_placement(&ctx.directory_rows(), id.0).map_err(storage_error)?;
+            if moved.as_ref().is_some_and(|it| !it.is_held_by(ctx.node())) {
+                return Err(ReadError::NoLeader);
+            }
+            let stored = ctx.store.group(id).map_err(|error| match error {
+                // The replica awaits its admission, or a request still holds the instance that was released.
+                storage::Error::Destroyed(_) | storage::Error::GroupOpen(_) if moved.is_some() => {
+                    ReadError::NoLeader
+                }
+                error => storage_error(error),
+            })?;
             if !stored.is_pristine() || id == DIRECTORY || group.has_record() {
-                break (turn, stored);
+                break (turn, stored, moved.is_some());
             }
             // Release the permit, so that other groups do not wait for the directory too.
             drop((stored, turn));
@@ -55,6 +71,18 @@ impl Groups {
             group.skip_opening_queue();
         };
         let recovering = group.is_recovering();
+        let mut first_voters = None;
+        if id != DIRECTORY && stored.is_pristine() && !recovering {
+            first_voters = self.first_voters(group)?;
+        }
+        // A replica is admitted only after the local directory has its placement.
+        let admission_index = match moved {
+            true => holding::admission_index(&ctx.store, id).map_err(storage_error)?,
+            false => None,
+        };
+        #[cfg(feature = "sim")]
+        let admission_index =
+            admission_index.filter(|_| !crate::sim::is_planted(crate::sim::Bug::EarlyVote));
         let may_resume = self.registry.take_closed_as_leader(id);
         if recovering && stored.vote().is_none() {
             promise(&self.recovery, &self.witness, group, &stored).await?;
@@ -70,15 +98,11 @@ impl Groups {
             ctx.store.recent(),
         ));
         let opening = Opening {
-            may_campaign: !recovering,
+            may_campaign: !recovering
+                && admission_index.is_none_or(|index| has_reached(&stored, index)),
             may_resume,
             may_begin: id.0 >= self.bootstrapped_before.load(Ordering::Acquire),
-            replicas: match id == DIRECTORY {
-                true => None,
-                false => group
-                    .replicas()
-                    .filter(|_| group.has_local_replica() && !recovering),
-            },
+            replicas: first_voters,
             turn,
         };
         let kind = match id == DIRECTORY {
@@ -100,7 +124,29 @@ impl Groups {
         tap.begin(consensus.progress().borrow().head);
         self.opened.fetch_add(1, Ordering::Relaxed);
         let rows = GroupRows::new(stored);
-        Ok(Arc::new(Replica::new(consensus, tap, rows)))
+        Ok(Arc::new(Replica::new(
+            consensus,
+            tap,
+            rows,
+            admission_index,
+        )))
+    }
+
+    /// Returns the voters with which an empty replica bootstraps the group, or `None` if it must receive the log from
+    /// the leader.
+    ///
+    /// # Errors
+    /// `NoLeader` unless this node is a voter. Any other empty replica opens only after its admission.
+    fn first_voters(&self, group: &GroupHandle) -> Result<Option<Vec<NodeId>>, ReadError> {
+        group.reload_placement();
+        let placement = group
+            .placement()
+            .filter(|it| it.voters.contains(&self.ctx.node()));
+        let placement = placement.ok_or(ReadError::NoLeader)?;
+        // Before the first move has finished, the voters are the initial ones. Afterwards, only an operator's recovery
+        // leaves every voter empty.
+        let is_first = !placement.has_moved || self.recovery.was_recovered(group.id);
+        Ok(is_first.then(|| placement.voters.clone()))
     }
 
     /// Waits until the local directory lists the channel. An empty replica needs that record to bootstrap,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::directory::deletion;
+use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_transport::NodeId;
@@ -29,14 +30,19 @@ pub(crate) async fn own(
 ) -> Result<(Vec<GroupId>, Vec<PositionReport>), ReadError> {
     let (ctx, recovery) = (Arc::clone(ctx), Arc::clone(recovery));
     let read = move || {
+        let rows = ctx.directory_rows();
         let reported = groups.iter().map(|group| {
             // Read the flag first, so that a replica reported as recovered has its position from after the
             // recovery.
             let is_recovering = recovery.may_have_lost_state(*group);
             let position = ctx.store.position(*group).map_err(storage_error)?;
             // The replica of a deleted channel must not count toward a majority either.
-            let is_deleted = deletion::is_group_deleted(&ctx.directory_rows(), group.0);
-            let is_recovering = is_recovering || is_deleted.map_err(storage_error)?;
+            let is_deleted = deletion::is_group_deleted(&rows, group.0);
+            // Nor must one that was released, or is being copied. It may look like an earlier state of itself.
+            let moved = moves::changed_placement(&rows, group.0).map_err(storage_error)?;
+            let has_no_vote = moved.is_some_and(|it| !it.voters.contains(&ctx.node()));
+            let is_recovering =
+                is_recovering || has_no_vote || is_deleted.map_err(storage_error)?;
             Ok(PositionReport {
                 position,
                 is_recovering,

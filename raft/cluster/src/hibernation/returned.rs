@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_storage::GroupId;
@@ -142,10 +142,9 @@ impl Hibernation {
             let mut held = Vec::new();
             for group in groups {
                 // A local task has already found this channel in the directory, so a miss means a deletion.
-                let found =
-                    directory::channel_of_group(&replica.rows, group.0).map_err(storage_error)?;
-                let is_held = found.is_some_and(|channel| {
-                    channel.replicas.contains(&this_node) && channel.replicas.contains(&node)
+                let found = moves::placed_channel(&replica.rows, group.0).map_err(storage_error)?;
+                let is_held = found.is_some_and(|(_, placement)| {
+                    placement.voters.contains(&this_node) && placement.voters.contains(&node)
                 });
                 held.extend(is_held.then_some(group));
             }

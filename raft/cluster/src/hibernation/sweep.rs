@@ -93,7 +93,7 @@ fn eviction_threshold(groups: &Groups) -> u64 {
     });
     let awake: Vec<Awake> = awake.into_iter().flatten().collect();
     let awake_max = ctx.options.hibernation.awake_max;
-    evict_before_ms(&awake, awake_max, ctx.options.replication)
+    evict_before_ms(&awake, awake_max, ctx.replication())
 }
 
 /// Whether another node leads the group on full Raft, and so decides when it closes.

@@ -4,10 +4,13 @@
 //! logs of a majority end with the same entry, and that this node is part of that majority and has applied
 //! its whole log. Then this node has every entry acknowledged before the check. A replica that lost its disk
 //! does not count, because it may have lost acknowledged entries.
+//!
+//! The majority is that of the membership in this node's log. Any later membership has to commit in it first.
 
 use std::time::Duration;
 
-use accord_consensus::quorum;
+use accord_consensus::Membership;
+use accord_consensus::stored_membership;
 use accord_machine::Extent;
 use accord_machine::channel;
 use accord_storage::ReplicaPosition;
@@ -42,9 +45,13 @@ pub(crate) async fn of(group: &Group) -> Option<Extent> {
 /// Whether a majority of the replicas, including this one, has the same last log entry.
 async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
     let ctx = &group.ctx;
-    let Some(voters) = group.replicas() else {
+    let Some(membership) = membership(group, here).filter(Membership::is_single) else {
         return false;
     };
+    let voters = membership.voters();
+    if !voters.contains(&ctx.node()) {
+        return false;
+    }
     let others = voters.iter().filter(|node| **node != ctx.node());
     let peers = others.filter_map(|node| ctx.peer(*node));
     let peers: Vec<_> = peers.filter(|peer| peer.is_up()).collect();
@@ -53,7 +60,7 @@ async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
         .iter()
         .map(|peer| positions::fetch(peer, &asked, DEADLINE));
     let mut answers: FuturesUnordered<_> = calls.collect();
-    let mut missing = quorum(voters.len()) - 1;
+    let mut missing = accord_consensus::quorum(voters.len()) - 1;
     while missing > 0 {
         let Some(answer) = answers.next().await else {
             return false;
@@ -66,4 +73,15 @@ async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
         }
     }
     true
+}
+
+/// Returns the applied membership, or that with which an empty replica would bootstrap.
+fn membership(group: &Group, here: ReplicaPosition) -> Option<Membership> {
+    match here.applied {
+        Some(_) => stored_membership(&group.ctx.store, group.id).ok(),
+        None => {
+            let placement = group.placement().filter(|it| it.epoch == 0)?;
+            Some(Membership::single(&placement.voters))
+        }
+    }
 }

@@ -92,7 +92,7 @@ pub(super) fn decode_groups(body: &[u8]) -> Result<Vec<GroupId>, Malformed> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PositionReport {
     pub(crate) position: ReplicaPosition,
-    /// The replica lost its disk and may lack entries that it acknowledged (docs/adr/0012).
+    /// The replica may lack entries that it acknowledged: it lost its disk (docs/adr/0012), was deleted, or has moved.
     pub(crate) is_recovering: bool,
 }
 

@@ -80,7 +80,7 @@ impl fmt::Display for Penalty {
             Penalty::OneWayLink => "one of its links works in only one direction",
             Penalty::Slow => "it is much slower than its peers",
             Penalty::LowDiskSpace => "it is low on disk space",
-            Penalty::Draining => "it is stopping",
+            Penalty::Draining => "it is draining",
         })
     }
 }

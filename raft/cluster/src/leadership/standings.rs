@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use accord_consensus::quorum;
 use accord_machine::directory::Avoided;
+use accord_machine::directory::roster::NodeState;
 use accord_transport::NodeId;
 
 use super::policy;
@@ -14,7 +15,8 @@ use crate::disk_space;
 
 /// Returns a node's most severe handicap.
 pub(crate) fn handicap(ctx: &Context, node: NodeId) -> Penalty {
-    if node == ctx.node() && ctx.is_draining() {
+    let drains = ctx.members.state(node).is_some_and(NodeState::drains);
+    if drains || (node == ctx.node() && ctx.is_draining()) {
         Penalty::Draining
     } else if disk_space::is_low_on_space(ctx, node) {
         Penalty::LowDiskSpace
@@ -54,7 +56,7 @@ pub(crate) fn avoided(ctx: &Context) -> Avoided {
     let nodes = ctx.nodes().into_iter();
     let (mut up, down): (Vec<_>, Vec<_>) =
         nodes.partition(|node| ctx.is_available(*node) || is_seen(*node));
-    let preferred = policy::preferred(&candidates(ctx, &up, ctx.options.replication));
+    let preferred = policy::preferred(&candidates(ctx, &up, ctx.replication()));
     up.retain(|node| !preferred.contains(node));
     Avoided {
         down,

@@ -32,20 +32,26 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 /// Runs until the node stops. `clock_stays_wrong` is set once this node's clock has been wrong for some seconds.
 pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>) {
     let ctx = &groups.ctx;
-    let mut resigned_since = None;
+    let (mut resigned_since, mut draining_since) = (None, None);
     while !ctx.is_stopping() {
         let handicap = standings::handicap(ctx, ctx.node());
         clock_stays_wrong.fetch_and(ctx.clocks.is_wrong(ctx.node()), Ordering::Relaxed);
         resigned_since = ctx
             .has_resigned(ctx.node())
             .then(|| resigned_since.unwrap_or_else(Instant::now));
+        draining_since =
+            (handicap == Penalty::Draining).then(|| draining_since.unwrap_or_else(Instant::now));
         let is_due = match handicap {
             Penalty::None => may_be_far(ctx),
             Penalty::WrongClock => clock_stays_wrong.load(Ordering::Relaxed),
             Penalty::Slow => resigned_since.is_none_or(|it| it.elapsed() >= REPLACED_WITHIN),
             Penalty::OneWayLink | Penalty::LowDiskSpace => true,
-            // `Node::drain` transfers leadership, under its own deadline.
-            Penalty::Draining => false,
+            // At shutdown, `Node::drain` transfers leadership under its own deadline.
+            Penalty::Draining if ctx.is_draining() => false,
+            // The sockets close first.
+            Penalty::Draining => {
+                draining_since.is_some_and(|it| it.elapsed() >= ctx.options.moves.drain_time)
+            }
         };
         if is_due {
             transfer_all(&groups, handicap).await;
@@ -59,6 +65,17 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
 /// should remain the leader.
 pub(crate) async fn start_transfer(group: &Group) -> bool {
     request_transfer(group, successors(group)).await
+}
+
+/// Transfers leadership to one of `successors`, and waits briefly for the result. The transfer continues in the
+/// background, because a leader that has begun one rejects writes.
+pub(crate) async fn hand_over(group: GroupHandle, successors: Vec<NodeId>) {
+    let transferring = tokio::spawn(transfer(group, successors));
+    let _ = tokio::time::timeout(
+        Duration::from_millis(2 * SUCCESSOR_TIMEOUT_MS),
+        transferring,
+    )
+    .await;
 }
 
 /// Whether any peer is distant enough to justify a transfer. This lets a single-site cluster skip the scan of
@@ -75,7 +92,10 @@ async fn transfer_all(groups: &Groups, reason: Penalty) {
     led.retain(|group| leads(group) && group.admit().is_ok() && !successors(group).is_empty());
     let count = led.len();
     let transfers = stream::iter(led)
-        .map(transfer)
+        .map(|group| async move {
+            let successors = successors(&group);
+            transfer(group, successors).await
+        })
         .buffer_unordered(TRANSFERS_MAX);
     let left = transfers
         .filter(|left| std::future::ready(*left))
@@ -92,12 +112,12 @@ async fn transfer_all(groups: &Groups, reason: Penalty) {
 
 /// Transfers the leadership of one group. Returns true once this node no longer leads it, or has started to
 /// drain.
-async fn transfer(group: GroupHandle) -> bool {
+async fn transfer(group: GroupHandle, successors: Vec<NodeId>) -> bool {
     let Some(replica) = group.open_replica() else {
         return false;
     };
     let mut changes = replica.consensus.leader_changes();
-    if !start_transfer(&group).await {
+    if !request_transfer(&group, successors).await {
         return false;
     }
     loop {

@@ -496,8 +496,7 @@ impl Node {
         what: AgendaQuery,
     ) -> Result<QueryResult, ReadError> {
         let group = self.group(channel);
-        if group.can_serve_locally() {
-            let replica = group.caught_up(consistency).await?;
+        if let Some(replica) = group.caught_up_locally(consistency).await? {
             return find(&replica, &what);
         }
         let request = Request::new(channel.group, consistency, what);

@@ -5,6 +5,7 @@
 
 use accord_consensus::quorum;
 use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Peer;
@@ -12,6 +13,7 @@ use accord_transport::Reach;
 use uuid::Uuid;
 
 use super::Node;
+use crate::api::NodeState;
 use crate::context::Context;
 use crate::disk_space;
 use crate::format;
@@ -52,7 +54,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
         .collect();
     problems.extend(without_majority(
         &short,
-        ctx.options.replication,
+        ctx.replication(),
         ctx.nodes().len(),
     ));
     for peer in &peers {
@@ -97,18 +99,36 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     let clocks = ctx.clocks.skews().into_iter();
     problems.extend(clocks.filter_map(|(node, ahead_s)| clock_off(node, ahead_s)));
     problems.extend(replication_mismatch(services));
+    problems.extend(absent_newcomers(ctx));
+    problems.extend(services.moves.board.problems());
     problems
+}
+
+/// Reports the nodes that were added and have not connected.
+fn absent_newcomers(ctx: &Context) -> impl Iterator<Item = String> {
+    let joining = ctx
+        .members
+        .view()
+        .nodes(|state| state == NodeState::Joining);
+    joining.into_iter().filter_map(|node| {
+        let peer = ctx.peer(node).filter(|peer| !peer.is_up())?;
+        let why = peer.last_error().map(|why| format!(" ({why})")).unwrap_or_default();
+        Some(format!(
+            "node {node} was added and has not connected: start it with --join, or undo that with `accord cluster \
+             remove {node}`{why}"
+        ))
+    })
 }
 
 /// Reports a replication factor that differs from that of existing channels, which keep their replicas.
 pub(super) fn replication_mismatch(services: &Services) -> Option<String> {
     let (channels, held) = services.groups.channels_and_replicas()?;
-    let replication = services.ctx.options.replication;
+    let replication = services.ctx.replication();
     let copies = channels * u64::try_from(replication).ok()?;
-    (copies != held).then(|| {
+    (copies != held && services.ctx.members.view().plan.is_none()).then(|| {
         format!(
             "there are {held} replicas of {channels} channels, and not {replication} of each: cluster.replication \
-             applies only to new channels"
+             applies only to new channels, until `accord cluster rebalance` moves the others"
         )
     })
 }
@@ -191,7 +211,7 @@ fn saturated_links(ctx: &Context) -> Vec<String> {
 }
 
 /// Returns the number of replicas on each node, or nothing while the directory is closed.
-fn channels_by_node(services: &Services) -> Vec<(NodeId, u64)> {
+pub(super) fn channels_by_node(services: &Services) -> Vec<(NodeId, u64)> {
     let Some(directory) = services.groups.directory().open_replica() else {
         return Vec::new();
     };
@@ -286,9 +306,10 @@ fn channel_unavailability_reason(services: &Services, channel: Uuid) -> Option<S
     let channel = directory::channel(&directory.rows, channel.as_bytes()).ok()??;
     let group = GroupId(channel.group);
     let is_away = |node: &NodeId| !ctx.takes_part(group, *node);
-    let away: Vec<NodeId> = channel.replicas.iter().copied().filter(is_away).collect();
-    if channel.replicas.len() - away.len() < quorum(channel.replicas.len()) {
-        let (count, down) = (channel.replicas.len(), format::nodes(&away));
+    let voters = moves::placement(&directory.rows, &channel).ok()?.voters;
+    let away: Vec<NodeId> = voters.iter().copied().filter(is_away).collect();
+    if voters.len() - away.len() < quorum(voters.len()) {
+        let (count, down) = (voters.len(), format::nodes(&away));
         return Some(format!(
             "of the {count} nodes that hold this channel, {down} are down"
         ));

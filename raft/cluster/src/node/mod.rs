@@ -2,6 +2,7 @@
 
 mod agenda;
 pub(crate) mod change;
+mod cluster;
 mod create;
 mod execute;
 mod health;

@@ -88,7 +88,7 @@ impl Node {
 }
 
 /// Converts the failure of a repeat, whose original was applied.
-fn unknown<R>(error: ExecuteError<R>) -> ExecuteError<R> {
+pub(super) fn unknown<R>(error: ExecuteError<R>) -> ExecuteError<R> {
     match error {
         ExecuteError::Rejected(_) => error,
         ExecuteError::Write(_) => WriteError::OutcomeUnknown.into(),

@@ -32,6 +32,7 @@ use crate::feed;
 use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::Replica;
+use crate::groups::holding;
 use crate::hibernation::unopened_head;
 use crate::history;
 use crate::query::QueryRequest;
@@ -194,8 +195,7 @@ impl Node {
         if self.groups().is_opening_overloaded(&group) {
             return Err(ReadError::Busy);
         }
-        if group.can_serve_locally() {
-            let replica = group.caught_up(consistency).await?;
+        if let Some(replica) = group.caught_up_locally(consistency).await? {
             // The local replica may still be behind a remote read that this node has served.
             if consistency == Consistency::Linearizable || self.has_caught_up(&group, &replica) {
                 return history::answer(&self.groups().searches, &replica, &query, reader).await;
@@ -227,11 +227,12 @@ impl Node {
         consistency: Consistency,
     ) -> Result<Extent, ReadError> {
         let group = self.group(channel);
-        if group.can_serve_locally() {
-            if let Some(extent) = unopened_head::of(&group).await {
-                return Ok(extent);
-            }
-            let replica = group.caught_up(consistency).await?;
+        if group.can_serve_locally()
+            && let Some(extent) = unopened_head::of(&group).await
+        {
+            return Ok(extent);
+        }
+        if let Some(replica) = group.caught_up_locally(consistency).await? {
             return Ok(history::answer_now(&replica, &Query::Extent, None)?.extent);
         }
         let found = self
@@ -256,9 +257,16 @@ impl Node {
         reader: Option<&str>,
         consistency: Consistency,
     ) -> Result<Messages, ReadError> {
+        // The head of a replica that has moved away is unknown, and only a linearizable read is sure to reach it.
+        let store = &self.ctx().store;
+        let is_leaving = group
+            .placement()
+            .is_some_and(|it| it.has_moved && !it.voters.contains(&self.id()))
+            && holding::has_replica(store, group.id).unwrap_or(true);
+        let has_left = is_leaving || self.groups().was_released(group.id);
         let request = QueryRequest {
             group: channel.group,
-            is_linearizable: consistency == Consistency::Linearizable,
+            is_linearizable: consistency == Consistency::Linearizable || has_left,
             query,
             reader: reader.map(str::to_owned),
         };
@@ -271,10 +279,21 @@ impl Node {
         let mut tries = 0;
         loop {
             group.check_exists()?;
-            let up = self.ctx().readable(group.id, &channel.replicas);
+            let up = self
+                .ctx()
+                .readable(group.id, &group.holders().unwrap_or_default());
             let peer = up
                 .get(tries % up.len().max(1))
                 .and_then(|node| self.ctx().peer(*node));
+            if peer.is_none()
+                && group.placement().is_some_and(|it| it.voters == [self.id()])
+                && let Some(replica) = group.caught_up_locally(Consistency::Linearizable).await?
+            {
+                // The only replica has moved to this node meanwhile.
+                let reader = request.reader.as_deref();
+                return history::answer(&self.groups().searches, &replica, &request.query, reader)
+                    .await;
+            }
             if let Some(peer) = peer {
                 match request.send(&peer).await {
                     Ok(found) if found.extent.pos < least => {
@@ -282,6 +301,9 @@ impl Node {
                     }
                     Ok(found) => {
                         self.0.heads_seen.record(group.id, era, found.extent.pos);
+                        if has_left {
+                            self.groups().forget_released(group.id);
+                        }
                         return Ok(found);
                     }
                     Err(error @ (ReadError::NotFound | ReadError::Trimmed { .. })) => {
@@ -313,10 +335,16 @@ impl Node {
     /// See [`ReadError`].
     pub async fn attach(&self, channel: &Arc<Channel>) -> Result<Attachment, ReadError> {
         let group = self.group(channel);
-        let can_serve_locally = group.can_serve_locally();
-        let head = match can_serve_locally {
-            true => local_head(&group).await?,
-            false => {
+        let local = match group.can_serve_locally() {
+            true => match local_head(&group).await {
+                Err(ReadError::NoLeader) if !group.has_local_replica() => None,
+                head => Some(head?),
+            },
+            false => None,
+        };
+        let head = match local {
+            Some(head) => head,
+            None => {
                 let extent = self.extent(channel, Consistency::Linearizable);
                 match tokio::time::timeout(ATTACH_WAIT, extent).await {
                     Ok(Ok(extent)) => extent.pos,
@@ -325,7 +353,7 @@ impl Node {
             }
         };
         // A replica on a full disk falls behind once the others continue, so it needs a feed too.
-        if can_serve_locally && !disk_space::is_full(self.ctx(), self.id()) {
+        if local.is_some() && !disk_space::is_full(self.ctx(), self.id()) {
             return Ok(Attachment { head, _hold: None });
         }
         let (hold, held) = tokio::sync::oneshot::channel();

@@ -2,9 +2,11 @@
 
 use accord_consensus::quorum;
 use accord_transport::NodeId;
+use accord_transport::Peer;
 
 use super::Node;
 use super::health;
+use crate::api::NodeState;
 use crate::format;
 
 /// The maximum number of unapplied directory entries on a ready node.
@@ -15,6 +17,12 @@ const READY_LAG_MAX: u64 = 10_000;
 pub enum NotReady {
     #[error("this node is stopping")]
     Stopping,
+    #[error("this node is joining the cluster{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
+    Joining(Option<String>),
+    #[error("this node is draining")]
+    Draining,
+    #[error("this node is leaving the cluster")]
+    Leaving,
     #[error(
         "this node is new, and a new cluster starts only when all its nodes have connected: still waiting for {}",
         format::each_node(.0)
@@ -38,7 +46,7 @@ pub enum NotReady {
 }
 
 impl Node {
-    /// Checks that this node can serve all requests: it is not stopping, it is connected to a quorum in both
+    /// Checks that this node can serve all requests: it is active and not stopping, it is connected to a quorum in both
     /// directions, and the directory has a live leader and is nearly up to date here.
     ///
     /// # Errors
@@ -48,11 +56,30 @@ impl Node {
         if ctx.is_draining() {
             return Err(NotReady::Stopping);
         }
+        let replica = services.groups.directory().open_replica();
+        let membership = replica
+            .map(|it| it.consensus.membership())
+            .unwrap_or_default();
+        match ctx.members.state(self.id()) {
+            Some(NodeState::Draining) => return Err(NotReady::Draining),
+            Some(NodeState::Leaving) => return Err(NotReady::Leaving),
+            _ if ctx.members.has_joined() && !membership.voters().contains(&self.id()) => {
+                let peers = ctx.peers();
+                let is_alone = !peers.iter().any(Peer::is_up);
+                return Err(NotReady::Joining(
+                    peers.iter().filter(|_| is_alone).find_map(Peer::last_error),
+                ));
+            }
+            _ => {}
+        }
         let missing = services.witness.missing_for_bootstrap();
         if !missing.is_empty() {
             return Err(NotReady::Alone(missing));
         }
-        let nodes = ctx.nodes();
+        let nodes = match membership.voters() {
+            [] => ctx.nodes(),
+            voters => voters.to_vec(),
+        };
         let up = nodes.iter().filter(|node| ctx.is_up(**node)).count();
         if up < quorum(nodes.len()) {
             let nodes = nodes.len();

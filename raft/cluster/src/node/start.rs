@@ -10,14 +10,12 @@ use accord_machine as machine;
 use accord_machine::DIRECTORY;
 use accord_machine::EncodedCommand;
 use accord_machine::ToCommand;
-use accord_runtime::beat::Beat;
 use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_storage as storage;
 use accord_storage::Store;
 use accord_transport as transport;
 use accord_transport::NodeId;
-use accord_transport::PeerAddress;
 use accord_transport::Transport;
 
 use super::Inner;
@@ -41,6 +39,8 @@ use crate::group::storage_error;
 use crate::hibernation;
 use crate::leadership::one_way;
 use crate::leadership::transfer;
+use crate::members;
+use crate::members::Members;
 use crate::peer::PeerService;
 use crate::peer::links;
 use crate::recovery;
@@ -80,17 +80,19 @@ impl Node {
         let store = Store::open(stored)?;
         witness::check_stored_level(&store)?;
         check_same_nodes(&options, &store)?;
+        let members = Members::load(&options, &store)?;
         let recovery = Recovery::load(&store).map_err(storage_error)?;
-        let ctx = Context::new(options, store, delivery);
+        let ctx = Context::new(options, store, members, delivery);
         let witness = Witness::begin(&ctx, &recovery).map_err(|error| match error {
             WitnessStartError::OutOfDate(why) => StartError::OutOfDate(why),
             WitnessStartError::Storage(error) => storage_error(error).into(),
         })?;
         let sequences = Sequences::begin(&ctx.store).map_err(storage_error)?;
         let services = Services::new(recovery, witness, sequences, executor);
-        let links = transport_config(&ctx.options, services.witness.disk(), ctx.beat());
+        let links = transport_config(&ctx, services.witness.disk());
         let service = Arc::new(PeerService::new(Arc::clone(&services)));
-        ctx.set_transport(Transport::start(links, service).await?);
+        ctx.members
+            .set_transport(Transport::start(links, service).await?);
         begin(&services);
         Ok(Node(Arc::new(Inner {
             services,
@@ -140,15 +142,22 @@ fn begin(services: &Arc<Services>) {
     services.erasure.begin();
     ctx.lifelong("deletion", deletion::run(groups()));
     ctx.lifelong("retention", retention::run(groups()));
+    ctx.lifelong("roster", members::run::run(groups()));
+    ctx.lifelong("directory-voters", members::voters::run(groups()));
+    ctx.lifelong("moves", Arc::clone(&services.moves).run());
 }
 
-/// Rejects a configuration whose nodes differ from those in the stored directory, before any write.
+/// Rejects a configuration whose nodes differ from those in the stored directory, before any write. With a roster,
+/// the configuration no longer lists the nodes.
 fn check_same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartError> {
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);
     let listed = machine::directory::nodes(&rows).map_err(storage_error)?;
     let listed: BTreeSet<NodeId> = listed.into_iter().map(|node| node.id).collect();
     let named: BTreeSet<NodeId> = options.members.iter().map(|member| member.node).collect();
-    if listed.is_empty() || listed == named {
+    let has_roster = machine::directory::roster::of(&rows)
+        .map_err(storage_error)?
+        .is_some();
+    if listed.is_empty() || listed == named || has_roster || members::has_joined(store)? {
         return Ok(());
     }
     let text = |nodes: BTreeSet<NodeId>| {
@@ -225,29 +234,19 @@ fn next_introduction(services: &Services, rows: &GroupRows) -> Option<EncodedCom
     Some(services.groups.set_nodes())
 }
 
-fn transport_config(options: &NodeOptions, disk: transport::Disk, beat: Beat) -> transport::Config {
-    let mut nodes: Vec<_> = options.members.iter().map(|member| member.node).collect();
-    nodes.sort_unstable();
-    let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
-    let peers = options.members.iter().map(|member| PeerAddress {
-        node: member.node,
-        addr: member.peer.clone(),
-    });
+fn transport_config(ctx: &Context, disk: transport::Disk) -> transport::Config {
+    let options = &ctx.options;
     transport::Config {
         cluster: options.cluster.clone(),
         node: options.node,
         disk,
-        fingerprint: format!(
-            "replication={} nodes={}",
-            options.replication,
-            nodes.join(",")
-        ),
+        fingerprint: ctx.members.fingerprint(),
         listen: options.listen,
         encryption: options.encryption.clone(),
-        peers: peers.collect(),
+        peers: ctx.members.initial_addresses(),
         timing: transport::Timing::default(),
         queue_bytes_max: options.memory.peer_queue,
-        beat,
+        beat: ctx.beat(),
     }
 }
 
@@ -270,7 +269,10 @@ mod tests {
             encryption: None,
             cluster: "levels".into(),
             node: 1,
+            join: false,
+            moves: crate::MoveOptions::default(),
             members: vec![Member {
+                api: String::new(),
                 node: 1,
                 peer: "127.0.0.1:0".into(),
                 zone: None,

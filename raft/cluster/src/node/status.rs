@@ -12,14 +12,17 @@ use super::state_hash;
 use crate::api::Channel;
 use crate::api::ChannelStatus;
 use crate::api::LeaderChange;
+use crate::api::Member;
 use crate::api::MemberStatus;
 use crate::api::Metrics;
+use crate::api::NodeState;
 use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::api::Status;
 use crate::api::WriteError;
 use crate::erasure::ErasureStatus;
 use crate::kind;
+use crate::moves;
 use crate::status::StatusResponse;
 
 impl Node {
@@ -28,17 +31,19 @@ impl Node {
         let leading = open
             .iter()
             .filter(|group| group.status().leader == Some(self.id()));
-        let members = self.ctx().options.members.iter();
+        self.ctx().members.refresh();
+        let (roster, directory) = (
+            self.ctx().members.view(),
+            self.groups().directory().open_replica(),
+        );
+        let pending = directory.and_then(|it| moves::status::pending(&it, &roster).ok());
         let not_ready = self.ready().err().map(|why| why.to_string());
         Status {
             cluster: self.ctx().options.cluster.clone(),
             node: self.id(),
-            members: members
-                .map(|member| MemberStatus {
-                    member: member.clone(),
-                    up: self.ctx().is_up(member.node),
-                })
-                .collect(),
+            members: self.members(),
+            replication: roster.replication as usize,
+            moves_pending: pending.unwrap_or(u64::from(roster.plan.is_some())),
             groups_leading: leading.count(),
             groups_open: open.len(),
             directory: self.groups().directory().status(),
@@ -47,22 +52,53 @@ impl Node {
         }
     }
 
+    fn members(&self) -> Vec<MemberStatus> {
+        let directory = self.groups().directory().open_replica();
+        let voters = directory
+            .map(|it| it.consensus.voters())
+            .unwrap_or_default();
+        let (roster, held) = (
+            self.ctx().members.view(),
+            health::channels_by_node(self.services()),
+        );
+        let members = roster.members.iter().map(|(&node, member)| MemberStatus {
+            member: Member {
+                node,
+                api: member.api.clone(),
+                peer: member.peer.clone(),
+                zone: member.zone.clone(),
+            },
+            up: self.ctx().is_up(node),
+            state: match member.state {
+                NodeState::Active
+                    if roster.is_managed && !voters.is_empty() && !voters.contains(&node) =>
+                {
+                    NodeState::Joining
+                }
+                state => state,
+            },
+            replicas: held.iter().find(|it| it.0 == node).map_or(0, |it| it.1),
+        });
+        members.collect()
+    }
+
     /// Returns a channel's Raft status from the local replica, or else from a remote one.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn channel_status(&self, channel: &Arc<Channel>) -> Result<ChannelStatus, ReadError> {
         let group = self.group(channel);
+        let replicas = group.replicas().unwrap_or_default();
         if group.can_serve_locally() {
             let replica = group.replica().await?;
             return Ok(ChannelStatus {
                 channel: Arc::clone(channel),
+                replicas,
                 raft: group.status(),
                 head: replica.tap.head(),
             });
         }
-        let up = channel
-            .replicas
+        let up = replicas
             .iter()
             .find(|node| **node != self.id() && self.ctx().takes_part(group.id, **node));
         let call = up
@@ -72,6 +108,7 @@ impl Node {
         let answer = StatusResponse::decode(&answer).map_err(|_| ReadError::NoLeader)?;
         Ok(ChannelStatus {
             channel: Arc::clone(channel),
+            replicas,
             raft: answer.status(),
             head: answer.head,
         })

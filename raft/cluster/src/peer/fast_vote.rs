@@ -10,6 +10,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
+use super::replica::STILL_COPYING;
 use super::respond_async;
 use crate::api::ReadError;
 use crate::group::GroupHandle;
@@ -54,6 +55,9 @@ async fn vote_for(
         group.mark_wanted();
     }
     let replica = group.replica().await.map_err(Rejection::of)?;
-    let is_dead = |leader| !ctx.may_lead(group.id, leader);
+    if !replica.is_admitted() {
+        return Err(STILL_COPYING.into());
+    }
+    let is_dead = |leader| !group.may_lead(leader);
     replica.consensus.on_fast_vote(request, is_dead).await
 }

@@ -108,8 +108,10 @@ async fn follow(services: &Arc<Services>, request: FollowRequest) -> Result<Upda
     };
     groups.feeds.follow(id, &heads);
     let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
-    let mut heads = heads.subscribe();
-    let newer = heads.wait_for(|head| *head > request.after);
+    // Drop the sender, so that the wait ends if the replica moves away.
+    let mut changes = heads.subscribe();
+    drop(heads);
+    let newer = changes.wait_for(|head| *head > request.after);
     if tokio::time::timeout(wait, newer).await.is_err() {
         // A timeout is not an error: nothing has happened.
         return Ok(Update::Events(Committed::empty(request.after)));

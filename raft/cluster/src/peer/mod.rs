@@ -29,6 +29,7 @@ mod feed;
 mod hibernate;
 mod introduce;
 pub(crate) mod links;
+mod moves;
 mod positions;
 mod pre_vote;
 mod presence;
@@ -52,9 +53,11 @@ use accord_transport::Admitted;
 use accord_transport::CallError;
 use accord_transport::Disk;
 use accord_transport::NodeId;
+use accord_transport::Refusal;
 use accord_transport::Rejection;
 use accord_transport::Reply;
 use accord_transport::Service;
+use accord_transport::Settings;
 use accord_transport::URGENT;
 use bytes::Bytes;
 
@@ -121,7 +124,10 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<query::Query>()
     .with::<feed::Follow>()
     .with::<erasure::Erasure>()
-    .with::<confirm_deletions::ConfirmDeletions>();
+    .with::<confirm_deletions::ConfirmDeletions>()
+    .with::<moves::Admit>()
+    .with::<moves::Advance>()
+    .with::<moves::Report>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -198,6 +204,14 @@ impl Service for PeerService {
         }
     }
 
+    fn check_settings(&self, node: NodeId, fingerprint: &str) -> Result<Settings, Refusal> {
+        self.services.ctx.members.check_peer(node, fingerprint)
+    }
+
+    fn removed(&self) {
+        self.services.ctx.members.set_removed();
+    }
+
     fn admit(&self, node: NodeId, disk: Disk) -> Result<(), Rejection> {
         let ctx = &self.services.ctx;
         let name = disk_fact(node);
@@ -255,6 +269,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=35).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=38).collect::<Vec<_>>());
     }
 }

@@ -13,9 +13,14 @@ use super::respond_async;
 use crate::api::ReadError;
 use crate::group::GroupHandle;
 use crate::group::Replica;
+use crate::groups::holding;
 use crate::kind;
 use crate::recovery::promise::DISK_LOST;
+use crate::recovery::promise::NO_REPLICA;
 use crate::services::Services;
+
+/// The rejection of a vote request by a replica that has not reached its admission index.
+pub(super) const STILL_COPYING: &str = "this node's replica is still copying the log";
 
 pub(super) trait ReplicaRequest: 'static {
     const KIND: u8;
@@ -91,7 +96,17 @@ pub(super) async fn answer<R: ReplicaRequest>(
         true => group.open_replica_once().await,
         false => group.replica().await,
     };
-    let replica = &replica.map_err(Rejection::of)?;
+    let replica =
+        &replica.map_err(
+            |error| match holding::has_replica(&services.ctx.store, group.id) {
+                Ok(false) if error == ReadError::NoLeader => NO_REPLICA.into(),
+                _ => Rejection::of(error),
+            },
+        )?;
+    // Its term is that of its admission or later, so a replica that is still copying can report it.
+    if R::NEEDS_RECOVERED_STATE && R::KIND != kind::TERM && !replica.is_admitted() {
+        return Err(STILL_COPYING.into());
+    }
     R::answer(Incoming {
         services,
         from,
@@ -118,7 +133,10 @@ pub(super) async fn open_for_read(
     let group = services.groups.get(id);
     group.touch();
     let replica = serving_replica(&group).await?;
-    Ok((group, replica))
+    match replica.is_admitted() {
+        true => Ok((group, replica)),
+        false => Err(ReadError::NoLeader),
+    }
 }
 
 /// Returns the replica for a forwarded client request, opening it if necessary. Fails while the replica is

@@ -88,7 +88,10 @@ mod tests {
             encryption: None,
             cluster: "full".into(),
             node: 1,
+            join: false,
+            moves: crate::MoveOptions::default(),
             members: vec![Member {
+                api: String::new(),
                 node: 1,
                 peer: "127.0.0.1:1".into(),
                 zone: None,

@@ -71,6 +71,10 @@ fn wake(group: &GroupHandle) {
         let group = group.clone();
         tokio::spawn(async move {
             let opened = serving_replica(&group).await;
+            if opened.is_err() {
+                // The replica may have moved away. The lane needs the placement to reject the part at once.
+                group.load_record();
+            }
             group.check_leader();
             opened.map(drop)
         });

@@ -22,8 +22,8 @@ impl ReplicaRequest for Vote {
         let consensus = &asked.replica.consensus;
         // Include an unconfirmed leader: a replica that just woke has had no request from it yet.
         let leader = consensus.leadership().likely();
-        let ctx = &asked.services.ctx;
-        let leader_dead = leader.is_some_and(|leader| !ctx.may_lead(asked.group.id, leader));
+        asked.group.load_record();
+        let leader_dead = leader.is_some_and(|leader| !asked.group.may_lead(leader));
         consensus.on_vote(&asked.body, leader_dead).await
     }
 }

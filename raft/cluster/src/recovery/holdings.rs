@@ -6,6 +6,7 @@ use accord_consensus::GroupRows;
 use accord_machine::DIRECTORY;
 use accord_machine::channel;
 use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_storage as storage;
 use accord_storage::GroupId;
 use accord_storage::Store;
@@ -49,8 +50,8 @@ pub fn holdings(
         if holdings.len() == max {
             break;
         }
-        let found = directory::channel_of_group(&rows, group).map_err(storage_error)?;
-        let Some(found) = found.filter(|found| found.replicas.contains(&node)) else {
+        let found = moves::placed_channel(&rows, group).map_err(storage_error)?;
+        let Some((found, _)) = found.filter(|(_, placement)| placement.is_held_by(node)) else {
             continue;
         };
         let row = store.state_row(GroupId(group), &channel::head_key());

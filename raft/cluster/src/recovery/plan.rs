@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use accord_consensus::quorum;
 use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_transport::NodeId;
@@ -26,6 +27,7 @@ const PAGE_DEADLINE: Duration = Duration::from_secs(10);
 /// A channel that lost the majority of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostChannel {
+    /// The channel's record, with its current voters as `replicas`.
     pub channel: Channel,
     /// The node with the most advanced replica.
     pub source: NodeId,
@@ -56,8 +58,13 @@ pub(crate) async fn lost_channels(
     for first in (1..next).step_by(PAGE_GROUPS) {
         let mut suspects = Vec::new();
         for group in (first..next).take(PAGE_GROUPS) {
-            let found = directory::channel_of_group(&directory.rows, group);
-            suspects.extend(found.map_err(storage_error)?.filter(|channel| {
+            let found = moves::placed_channel(&directory.rows, group).map_err(storage_error)?;
+            // The plan shows the current voters instead of the initial ones.
+            let found = found.map(|(channel, placement)| Channel {
+                replicas: placement.voters,
+                ..channel
+            });
+            suspects.extend(found.filter(|channel| {
                 let replicas = channel.replicas.iter();
                 let never_lost = replicas.filter(|node| !rejoined.contains(node));
                 never_lost.count() < quorum(channel.replicas.len())

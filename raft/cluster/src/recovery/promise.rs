@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_storage as storage;
 use accord_transport::CallError;
@@ -25,6 +26,9 @@ pub(super) const INQUIRY_DEADLINE: Duration = Duration::from_secs(2);
 /// The rejection text with which a replica reports its own disk loss. Released versions send the same text,
 /// so it is part of the peer protocol.
 pub(crate) const DISK_LOST: &str = "this node's replica is recovering after a lost disk";
+
+/// The rejection text with which a node reports that it has no replica of the group.
+pub(crate) const NO_REPLICA: &str = "this node has no replica of the group";
 
 /// Requests the other voters' terms, and durably saves a vote for this node in the highest term.
 ///
@@ -87,6 +91,12 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
         Some(async move { (*node, call.await) })
     });
     let mut reported = BTreeMap::new();
+    let placement = group.placement();
+    let is_added = |node| {
+        placement
+            .as_ref()
+            .is_some_and(|it| !it.voters.contains(&node))
+    };
     for (node, answer) in futures_util::future::join_all(calls).await {
         match answer {
             Ok(body) => match kind::number(&body) {
@@ -96,12 +106,31 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
             Err(CallError::Refused(why)) if why == DISK_LOST => {
                 reported.insert(node, Report::DiskLost);
             }
+            // The move has not admitted this node yet.
+            Err(CallError::Refused(why)) if why == NO_REPLICA && is_added(node) => {
+                reported.insert(node, Report::Term(0));
+            }
             Err(error) => {
                 tracing::debug!(group = group.id.0, node, %error, "a term request failed");
             }
         }
     }
-    inquiry.promised_term(|node| reported.get(&node).copied())
+    let term = inquiry.promised_term(|node| reported.get(&node).copied())?;
+    // During a move, a majority of all holders is not enough: each voter set needs an intact majority.
+    let lost = reported
+        .values()
+        .filter(|it| **it == Report::DiskLost)
+        .count();
+    let smallest = placement
+        .filter(|it| it.moving.is_some())
+        .map(|it| it.voters_min());
+    match lost > 0
+        && inquiry.source.is_none()
+        && smallest.is_some_and(|voters| lost + 1 + quorum(voters) > voters)
+    {
+        true => Err(NoTerm::MajorityLost),
+        false => Ok(term),
+    }
 }
 
 /// Logs, with a rate limit, why a group cannot recover yet. Returns `Recovering`.
@@ -125,11 +154,12 @@ fn log_blocked(recovery: &Recovery, group: &Group, why: &NoTerm) -> ReadError {
     ReadError::Recovering
 }
 
-/// Returns the other replicas whose state matters. That is all of them, or only the source node after `accord
+/// Returns the other replicas whose state matters. That is all of them, including those that a move adds, or only
+/// the source node after `accord
 /// recover`.
 pub(super) fn others(witness: &Witness, group: &Group) -> Vec<NodeId> {
     let source = witness.sole_source();
-    let mut others = group.replicas().unwrap_or_default();
+    let mut others = group.holders().unwrap_or_default();
     others.retain(|node| *node != group.ctx.node() && source.is_none_or(|source| source == *node));
     others
 }

@@ -9,6 +9,8 @@ use accord_consensus::GroupRows;
 use accord_machine::DIRECTORY;
 use accord_machine::channel;
 use accord_machine::directory;
+use accord_machine::directory::moves;
+use accord_machine::directory::roster;
 use accord_runtime::clock;
 use accord_storage as storage;
 use accord_storage::GroupId;
@@ -103,10 +105,27 @@ impl Recoverable {
     /// If the store cannot be written.
     pub fn begin(self) -> Result<(), RecoverError> {
         let RecoverOptions { node, others, .. } = &self.options;
+        let rows = GroupRows::new(self.store.group(DIRECTORY).map_err(unreadable)?);
+        let members = roster::of(&rows)
+            .map_err(unreadable)?
+            .unwrap_or_default()
+            .members;
+        let others: Vec<NodeId> = members.into_keys().chain(others.iter().copied()).collect();
+        // The voters of these channels start empty, so a partial copy would conflict with their log.
+        for (group, placement) in moves::in_progress(&rows).map_err(unreadable)? {
+            if !placement.voters.contains(node) {
+                let (sender, released) = std::sync::mpsc::sync_channel(1);
+                self.store.release(
+                    GroupId(group),
+                    Box::new(move |result| drop(sender.send(result))),
+                );
+                released.recv().map_err(unreadable)?.map_err(unreadable)?;
+            }
+        }
         // End any unfinished rejoin: this node no longer waits for its peers.
         let whole = self.store.set_fact(COMPLETE_FACT, &[1]);
         whole.map_err(unreadable)?;
-        witness::begin_era(&self.store, *node, others, clock::now_ms()).map_err(unreadable)
+        witness::begin_era(&self.store, *node, &others, clock::now_ms()).map_err(unreadable)
     }
 }
 
@@ -122,8 +141,8 @@ fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, 
     let mut inventory = Inventory::default();
     let next = directory::next_group(&rows).map_err(unreadable)?;
     for group in 1..next {
-        let found = directory::channel_of_group(&rows, group).map_err(unreadable)?;
-        let Some(found) = found else {
+        let found = moves::placed_channel(&rows, group).map_err(unreadable)?;
+        let Some((found, placement)) = found else {
             continue;
         };
         let id = GroupId(group);
@@ -132,7 +151,7 @@ fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, 
                 .fact(&recovered_fact(id))
                 .map_err(unreadable)?
                 .is_none();
-        if !found.replicas.contains(&options.node) || is_forgotten {
+        if !placement.voters.contains(&options.node) || is_forgotten {
             inventory.missing += 1;
             if inventory.missing_names.len() < LISTED_MAX {
                 inventory.missing_names.push(found.name);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
@@ -153,14 +154,17 @@ impl Rejoin {
     /// and few groups are processed at a time.
     async fn groups_to_recover(&self, replica: &Arc<Replica>) -> Result<Vec<GroupId>, ReadError> {
         let (recovery, replica) = (Arc::clone(&self.recovery), Arc::clone(replica));
-        let this_node = self.ctx.node();
+        let (this_node, store) = (self.ctx.node(), self.ctx.store.clone());
         let scan = move || {
             let mut here = Vec::new();
             for id in 1..recovery.unaffected_from() {
-                let found =
-                    directory::channel_of_group(&replica.rows, id).map_err(storage_error)?;
-                let has_local_replica =
-                    found.is_some_and(|found| found.replicas.contains(&this_node));
+                let found = moves::placed_channel(&replica.rows, id).map_err(storage_error)?;
+                // A partial copy from before a restart must be released, if its channel has moved away since.
+                let has_local_replica = found.is_some_and(|(_, placement)| {
+                    placement.is_held_by(this_node)
+                        || (placement.has_moved
+                            && store.vote(GroupId(id)).is_ok_and(|it| it.is_some()))
+                });
                 if has_local_replica && !recovery.is_marked(GroupId(id)) {
                     here.push(GroupId(id));
                 }
@@ -175,9 +179,22 @@ impl Rejoin {
         if self.groups.is_deleted(id)? {
             return Ok(());
         }
+        // The group has committed a membership without this node since the loss, so nothing that was lost matters.
+        // This node is admitted to no group before its recovery is complete.
+        if self.groups.has_moved_away(id)?
+            || self.ctx.store.is_destroyed(id).map_err(storage_error)?
+        {
+            return self.groups.release(id, || Ok(true)).await;
+        }
         let group = &self.groups.get(id);
         group.load_record();
-        if self.witness.sole_source().is_some() && others(&self.witness, group).is_empty() {
+        group.reload_placement();
+        let voters = group.replicas().unwrap_or_default();
+        if self
+            .witness
+            .sole_source()
+            .is_some_and(|source| !voters.contains(&source))
+        {
             // The group's data is lost, and all of its replicas start empty.
             self.persist(move |recovery| recovery.mark(id)).await?;
             group.set_recovered();

@@ -92,6 +92,11 @@ impl Recovery {
         self.may_affect(group) && matches!(self.store.fact(&recovered_fact(group)), Ok(Some(_)))
     }
 
+    /// Whether a rejoin has marked the group as recovered, however long ago.
+    pub(crate) fn was_recovered(&self, group: GroupId) -> bool {
+        self.incarnation > 0 && matches!(self.store.fact(&recovered_fact(group)), Ok(Some(_)))
+    }
+
     /// Whether the replica, open or closed, lost its state and has not recovered yet.
     pub(crate) fn may_have_lost_state(&self, group: GroupId) -> bool {
         self.may_affect(group) && !self.is_marked(group)

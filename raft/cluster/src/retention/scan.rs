@@ -6,6 +6,7 @@ use accord_machine::MachineError;
 use accord_machine::View;
 use accord_machine::directory;
 use accord_machine::directory::Object;
+use accord_machine::directory::moves;
 use accord_machine::directory::settings;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -95,9 +96,11 @@ impl Scan {
             }
             Some(Step::Channel(id)) => Vec::from_iter(directory::channel(rows, &id)?),
         };
-        let here = channels
-            .iter()
-            .filter(|channel| channel.replicas.contains(&node));
-        Ok(here.map(|channel| GroupId(channel.group)).collect())
+        let mut here = Vec::new();
+        for channel in channels {
+            let is_voter = moves::placement(rows, &channel)?.voters.contains(&node);
+            here.extend(is_voter.then_some(GroupId(channel.group)));
+        }
+        Ok(here)
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_consensus::quorum;
+use accord_machine::directory::roster::MEMBERS_MAX;
 use accord_runtime::pause_until;
 use accord_transport::CallError;
 use accord_transport::NodeId;
@@ -75,7 +76,7 @@ pub(crate) async fn run(
     let peers = ctx.peers();
     // More responses than this arrive within one beat only after a pause, and their round trips are
     // meaningless.
-    let (round_trips, mut answered) = mpsc::channel(2 * peers.len().max(1));
+    let (round_trips, mut answered) = mpsc::channel(2 * MEMBERS_MAX);
     let mut monitor = Monitor {
         groups,
         recovery,
@@ -101,6 +102,7 @@ pub(crate) async fn run(
             return;
         }
         let now = Instant::now();
+        monitor.peers = ctx.peers();
         while let Ok((node, round_trip)) = answered.try_recv() {
             let reverse = ctx
                 .vitals
@@ -195,7 +197,7 @@ impl Monitor {
                 .all(|(other, _)| other == node || report.link(*other).is_some())
         });
         let unfit = 1 + self.peers.len() - fit.len();
-        let replicas = ctx.options.replication.min(self.peers.len() + 1);
+        let replicas = ctx.replication().min(self.peers.len() + 1);
         // Channels created with fewer replicas may have no majority without this node.
         let are_replicated = |(channels, held)| held >= channels * replicas as u64;
         unfit + quorum(replicas) <= replicas

@@ -47,19 +47,22 @@ impl Witness {
             let is_up = self.ctx.is_up(*node);
             is_up && levels.is_some_and(|it| it.highest >= level)
         };
-        let behind = self.others.iter().filter(|node| !offers(node));
-        behind.copied().collect()
+        self.others()
+            .into_iter()
+            .filter(|node| !offers(node))
+            .collect()
     }
 
     /// Returns the highest level that all nodes support, or `None` until all peers have introduced
     /// themselves.
     pub(crate) fn level_offered_by_all(&self) -> Option<u32> {
         let met = self.met.borrow();
-        if met.len() < self.others.len() {
-            return None;
-        }
-        let others = met.values().map(|met| met.levels);
-        levels::common(others.chain([levels::SUPPORTED_LEVELS]))
+        let others = self
+            .others()
+            .into_iter()
+            .map(|node| Some(met.get(&node)?.levels));
+        let others: Vec<_> = others.collect::<Option<_>>()?;
+        levels::common(others.into_iter().chain([levels::SUPPORTED_LEVELS]))
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use accord_consensus::UnopenedRows;
 use accord_machine::DIRECTORY;
 use accord_machine::directory;
+use accord_machine::directory::moves;
 use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
@@ -117,9 +118,9 @@ fn read_channel_page(
     let mut channels = Vec::new();
     let mut group = from;
     while group < end && channels.len() < PAGE_CHANNELS {
-        let found = directory::channel_of_group(rows, group)?;
-        channels
-            .extend(found.filter(|found| nodes.iter().all(|node| found.replicas.contains(node))));
+        let found = moves::placed_channel(rows, group)?;
+        let shared = found.filter(|(_, it)| nodes.iter().all(|node| it.voters.contains(node)));
+        channels.extend(shared.map(|(channel, _)| channel));
         group += 1;
     }
     Ok((from < end).then_some((channels, group)))

@@ -37,6 +37,7 @@ use std::time::Duration;
 use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_machine::directory::FIRST_LEVEL;
+use accord_machine::directory::roster::Roster;
 use accord_runtime::lock::lock;
 use accord_runtime::vital;
 use accord_storage as storage;
@@ -132,10 +133,9 @@ pub(crate) struct Witness {
     pub(crate) ctx: Arc<Context>,
     recovery: Arc<Recovery>,
     node: NodeId,
-    others: BTreeSet<NodeId>,
     disk: Disk,
     history: History,
-    /// Whether this store had no directory when it was opened.
+    /// Whether this store had no directory when it was opened, and neither joins nor rejoins a cluster.
     is_new: bool,
     era: Mutex<Era>,
     /// The era that each peer last claimed at its configured address.
@@ -190,13 +190,9 @@ impl Witness {
         let mut history: History = fact(store, HISTORY_FACT)?.unwrap_or_default();
         history.begin(accord_runtime::random(), store.recovered_sequence());
         store.set_fact(HISTORY_FACT, &codec::encode(&history))?;
-        let mut others = BTreeSet::from_iter(ctx.nodes());
-        others.remove(&ctx.node());
         let mut seen = BTreeMap::new();
-        for node in &others {
-            if let Some(found) = fact::<DiskRecord>(store, &seen_fact(*node))? {
-                seen.insert(*node, found);
-            }
+        for node in ctx.members.view().members.keys() {
+            seen.extend(fact::<DiskRecord>(store, &seen_fact(*node))?.map(|found| (*node, found)));
         }
         let era = fact(store, ERA_FACT)?.unwrap_or_default();
         let witness = Witness {
@@ -204,16 +200,17 @@ impl Witness {
             recovery: Arc::clone(recovery),
             node: ctx.node(),
             gate: watch::Sender::new(OpenConditions {
-                has_waited: others.is_empty(),
+                has_waited: ctx.nodes().iter().all(|node| *node == ctx.node()),
                 is_comparing: false,
             }),
-            others,
             disk: Disk {
                 identity: store.identity(),
                 incarnation: recovery.incarnation(),
             },
             history,
-            is_new: store.position(DIRECTORY)?.last.is_none() && recovery.is_complete(),
+            is_new: store.position(DIRECTORY)?.last.is_none()
+                && recovery.is_complete()
+                && !ctx.members.has_joined(),
             era: Mutex::new(era),
             claims: Mutex::default(),
             is_superseded: AtomicBool::new(false),
@@ -237,6 +234,12 @@ impl Witness {
         self.disk
     }
 
+    /// Returns the other nodes that may vote.
+    fn others(&self) -> BTreeSet<NodeId> {
+        let nodes = self.ctx.nodes().into_iter();
+        nodes.filter(|node| *node != self.node).collect()
+    }
+
     fn era(&self) -> Era {
         *lock(&self.era)
     }
@@ -244,13 +247,11 @@ impl Witness {
     /// Whether a later era has begun and this node's era has no majority. Any write that this node
     /// acknowledged would be discarded when it rejoins.
     pub(crate) fn is_left_behind(&self) -> bool {
-        let up = || {
-            self.others
-                .iter()
-                .filter(|node| self.ctx.is_up(**node))
-                .count()
-        };
-        self.is_superseded.load(Ordering::Relaxed) && 1 + up() < quorum(1 + self.others.len())
+        self.is_superseded.load(Ordering::Relaxed) && {
+            let others = self.others();
+            let up = others.iter().filter(|node| self.ctx.is_up(**node)).count();
+            1 + up < quorum(1 + others.len())
+        }
     }
 
     /// Lists the current disks of this node and of every known peer.
@@ -283,7 +284,7 @@ impl Witness {
     pub(crate) fn may_bootstrap(&self) -> bool {
         let met = self.met.borrow();
         let is_new = |node| met.get(node).is_some_and(|met| !met.has_directory);
-        self.is_new && self.others.iter().all(is_new)
+        self.is_new && self.others().iter().all(is_new)
     }
 
     /// Returns the peers that must still connect before the cluster can bootstrap. The list is empty if this
@@ -294,8 +295,8 @@ impl Witness {
         if !self.is_new || met.values().any(|met| met.has_directory) {
             return Vec::new();
         }
-        let missing = self.others.iter().filter(|node| !met.contains_key(node));
-        missing.copied().collect()
+        let others = self.others().into_iter();
+        others.filter(|node| !met.contains_key(node)).collect()
     }
 
     /// Whether a peer may send requests. A peer that never introduced itself is assumed to be at level 1.
@@ -328,7 +329,15 @@ impl Witness {
             seen: self.others_seen(),
             replaced: lock(&self.replaced).clone(),
         };
-        Ok(introduction.encode(&self.repairs.ids()))
+        let mut bytes = introduction.encode(&self.repairs.ids());
+        bytes.extend(
+            self.ctx
+                .members
+                .roster()
+                .iter()
+                .flat_map(|roster| codec::encode(&**roster)),
+        );
+        Ok(bytes)
     }
 
     /// Validates a peer's introduction on an incoming connection. May block on an fsync.
@@ -349,10 +358,11 @@ impl Witness {
         node: NodeId,
         received: &[u8],
     ) -> Result<(), Rejection> {
+        let roster = wire::decode_roster(received);
         let (received, repairs) = Introduction::decode(received).map_err(Rejection::of)?;
         let judged = {
             let _alone = lock(&self.validation_lock);
-            self.validate_peer(origin, node, &received)
+            self.validate_peer(origin, node, &received, roster)
         };
         if matches!(judged, Err(Refusal::OutOfDate(_)))
             && !self.has_compared.swap(true, Ordering::AcqRel)
@@ -423,15 +433,21 @@ impl Witness {
         origin: Origin,
         node: NodeId,
         received: &Introduction,
+        roster: Option<Roster>,
     ) -> Result<(), Refusal> {
         self.validate_levels(node, received)?;
         self.validate_era(origin, node, received)?;
+        self.load_seen(node)?;
         let known = lock(&self.seen).get(&node).cloned();
         let is_whole = |known: &DiskRecord| known.admits(received.disk, &received.history);
         if !known.as_ref().is_none_or(is_whole) {
             let how = "this node has seen a later state of it";
             return Err(Refusal::OutOfDate(out_of_date(node, how)));
         }
+        // The marks may concern nodes that only this roster lists.
+        roster
+            .into_iter()
+            .for_each(|roster| self.ctx.members.adopt(roster));
         self.merge_marks(&received.seen)?;
         let Some(reached) = received.history.reached(received.records) else {
             return Err(Refusal::PeerAtFault(
@@ -456,6 +472,17 @@ impl Witness {
                 .map_err(storage_refusal)?;
         }
         lock(&self.seen).insert(node, seen);
+        Ok(())
+    }
+
+    /// Loads the stored marks of a node that this process did not know at its start.
+    fn load_seen(&self, node: NodeId) -> Result<(), Refusal> {
+        if !lock(&self.seen).contains_key(&node)
+            && let Some(stored) =
+                fact(&self.ctx.store, &seen_fact(node)).map_err(storage_refusal)?
+        {
+            lock(&self.seen).entry(node).or_insert(stored);
+        }
         Ok(())
     }
 
@@ -503,14 +530,24 @@ impl Witness {
 
     /// Adopts the era that a peer claims, or counts the claim and decides whether this node must stop.
     fn handle_era_claim(&self, node: NodeId, received: &Introduction) -> Result<(), Refusal> {
-        // A node that lost its disk belongs to no era until it has recovered the directory.
-        if received.era > self.era() && self.recovery.may_affect(DIRECTORY) {
+        // A node that lost its disk belongs to no era until it has recovered the directory, and a new node until it
+        // has received some of it.
+        let is_joining = || {
+            self.ctx.members.has_joined()
+                && self
+                    .ctx
+                    .store
+                    .position(DIRECTORY)
+                    .is_ok_and(|it| it.last.is_none())
+        };
+        if received.era > self.era() && (self.recovery.may_affect(DIRECTORY) || is_joining()) {
             self.ctx
                 .store
                 .set_fact(ERA_FACT, &codec::encode(&received.era))
                 .map_err(storage_refusal)?;
             *lock(&self.era) = received.era;
             self.repairs.forget_all();
+            self.ctx.members.forget();
             self.update_introduction_requirement();
             // The peers connected so far belong to the old era, and must not replicate to this node.
             self.met.send_modify(BTreeMap::clear);
@@ -524,10 +561,12 @@ impl Witness {
             true => claims.insert(node, received.era),
             false => claims.remove(&node),
         };
+        let others = self.others();
+        claims.retain(|node, _| others.contains(node));
         let claims: Vec<Era> = claims.values().copied().collect();
         let is_superseded = claims.iter().any(|era| *era > ours);
         self.is_superseded.store(is_superseded, Ordering::Relaxed);
-        match era::outvoted(ours, &claims, self.others.len() + 1) {
+        match era::outvoted(ours, &claims, others.len() + 1) {
             None => Ok(()),
             Some(EraConflict::ByLater) => Err(Refusal::EraConflict(of_earlier_era(self.node))),
             Some(EraConflict::ByEarlier) => Err(Refusal::EraConflict(needless_recovery(self.node))),
@@ -545,9 +584,10 @@ impl Witness {
                 }
                 continue;
             }
-            if !self.others.contains(&reported.node) {
+            if self.ctx.members.state(reported.node).is_none() {
                 continue;
             }
+            self.load_seen(reported.node)?;
             let mut seen = lock(&self.seen);
             let known = seen.get_mut(&reported.node);
             let was_disk = known.as_ref().map(|known| known.disk);
@@ -571,9 +611,9 @@ impl Witness {
             drop(seen);
             let store = &self.ctx.store;
             store.set_fact_unsynced(&seen_fact(reported.node), memory);
-            if was_disk.is_some_and(|was| was != reported.disk) {
-                // Reject the peer's old disk from now on, even though this node did not witness the
-                // replacement.
+            let is_unknown = || matches!(store.fact(&disk_fact(reported.node)), Ok(None));
+            if was_disk.map_or_else(is_unknown, |was| was != reported.disk) {
+                // Reject the peer's other disks from now on, even though this node has not met this one.
                 store.set_fact_unsynced(&disk_fact(reported.node), reported.disk.encode());
             }
             if news == MergeResult::Start {
@@ -610,7 +650,7 @@ impl Witness {
             all.insert(node, met);
         });
         if self
-            .others
+            .others()
             .iter()
             .all(|node| self.met.borrow().contains_key(node))
         {
@@ -630,7 +670,11 @@ impl Witness {
 
     fn others_seen(&self) -> Vec<ReportedMark> {
         let seen = lock(&self.seen);
-        let all = seen.iter().flat_map(|(node, memory)| {
+        let view = self.ctx.members.view();
+        let members = seen
+            .iter()
+            .filter(|(node, _)| view.members.contains_key(node));
+        let all = members.flat_map(|(node, memory)| {
             memory.marks().map(|reached| ReportedMark {
                 node: *node,
                 disk: memory.disk,

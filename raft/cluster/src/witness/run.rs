@@ -52,7 +52,7 @@ pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
 
 fn report(witness: &Witness, records: u64) {
     let seen = Bytes::from(wire::encode_seen(&witness.all_seen(records)));
-    for node in &witness.others {
+    for node in witness.ctx.members.view().members.keys() {
         let peer = witness.ctx.peer(*node).filter(|peer| peer.is_up());
         if let Some(peer) = peer.filter(|_| witness.has_met(*node)) {
             // If a report is lost, the next synced record triggers another.
@@ -79,7 +79,7 @@ fn check_level(
         }
     };
     witness.set_level(level);
-    let is_whole = witness.others.iter().all(|node| ctx.is_up(*node));
+    let is_whole = witness.others().iter().all(|node| ctx.is_up(*node));
     let next = witness.level_offered_by_all();
     let next = next.filter(|next| is_whole && *next > level)?;
     let since = match rising {

@@ -27,7 +27,7 @@ pub(crate) async fn run(witness: Arc<Witness>) {
     let mut stopping = ctx.stopping.subscribe();
     while !ctx.is_stopping() {
         let mut must_retry = false;
-        for node in witness.others.iter().copied() {
+        for node in ctx.members.view().members.keys().copied() {
             while let Some((id, record)) = repairs.missing_on(node) {
                 let is_stored = match ctx.peer(node) {
                     Some(peer) => peer.call(kind::REPAIR, record, SEND_DEADLINE).await.is_ok(),
@@ -60,7 +60,7 @@ impl Witness {
     pub(crate) fn repair_source(&self, group: GroupId) -> Option<NodeId> {
         self.repairs.latest(group)?;
         self.repairs
-            .source(group, self.node, &self.others, &self.disks())
+            .source(group, self.node, &self.others(), &self.disks())
     }
 
     /// Records the decision to repair each group from its source. Blocks until the fsync completes.

@@ -1,5 +1,6 @@
 //! The wire format of introductions and disk reports.
 
+use accord_machine::directory::roster::Roster;
 use accord_transport::Disk;
 use accord_transport::NodeId;
 use accord_transport::codec;
@@ -58,6 +59,13 @@ impl Introduction {
             Err(_) => Ok((codec::decode_extensible::<_, BYTES_MAX>(bytes)?, None)),
         }
     }
+}
+
+/// Decodes the roster that follows the repair ids in an introduction, if the sender has one.
+pub(super) fn decode_roster(bytes: &[u8]) -> Option<Roster> {
+    let decoded =
+        codec::decode_extensible::<(Introduction, Vec<RepairId>, Roster), BYTES_MAX>(bytes);
+    decoded.ok().map(|(.., roster)| roster)
 }
 
 pub(super) fn encode_seen(seen: &[ReportedMark]) -> Vec<u8> {

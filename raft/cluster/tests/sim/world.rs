@@ -667,6 +667,7 @@ fn directory(node: NodeId) -> String {
 fn options(shape: Shape, node: NodeId) -> NodeOptions {
     let member = |node: NodeId| Member {
         node,
+        api: format!("{}:80", name(node)),
         peer: format!("{}:{PORT}", name(node)),
         zone: None,
     };
@@ -676,6 +677,8 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         node,
         members: (1..=shape.nodes).map(member).collect(),
         replication: shape.replication,
+        join: false,
+        moves: accord_raft::MoveOptions::default(),
         data_dir: directory(node).into(),
         listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
         timing: Timing {

@@ -1,0 +1,65 @@
+//! Moves channel replicas between nodes (docs/adr/0041).
+//!
+//! ```text
+//! directory's leader        group's leader                   new replica      every node
+//! `scan`: choose a target
+//! BeginMoves
+//! `coordinator` ── MOVE ──▶ `driver` ── ADMIT ─────────────▶ `admission`
+//!                           add a learner, copy ───────────▶
+//!                           joint, then uniform voters
+//! FinishMoves ◀── done ──── transfer leadership
+//!      ╰────────────────────────────────────────────────────────────────────▶ `local`: reroute, release
+//! ```
+//!
+//! Every step follows from the directory's rows and the group's log, so any node may die at any time.
+//!
+//! Invariants:
+//! - A node releases a replica only after the directory shows that a membership without it has committed.
+//! - An empty replica opens only as a voter that has never held the group, or after its admission.
+//! - An admitted replica neither votes nor campaigns until its log reaches the point of its admission. Before that,
+//!   its log may end in a membership that it has already left once.
+
+pub(crate) mod admission;
+mod coordinator;
+mod driver;
+mod local;
+mod scan;
+pub(crate) mod status;
+pub(crate) mod wire;
+
+use std::sync::Arc;
+
+use crate::groups::Groups;
+use driver::Driver;
+use status::Board;
+
+pub(crate) struct Moves {
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) board: Arc<Board>,
+}
+
+impl Moves {
+    pub(crate) fn new(groups: &Arc<Groups>) -> Arc<Moves> {
+        Arc::new(Moves {
+            groups: Arc::clone(groups),
+            driver: Driver::new(groups),
+            board: Arc::default(),
+        })
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let groups = &self.groups;
+        let work = async {
+            let directory = groups.opened_directory().await;
+            let coordinating = coordinator::run(groups, &directory, &self.driver, &self.board);
+            tokio::join!(
+                local::run(groups, &directory),
+                coordinating,
+                self.driver.expire_copies()
+            );
+        };
+        groups.ctx.until_stopping(work).await;
+    }
+}

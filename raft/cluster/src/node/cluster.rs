@@ -1,0 +1,168 @@
+//! Changes the cluster's nodes and its replication factor, and reports the moves that follow.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_consensus::quorum;
+use accord_machine::directory::Cluster;
+use accord_machine::directory::MEMBERSHIP_LEVEL;
+use accord_machine::directory::roster;
+use accord_machine::names::IdempotencyKey;
+use accord_runtime::pause;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Node;
+use super::POLL_INTERVAL;
+use crate::api::ClusterChange;
+use crate::api::ClusterChanged;
+use crate::api::ClusterError;
+use crate::api::Consistency;
+use crate::api::ExecuteError;
+use crate::api::Moves;
+use crate::api::NodeState;
+use crate::api::ReadError;
+use crate::api::Roster;
+use crate::api::WriteError;
+use crate::group::Replica;
+use crate::group::storage_error;
+use crate::kind;
+use crate::members;
+use crate::moves::status;
+
+/// The time that a change waits for each peer to apply it.
+const SPREAD_DEADLINE: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Returns the cluster's nodes, and is notified when they change. Before the feature level of membership
+    /// changes, they are the configured nodes.
+    pub fn roster(&self) -> watch::Receiver<Arc<Roster>> {
+        self.ctx().members.changes()
+    }
+
+    /// Waits until the cluster has removed this node. The caller should then stop it.
+    pub async fn removed(&self) {
+        self.ctx().members.removed().await;
+    }
+
+    /// Checks a change and estimates its moves, without making it.
+    ///
+    /// # Errors
+    /// The error that [`Node::change_cluster`] would return.
+    pub async fn preview_cluster_change(
+        &self,
+        change: &ClusterChange,
+    ) -> Result<ClusterChanged, ClusterError> {
+        let (directory, mut roster) = self.current_roster().await?;
+        let before = roster.clone();
+        let node = roster.change(change)?;
+        self.check_majority(&before, change)?;
+        let moves =
+            status::channels_to_move(&directory, &roster).map_err(|_| WriteError::NoLeader)?;
+        Ok(ClusterChanged { node, moves })
+    }
+
+    /// Commits a change. Every reachable node shows it afterwards. The moves that it needs follow in the background.
+    ///
+    /// # Errors
+    /// See [`ClusterError`].
+    pub async fn change_cluster(
+        &self,
+        change: ClusterChange,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<ClusterChanged, ClusterError> {
+        let (directory, before) = self.current_roster().await?;
+        let mut after = before.clone();
+        // A change that fails here may be the repeat of one that succeeded, so only the state machine rejects it.
+        if after.change(&change).is_ok() {
+            self.check_majority(&before, &change)?;
+        }
+        let moves =
+            status::channels_to_move(&directory, &after).map_err(|_| WriteError::NoLeader)?;
+        let minted = accord_runtime::fresh_id().to_string();
+        let key = key.map_or(minted.as_str(), IdempotencyKey::as_str);
+        let (group, operation) = (self.groups().directory(), Cluster { key, change });
+        // The repeat changes nothing, and has the result of the original.
+        let recover = async {
+            self.execute_in(&group, &operation)
+                .await
+                .map_err(super::objects::unknown)
+        };
+        let node = match self.execute_or_recover(&group, &operation, recover).await {
+            Ok(node) => node,
+            Err(ExecuteError::Rejected(rejection)) => return Err(rejection.into()),
+            Err(ExecuteError::Write(error)) => return Err(error.into()),
+        };
+        // This request makes a peer catch up with the directory. The change is committed even if some fail.
+        let peers = self.ctx().peers().into_iter();
+        let calls =
+            peers.map(|peer| peer.call(kind::CONFIRM_DELETIONS, Bytes::new(), SPREAD_DEADLINE));
+        let _ = tokio::join!(group.is_caught_up(), join_all(calls));
+        self.ctx().members.refresh();
+        Ok(ClusterChanged { node, moves })
+    }
+
+    /// Returns the moves, by a stale read.
+    ///
+    /// # Errors
+    /// `NoLeader` if the directory is not open on this node, or `Storage`.
+    pub fn moves(&self) -> Result<Moves, ReadError> {
+        let directory = self
+            .groups()
+            .directory()
+            .open_replica()
+            .ok_or(ReadError::NoLeader)?;
+        let board = &self.services().moves.board;
+        self.ctx().members.refresh();
+        Ok(Moves {
+            pending: status::pending(&directory, &self.ctx().members.view())
+                .map_err(storage_error)?,
+            in_progress: board.list(&directory).map_err(storage_error)?,
+            waiting: board.report().waiting.clone(),
+        })
+    }
+
+    /// Reads the roster linearizably, and first creates it if the feature level has only just risen.
+    async fn current_roster(&self) -> Result<(Arc<Replica>, Roster), WriteError> {
+        self.check_serving()?;
+        self.require_level(MEMBERSHIP_LEVEL).await?;
+        let deadline = self.deadline();
+        while Instant::now() < deadline {
+            let directory = self
+                .groups()
+                .directory()
+                .caught_up(Consistency::Linearizable)
+                .await;
+            let directory = directory.map_err(|_| WriteError::NoLeader)?;
+            if let Some(roster) = roster::of(&directory.rows).map_err(|_| WriteError::NoLeader)? {
+                return Ok((directory, roster));
+            }
+            self.groups()
+                .reconcile(&[members::run::create_roster(self.ctx())])
+                .await;
+            pause(POLL_INTERVAL).await;
+        }
+        Err(WriteError::NoLeader)
+    }
+
+    /// Rejects the removal of a running node that the directory needs for its majority.
+    fn check_majority(&self, roster: &Roster, change: &ClusterChange) -> Result<(), ClusterError> {
+        let ClusterChange::Remove(node) = *change else {
+            return Ok(());
+        };
+        let mut left = roster.nodes(NodeState::holds_replicas);
+        let is_member = left.contains(&node);
+        left.retain(|other| *other != node);
+        let down: Vec<_> = left
+            .iter()
+            .copied()
+            .filter(|other| !self.ctx().is_up(*other))
+            .collect();
+        match is_member && self.ctx().is_up(node) && left.len() - down.len() < quorum(left.len()) {
+            true => Err(ClusterError::NoMajority(down)),
+            false => Ok(()),
+        }
+    }
+}
