@@ -42,6 +42,8 @@ mod node;
 mod peer;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+#[cfg(feature = "sim")]
+mod planted_membership;
 mod query;
 mod readmission;
 mod recovery;

@@ -3,13 +3,17 @@
 //!
 //! All simulation state is thread-local, as in `accord_storage::sim`.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use accord_consensus::Membership;
 use accord_storage::Entry;
+use accord_storage::GroupId;
 use accord_storage::LogId;
 
+pub use crate::planted_membership::Bug;
+pub use crate::planted_membership::plant;
+pub use accord_consensus::sim::membership_in;
 pub use accord_consensus::sim::restore_leaders;
 pub use accord_runtime::shaped::carried;
 pub use accord_runtime::shaped::set_bandwidth;
@@ -27,33 +31,9 @@ use crate::Node;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 
-/// A deliberate bug in membership changes, which the simulation must catch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
-    /// A read is confirmed by a majority of only the new voters of a joint configuration.
-    HalfJointRead,
-    /// An admitted replica bootstraps its channel again, with the target of the move.
-    SecondBootstrap,
-    /// A returning replica votes before its log has reached its admission.
-    EarlyVote,
-}
-
-thread_local! {
-    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
-}
-
-/// Enables a bug until the next simulation begins.
-pub fn plant(bug: Bug) {
-    PLANTED.set(Some(bug));
-}
-
-pub(crate) fn is_planted(bug: Bug) -> bool {
-    PLANTED.get() == Some(bug)
-}
-
 /// Starts a simulation on this thread, in this crate and its dependencies.
 pub fn begin(seed: u64) {
-    PLANTED.set(None);
+    plant(None);
     accord_runtime::sim::begin(seed);
     accord_storage::sim::begin();
     accord_runtime::shaped::reset();
@@ -79,6 +59,11 @@ impl Node {
             })
         };
         groups.filter_map(probe).collect()
+    }
+
+    /// Returns a group's read index, if a quorum confirms this node as its leader.
+    pub async fn read_index(&self, group: u64) -> Option<u64> {
+        self.groups().get(GroupId(group)).confirm().await.ok()
     }
 
     /// Drops all groups, as a process exit would. A node's components form reference cycles, which would leak
@@ -133,6 +118,11 @@ impl Probe {
     /// Returns the newest seq delivered on this node.
     pub fn head(&self) -> u64 {
         self.replica.tap.head()
+    }
+
+    /// Returns the last membership in the log.
+    pub fn membership(&self) -> Arc<Membership> {
+        self.replica.consensus.membership()
     }
 
     pub fn voters(&self) -> Vec<NodeId> {

@@ -35,3 +35,8 @@ pub fn restore_leaders() {
 pub(crate) fn restores_leaders() -> bool {
     LEADER_RESTORE.get()
 }
+
+/// Returns the membership that a log entry sets, if it is such an entry.
+pub fn membership_in(entry: accord_storage::Entry) -> Option<crate::Membership> {
+    crate::openraft::membership::in_entry(entry)
+}

@@ -180,6 +180,60 @@ fn a_destroyed_group_leaves_only_its_vote() {
 }
 
 #[test]
+fn a_released_group_returns_empty_and_keeps_its_new_data_through_an_erasure() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let vote = |term, node| Vote {
+        term,
+        node,
+        committed: true,
+    };
+    // The first attempt may find the state of the previous write still in memory.
+    let admit = |id, vote| loop {
+        match wait(|done| store.admit(id, vote, done)) {
+            Err(Error::GroupOpen(_)) => thread::yield_now(),
+            result => break result,
+        }
+    };
+    for (round, (term, kept)) in [(3, vote(4, 2)), (5, vote(5, 1))].into_iter().enumerate() {
+        let group = store.group(GROUP).unwrap();
+        assert_eq!((group.log_state().last, index_rows(&group)), (None, 0));
+        grow(&group, &format!("gone{round}"), 0..3);
+        group.save_vote(vote(4, 2), fine());
+        drop(group);
+        assert!(matches!(admit(GROUP, vote(9, 1)), Err(Error::Misuse(_))));
+        wait(|done| store.release(GROUP, done)).unwrap();
+        assert_eq!(store.group(GROUP).err(), Some(Error::Destroyed(GROUP)));
+        admit(GROUP, vote(term, 1)).unwrap();
+        assert_eq!(
+            (store.vote(GROUP), store.is_destroyed(GROUP)),
+            (Ok(Some(kept)), Ok(false))
+        );
+    }
+    let group = store.group(GROUP).unwrap();
+    grow(&group, "kept", 0..2);
+    drop(group);
+    erase(&store);
+    assert!(!is_stored(dir.path(), "<gone"));
+    let crashed = copy_of(dir.path());
+    let restarted = open(crashed.path());
+    let group = restarted.group(GROUP).unwrap();
+    assert_eq!(
+        (
+            group.entries(0..9, usize::MAX).unwrap().len(),
+            index_rows(&group)
+        ),
+        (2, 2)
+    );
+
+    wait(|done| store.destroy(NEIGHBOURS[0], done)).unwrap();
+    assert_eq!(
+        admit(NEIGHBOURS[0], vote(1, 1)),
+        Err(Error::Destroyed(NEIGHBOURS[0]))
+    );
+}
+
+#[test]
 fn erasure_removes_old_values_from_sst_files_and_recycled_segments() {
     let dir = tempfile::tempdir().unwrap();
     let mut small = options(dir.path());

@@ -32,6 +32,8 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     let replica = group.open_replica().ok_or(ReadError::NoLeader)?;
     let (term, index) = replica.consensus.read_point().ok_or(ReadError::NoLeader)?;
     let membership = replica.consensus.membership();
+    #[cfg(feature = "sim")]
+    let membership = crate::planted_membership::reading(membership);
     let leader = group.ctx.node();
     let others = membership.voters().iter().filter(|node| **node != leader);
     let mut answers: FuturesUnordered<_> = others

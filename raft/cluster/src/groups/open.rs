@@ -23,6 +23,8 @@ use crate::group::Replica;
 use crate::group::has_reached;
 use crate::group::storage_error;
 use crate::group::tap::DeliveryBuffer;
+#[cfg(feature = "sim")]
+use crate::planted_membership;
 use crate::recovery::promise::promise;
 
 /// The time that opening an empty replica waits for the channel's directory record.
@@ -81,8 +83,8 @@ impl Groups {
             false => None,
         };
         #[cfg(feature = "sim")]
-        let admission_index =
-            admission_index.filter(|_| !crate::sim::is_planted(crate::sim::Bug::EarlyVote));
+        let admission_index = admission_index
+            .filter(|_| !planted_membership::is_planted(planted_membership::Bug::EarlyVote));
         let may_resume = self.registry.take_closed_as_leader(id);
         if recovering && stored.vote().is_none() {
             promise(&self.recovery, &self.witness, group, &stored).await?;
@@ -139,6 +141,10 @@ impl Groups {
     /// `NoLeader` unless this node is a voter. Any other empty replica opens only after its admission.
     fn first_voters(&self, group: &GroupHandle) -> Result<Option<Vec<NodeId>>, ReadError> {
         group.reload_placement();
+        #[cfg(feature = "sim")]
+        if planted_membership::is_planted(planted_membership::Bug::SecondBootstrap) {
+            return Ok(group.placement().map(|it| it.target().to_vec()));
+        }
         let placement = group
             .placement()
             .filter(|it| it.voters.contains(&self.ctx.node()));

@@ -51,6 +51,10 @@ pub(crate) async fn admit(
             accord_runtime::blocking(move || store.set_fact(ADMITTED_FACT, &id.0.to_le_bytes()));
         return synced.await.map_err(Rejection::of)?.map_err(Rejection::of);
     }
+    #[cfg(feature = "sim")]
+    if crate::planted_membership::is_planted(crate::planted_membership::Bug::SecondBootstrap) {
+        return Ok(());
+    }
     holding::set_admission_index(&store, id, request.index);
     // This vote rejects every earlier leader, even if this node has lost its votes with a disk.
     let vote = storage::Vote {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use accord_consensus::Membership;
 use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::machine::Batch;
@@ -106,7 +107,7 @@ struct NodeState {
     disk_version: Option<u64>,
     /// What its sockets know, by group.
     delivered: BTreeMap<u64, Known>,
-    /// Its disk was full once: what other nodes have fed it, its own replicas may deliver again.
+    /// Its disk was full once, or replicas move. Its own replicas may then repeat what other nodes have fed it.
     may_repeat: bool,
 }
 
@@ -123,6 +124,8 @@ pub struct Coverage {
     pub digests: u64,
     pub scheduled: u64,
     pub replies: u64,
+    /// The number of committed membership changes.
+    pub memberships: u64,
 }
 
 pub struct Checker {
@@ -131,7 +134,10 @@ pub struct Checker {
     violations: Vec<String>,
     logs: BTreeMap<u64, Log>,
     nodes: BTreeMap<NodeId, NodeState>,
-    replicas: BTreeMap<u64, Vec<NodeId>>,
+    /// The last committed membership of each group.
+    memberships: BTreeMap<u64, Membership>,
+    /// The nodes whose sockets must receive every message.
+    in_use: BTreeSet<NodeId>,
     acknowledged: Vec<Acknowledged>,
     steps: u64,
     /// False if erasure and retention rewrite the logs.
@@ -149,7 +155,8 @@ impl Checker {
                 .iter()
                 .map(|node| (*node, NodeState::default()))
                 .collect(),
-            replicas: BTreeMap::from([(0, nodes.to_vec())]),
+            memberships: BTreeMap::from([(DIRECTORY, Membership::single(nodes))]),
+            in_use: nodes.iter().copied().collect(),
             acknowledged: Vec::new(),
             steps: 0,
             compares_logs,
@@ -170,7 +177,21 @@ impl Checker {
 
     /// Says where a channel's replicas are.
     pub fn placed(&mut self, group: u64, replicas: &[NodeId]) {
-        self.replicas.insert(group, replicas.to_vec());
+        self.memberships
+            .entry(group)
+            .or_insert_with(|| Membership::single(replicas));
+    }
+
+    pub fn set_in_use(&mut self, node: NodeId, is_in_use: bool) {
+        match is_in_use {
+            true => self.in_use.insert(node),
+            false => self.in_use.remove(&node),
+        };
+    }
+
+    /// Returns a group's last committed membership.
+    pub fn membership(&self, group: u64) -> Membership {
+        self.memberships.get(&group).cloned().unwrap_or_default()
     }
 
     /// The newest seq that a linearizable read which begins now has to see.
@@ -396,8 +417,8 @@ impl Checker {
         }
     }
 
-    /// Other nodes fed `node` the messages while its disk was full.
-    pub fn was_full(&mut self, node: NodeId) {
+    /// Allows `node` to deliver messages twice, because other nodes feed it for a while.
+    pub fn may_repeat(&mut self, node: NodeId) {
         self.nodes.entry(node).or_default().may_repeat = true;
     }
 
@@ -462,7 +483,7 @@ impl Checker {
 
     /// Where a group's replicas are.
     pub fn replicas(&self, group: u64) -> Vec<NodeId> {
-        self.replicas.get(&group).cloned().unwrap_or_default()
+        self.membership(group).voters().to_vec()
     }
 
     /// What the sockets of some node have not received, though a client was shown it. Every node has sockets for
@@ -471,7 +492,7 @@ impl Checker {
         let channels = self.logs.iter().filter(|(group, _)| **group != 0);
         for (group, log) in channels {
             let last = log.seqs.keys().next_back().copied().unwrap_or(0);
-            for (node, state) in &self.nodes {
+            for (node, state) in self.nodes.iter().filter(|it| self.in_use.contains(it.0)) {
                 let delivered = match state.delivered.get(group) {
                     Some(Known::UpTo(pos) | Known::Delivered(pos)) => pos.seq,
                     None => 0,
@@ -513,7 +534,10 @@ impl Checker {
     fn check_log(&mut self, node: NodeId, probe: &Probe) {
         let group = probe.group();
         let next = probe.computed_next();
-        let from = self.replica(node, group).compared;
+        // A replica that has moved away and back starts again.
+        let from = Some(self.replica(node, group).compared)
+            .filter(|from| *from <= next)
+            .unwrap_or(0);
         for index in from..next {
             let entry = match probe.entry(index) {
                 Ok(Some(entry)) => entry,
@@ -542,6 +566,12 @@ impl Checker {
                     log.entries.push(found);
                     for id in messages_of(group, &entry.payload) {
                         log.messages.entry(id).or_insert(index);
+                    }
+                    if let Some(membership) = accord_raft::sim::membership_in(entry) {
+                        self.trace
+                            .note(format_args!("membership {group} {membership:?}"));
+                        self.coverage.memberships += u64::from(index > 0);
+                        self.memberships.insert(group, membership);
                     }
                     self.coverage.entries += 1;
                     self.trace
@@ -616,7 +646,12 @@ impl Checker {
     fn check_majorities(&mut self) {
         let mut missing = Vec::new();
         for (group, log) in &self.logs {
-            let Some(replicas) = self.replicas.get(group) else {
+            // The entries after a joint configuration may commit together with its successor, by the new voters alone.
+            let Some(replicas) = self
+                .memberships
+                .get(group)
+                .and_then(|it| it.voter_sets().last())
+            else {
                 continue;
             };
             let length = log.entries.len() as u64;

@@ -10,6 +10,8 @@ use accord_storage::sim::random;
 
 use crate::check::Coverage;
 use crate::nemesis::Nemesis;
+use crate::operator;
+use crate::operator::Operator;
 use crate::world::Naps;
 use crate::world::Shape;
 use crate::world::World;
@@ -50,11 +52,12 @@ impl fmt::Display for Outcome {
             digests,
             scheduled,
             replies,
+            memberships,
         } = self.coverage;
         write!(
             f,
             "{acknowledged} writes acknowledged, {unknown} unknown, {refused} refused; {reads} reads; \
-             {entries} entries; {leaders} leaders; {snapshots} snapshots; {digests} states compared; {scheduled} messages scheduled, {replies} commands answered; \
+             {entries} entries; {leaders} leaders; {memberships} memberships; {snapshots} snapshots; {digests} states compared; {scheduled} messages scheduled, {replies} commands answered; \
              {} faults; {} batches lost; {} replicas woken, {} put to sleep; {} events, trace {:016x}; {} ms in {} ms",
             self.faults,
             self.lost_batches,
@@ -75,6 +78,7 @@ pub fn shape(seed: u64) -> Shape {
     Shape {
         seed,
         nodes,
+        spares: 0,
         replication: 3,
         channels: 2,
         clients_per_node: 2,
@@ -114,7 +118,13 @@ pub fn storm_shape(seed: u64) -> Shape {
 /// # Errors
 /// What was violated, with the command that shows it again.
 pub fn run(seed: u64) -> Result<Outcome, String> {
-    let result = catch_unwind(AssertUnwindSafe(|| storm(storm_shape(seed))));
+    run_shape(storm_shape(seed))
+}
+
+/// Like [`run`], for any shape. If it has spare machines, an operator changes the cluster during the faults.
+pub fn run_shape(shape: Shape) -> Result<Outcome, String> {
+    let seed = shape.seed;
+    let result = catch_unwind(AssertUnwindSafe(|| storm(shape)));
     let outcome = result.unwrap_or_else(|_| Err("a node panicked; see above".into()));
     outcome.map_err(|what| {
         format!(
@@ -127,16 +137,22 @@ pub fn run(seed: u64) -> Result<Outcome, String> {
 fn storm(shape: Shape) -> Result<Outcome, String> {
     let begun = Instant::now();
     let mut world = World::new(shape);
-    let mut nemesis = Nemesis::default();
+    let (mut nemesis, mut operator) = (Nemesis::default(), Operator::default());
     world.until("the channels exist", RECOVERY_MS_MAX, |world| {
         world.common.channels.borrow().len() >= shape.channels
     })?;
     let end = world.now_ms() + TROUBLE_MS;
     while world.now_ms() < end {
         nemesis.act(&mut world);
+        if shape.spares > 0 {
+            operator.act(&mut world);
+        }
         world.step()?;
     }
     nemesis.heal(&mut world);
+    if shape.spares > 0 {
+        operator::settle(&mut world)?;
+    }
     let all = world.ids();
     if shape.seed.is_multiple_of(2) {
         // What was missed comes without anybody asking for it.

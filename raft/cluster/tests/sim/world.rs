@@ -20,10 +20,12 @@ use accord_raft::Executor;
 use accord_raft::Hibernation;
 use accord_raft::Member;
 use accord_raft::Memory;
+use accord_raft::MoveOptions;
 use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::NodeOptions;
 use accord_raft::SnapshotPolicy;
+use accord_raft::StartError;
 use accord_raft::Timing;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Pos;
@@ -46,8 +48,10 @@ use crate::check::Delivered;
 use crate::clients;
 use crate::load;
 use crate::load::Loads;
+use crate::operator;
+use crate::operator::Orders;
 
-const PORT: u16 = 7_000;
+pub const PORT: u16 = 7_000;
 /// What one step of the simulation passes.
 const STEP: Duration = Duration::from_millis(1);
 /// Longer than any run.
@@ -67,6 +71,8 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 pub struct Shape {
     pub seed: u64,
     pub nodes: u64,
+    /// The number of further machines, which can join the cluster.
+    pub spares: u64,
     pub replication: usize,
     pub channels: usize,
     pub clients_per_node: u64,
@@ -89,7 +95,7 @@ pub struct Shape {
 
 impl Shape {
     pub fn has_fast_path(&self, node: NodeId) -> bool {
-        self.openraft_only & (1 << (node - 1)) == 0
+        node > self.nodes || self.openraft_only & (1 << (node - 1)) == 0
     }
 
     /// Whether groups fall asleep between two requests.
@@ -103,6 +109,7 @@ pub struct Common {
     pub shape: Shape,
     pub checker: RefCell<Checker>,
     pub loads: Loads,
+    pub orders: RefCell<Orders>,
     pub changes: RefCell<Changes>,
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub channels: RefCell<Vec<Arc<Channel>>>,
@@ -267,6 +274,7 @@ pub struct World {
     pub sim: turmoil::Sim<'static>,
     pub common: Rc<Common>,
     pub disks: BTreeMap<NodeId, Disk>,
+    /// Has an entry for each machine that is in use.
     running: BTreeMap<NodeId, bool>,
     now_ms: u64,
     /// Dropped last.
@@ -288,6 +296,7 @@ impl World {
             shape,
             checker: RefCell::new(Checker::new(&ids, !shape.has_changes)),
             loads: Loads::default(),
+            orders: RefCell::default(),
             changes: RefCell::default(),
             nodes: RefCell::default(),
             channels: RefCell::default(),
@@ -309,12 +318,18 @@ impl World {
             .enable_random_order()
             .build();
         let mut disks = BTreeMap::new();
-        for node in ids.iter().copied() {
+        for node in 1..=shape.nodes + shape.spares {
             let disk = Disk::default();
             mount(directory(node), &disk);
             disks.insert(node, disk);
             let common = Rc::clone(&common);
+            if shape.spares > 0 {
+                common.checker.borrow_mut().may_repeat(node);
+            }
             sim.host(name(node), move || host(Rc::clone(&common), node));
+            if node > shape.nodes {
+                sim.crash(name(node));
+            }
         }
         World {
             sim,
@@ -331,7 +346,21 @@ impl World {
     }
 
     pub fn ids(&self) -> Vec<NodeId> {
-        self.disks.keys().copied().collect()
+        self.running.keys().copied().collect()
+    }
+
+    /// Starts a spare machine, whose node tries to join the cluster.
+    pub fn start_spare(&mut self, node: NodeId) {
+        self.running.insert(node, false);
+        self.common.checker.borrow_mut().set_in_use(node, true);
+        self.restart(node);
+    }
+
+    /// Switches a machine off permanently.
+    pub fn switch_off(&mut self, node: NodeId) {
+        self.crash(node, Loss::Unsynced);
+        self.running.remove(&node);
+        self.common.checker.borrow_mut().set_in_use(node, false);
     }
 
     pub fn is_running(&self, node: NodeId) -> bool {
@@ -437,7 +466,7 @@ impl World {
     /// Leaves a node so much space on its disk.
     pub fn set_space(&self, node: NodeId, space: Space) {
         self.note(format_args!("disk {node} {space:?}"));
-        self.common.checker.borrow_mut().was_full(node);
+        self.common.checker.borrow_mut().may_repeat(node);
         if let Some(disk) = self.disks.get(&node) {
             disk.set_space(space);
         }
@@ -505,7 +534,7 @@ impl World {
     }
 
     pub fn restart(&mut self, node: NodeId) {
-        if !self.is_running(node) {
+        if self.running.get(&node) == Some(&false) {
             self.note(format_args!("restart {node}"));
             self.sim.bounce(name(node));
             self.running.insert(node, true);
@@ -612,7 +641,7 @@ impl World {
     pub fn divergence(&self) -> Option<String> {
         let nodes = self.common.nodes.borrow();
         let checker = self.common.checker.borrow();
-        if let Some(id) = self.disks.keys().find(|id| !nodes.contains_key(id)) {
+        if let Some(id) = self.running.keys().find(|id| !nodes.contains_key(id)) {
             return Some(format!("node {id} does not run"));
         }
         for (group, length) in checker.lengths() {
@@ -675,10 +704,16 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         encryption: None,
         cluster: "simulated".into(),
         node,
-        members: (1..=shape.nodes).map(member).collect(),
+        // A spare machine knows only the machines with lower ids, of which some may be gone or never have joined.
+        members: (1..=shape.nodes.max(node)).map(member).collect(),
         replication: shape.replication,
-        join: false,
-        moves: accord_raft::MoveOptions::default(),
+        join: node > shape.nodes,
+        moves: MoveOptions {
+            // In some runs so low that a copy takes seconds.
+            bytes_per_second: (shape.seed % 5 < 2).then_some(30_000),
+            drain_time: Duration::from_secs(1),
+            ..MoveOptions::default()
+        },
         data_dir: directory(node).into(),
         listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
         timing: Timing {
@@ -720,7 +755,13 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     common.leave.borrow_mut().insert(id, Rc::clone(&leave));
     let agent = Arc::new(Agent::default());
     let executor = Arc::clone(&agent) as Arc<dyn Executor>;
-    let node = Node::start(options(common.shape, id), Arc::new(recorder), executor).await?;
+    let node = match Node::start(options(common.shape, id), Arc::new(recorder), executor).await {
+        Err(StartError::Removed(_)) => {
+            common.orders.borrow_mut().exited.insert(id);
+            return std::future::pending().await;
+        }
+        started => started?,
+    };
     common.nodes.borrow_mut().insert(id, node.clone());
     for client in 0..common.shape.clients_per_node {
         tokio::task::spawn_local(clients::run(Rc::clone(&common), node.clone(), client));
@@ -732,7 +773,14 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     tokio::task::spawn_local(load::run(Rc::clone(&common), node.clone()));
     tokio::task::spawn_local(clients::listen(Rc::clone(&common), node.clone()));
     tokio::task::spawn_local(clients::watch(Rc::clone(&common), node.clone()));
-    leave.notified().await;
+    if common.shape.spares > 0 {
+        tokio::task::spawn_local(operator::run(Rc::clone(&common), node.clone()));
+    }
+    tokio::select! {
+        biased;
+        () = leave.notified() => {}
+        () = node.removed() => drop(common.orders.borrow_mut().exited.insert(id)),
+    }
     node.drain().await;
     common.keep_naps(&node);
     common.nodes.borrow_mut().remove(&id);

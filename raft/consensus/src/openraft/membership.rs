@@ -42,6 +42,16 @@ pub fn stored(
     ))
 }
 
+#[cfg(feature = "sim")]
+pub(crate) fn in_entry(entry: storage::Entry) -> Option<crate::membership::Membership> {
+    match types::entry(entry).ok()?.payload {
+        EntryPayload::Membership(it) => {
+            Some(types::membership_of(&StoredMembership::new(None, it)))
+        }
+        EntryPayload::Blank | EntryPayload::Normal(_) => None,
+    }
+}
+
 /// The entry that makes these nodes the voters, and the row that applying it writes.
 ///
 /// # Errors

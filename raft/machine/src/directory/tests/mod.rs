@@ -1,6 +1,7 @@
 //! The directory's machine against a simple model.
 
 mod lifecycle;
+mod membership;
 
 use std::collections::BTreeMap;
 
