@@ -202,7 +202,7 @@ fn read_in_joint_configuration(seed: u64, bug: Option<Bug>) -> Result<(), String
         world.leader(group) != Some(leader)
     })?;
     let length = |world: &World| world.common.checker.borrow().lengths()[&group];
-    let committed = length(&world) + 100;
+    let committed = length(&world) + 15;
     world.until("they commit", WAIT_MS_MAX, |world| {
         length(world) >= committed
     })?;

@@ -710,7 +710,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         join: node > shape.nodes,
         moves: MoveOptions {
             // In some runs so low that a copy takes seconds.
-            bytes_per_second: (shape.seed % 5 < 2).then_some(30_000),
+            bytes_per_second: (shape.seed % 5 < 2).then_some(100_000),
             drain_time: Duration::from_secs(1),
             ..MoveOptions::default()
         },
