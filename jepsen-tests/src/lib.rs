@@ -41,9 +41,10 @@ pub use client::wire::{
     AgentDelta, Channel, ChannelRef, ChannelView, ClusterView, Frame, Kind, Message, NodeView,
     Problem, Server,
 };
-pub use cluster::config::{ConfigFile, LimitOptions, NodeEntry, RaftOptions};
+pub use cluster::config::{ConfigFile, LimitOptions, MoveOptions, NodeEntry, RaftOptions};
+pub use cluster::members::{Addresses, EXIT_REMOVED, Standing};
 pub use cluster::ports::free_port;
-pub use cluster::process::{Launch, NodeProcess, Stopped};
+pub use cluster::process::{Launch, NodeProcess, ProcessId, Stopped};
 pub use cluster::{
     Cluster, ClusterError, ClusterOptions, NodePlace, Oddity, binary_under_test, sweep_abandoned,
 };

@@ -13,6 +13,7 @@ use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, execute, new_seed,
 use accord_jepsen::history::jsonl;
 use accord_jepsen::nemesis::FaultKind;
 use accord_jepsen::report;
+use accord_jepsen::run::reshape::{NODES_AFTER_SCRIPT, Reshape};
 use accord_jepsen::run::settings::{
     COMMANDS_DEFAULT, DOZE_MS, NETWORKS, Nemesis, RATE_DEFAULT, Settings,
 };
@@ -21,6 +22,11 @@ use accord_jepsen::run::{Verdict, artifacts, campaign, episode};
 use accord_jepsen::workload::{Workload, names};
 use accord_jepsen::world::NetworkKind;
 use clap::{Args, Parser, Subcommand};
+
+/// The largest cluster of `reshape`. Every node connects to every other, and all share one machine.
+const GROWN_NODES_MAX: u64 = 25;
+/// In a list of faults, this name stands for all changes of the membership.
+const MEMBERSHIP: &str = "membership";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -39,6 +45,9 @@ enum Command {
     Run {
         #[command(flatten)]
         options: RunOptions,
+        /// Names of faults with commas between them, or all, or none; membership names all changes of the membership
+        #[arg(long, default_value = "all", value_parser = nemesis)]
+        nemesis: Nemesis,
         /// How long load and faults last
         #[arg(long, default_value = "60s", value_parser = names::duration)]
         time: Duration,
@@ -50,6 +59,9 @@ enum Command {
     Campaign {
         #[command(flatten)]
         options: RunOptions,
+        /// Names of faults with commas between them, or all, or none; membership names all changes of the membership
+        #[arg(long, default_value = "all", value_parser = nemesis)]
+        nemesis: Nemesis,
         /// How long in all; the last episode ends after it
         #[arg(long, default_value = "1h", value_parser = names::duration)]
         time: Duration,
@@ -74,6 +86,20 @@ enum Command {
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=NODES_MAX))]
         nodes: u64,
     },
+    /// Grows, shrinks, replaces and readdresses a cluster under load, starting with one node
+    Reshape {
+        #[command(flatten)]
+        options: RunOptions,
+        /// Start with this older accord, and upgrade it first
+        #[arg(long)]
+        old: Option<PathBuf>,
+        /// Grow to this many nodes at the end
+        #[arg(long, default_value_t = NODES_AFTER_SCRIPT, value_parser = clap::value_parser!(u64).range(NODES_AFTER_SCRIPT..=GROWN_NODES_MAX))]
+        grow_to: u64,
+        /// How long the load runs between two steps
+        #[arg(long, default_value = "3s", value_parser = names::duration)]
+        dwell: Duration,
+    },
     /// Check a history that was kept
     Check {
         /// A history.jsonl
@@ -97,9 +123,6 @@ struct RunOptions {
     /// Repeats the choices of an earlier run; chosen if it is not given
     #[arg(long)]
     seed: Option<u64>,
-    /// Names of faults with commas between them, or all, or none
-    #[arg(long, default_value = "all", value_parser = nemesis)]
-    nemesis: Nemesis,
     /// Names of workloads with commas between them, or all, which is all but commands
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Workloads,
@@ -146,11 +169,16 @@ async fn perform(command: Command) -> Result<Verdict, String> {
     match command {
         Command::Run {
             options,
+            nemesis,
             time,
             nodes,
-        } => run(options.settings(time, nodes)?).await,
-        Command::Campaign { options, time } => {
-            let settings = options.settings(time, 3)?;
+        } => run(options.settings(nemesis, time, nodes)?).await,
+        Command::Campaign {
+            options,
+            nemesis,
+            time,
+        } => {
+            let settings = options.settings(nemesis, time, 3)?;
             let ended = Box::pin(campaign::run(&settings, time, SAY)).await;
             let campaign = ended.map_err(|error| error.to_string())?;
             for line in report::campaign_lines(&campaign.totals) {
@@ -186,6 +214,22 @@ async fn perform(command: Command) -> Result<Verdict, String> {
                     no_fast_path,
                 }),
                 ..Settings::new(seed.unwrap_or_else(new_seed))
+            })
+            .await
+        }
+        Command::Reshape {
+            options,
+            old,
+            grow_to,
+            dwell,
+        } => {
+            run(Settings {
+                reshape: Some(Reshape {
+                    old,
+                    grow_to,
+                    dwell,
+                }),
+                ..options.settings(Nemesis::These(Vec::new()), Duration::ZERO, 1)?
             })
             .await
         }
@@ -257,10 +301,10 @@ async fn faults(binary: PathBuf, network: NetworkKind) -> Result<Verdict, String
 }
 
 impl RunOptions {
-    fn settings(self, time: Duration, nodes: u64) -> Result<Settings, String> {
+    fn settings(self, nemesis: Nemesis, time: Duration, nodes: u64) -> Result<Settings, String> {
         Ok(Settings {
             nodes,
-            nemesis: self.nemesis,
+            nemesis,
             time,
             workloads: self.workload.0,
             network: self.network,
@@ -279,10 +323,17 @@ impl RunOptions {
 }
 
 fn nemesis(text: &str) -> Result<Nemesis, names::UnknownName> {
-    match text {
-        "all" => Ok(Nemesis::All),
-        _ => names::some_of(text, "fault", &FaultKind::ALL).map(Nemesis::These),
+    if text == "all" {
+        return Ok(Nemesis::All);
     }
+    let mut changes = FaultKind::ALL.to_vec();
+    changes.retain(|kind| kind.changes_membership());
+    let expanded = text.split(',').map(|name| match name.trim() {
+        MEMBERSHIP => names::listed(&changes),
+        other => other.to_owned(),
+    });
+    let expanded: Vec<String> = expanded.collect();
+    names::some_of(&expanded.join(","), "fault", &FaultKind::ALL).map(Nemesis::These)
 }
 
 fn workloads(text: &str) -> Result<Workloads, names::UnknownName> {
@@ -325,6 +376,13 @@ mod tests {
     }
 
     #[test]
+    fn membership_names_all_its_changes() {
+        let kinds = nemesis("kill,membership,drain").unwrap().kinds();
+        assert_eq!(kinds[0], FaultKind::Kill);
+        assert_eq!(kinds.iter().filter(|it| it.changes_membership()).count(), 9);
+    }
+
+    #[test]
     fn a_run_is_what_was_asked_for() {
         let cli = Cli::try_parse_from([
             "accord-jepsen",
@@ -342,13 +400,14 @@ mod tests {
         ]);
         let Command::Run {
             options,
+            nemesis,
             time,
             nodes,
         } = cli.unwrap().command
         else {
             panic!("it is a run");
         };
-        let settings = options.settings(time, nodes).unwrap();
+        let settings = options.settings(nemesis, time, nodes).unwrap();
         assert_eq!(settings.seed, 7);
         assert_eq!(
             settings.nemesis,

@@ -28,6 +28,7 @@ use std::time::Duration;
 use accord_jepsen::nemesis::FaultKind;
 use accord_jepsen::run::Verdict;
 use accord_jepsen::run::episode;
+use accord_jepsen::run::reshape::{NODES_AFTER_SCRIPT, Reshape};
 use accord_jepsen::run::settings::{DOZE_MS, Nemesis, Settings};
 use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
@@ -38,6 +39,8 @@ const TRIES: u64 = 3;
 const RATE: f64 = 60.0;
 /// So few that a channel is idle now and then.
 const DOZING_RATE: f64 = 12.0;
+/// Leaves the processors to the nodes, of which there are up to six.
+const MEMBERSHIP_RATE: f64 = 30.0;
 /// For episodes that run only the `changes` workload, which uses a quarter of it.
 const CHANGES_RATE: f64 = 240.0;
 /// A bound on one episode with all its waits.
@@ -153,6 +156,33 @@ fn disks_and_clocks() {
     use FaultKind::{ClockJump, ClockSkew, CorruptWal, FsyncError};
     let kinds = [CorruptWal, FsyncError, ClockJump, ClockSkew];
     survives(61, &kinds, NetworkKind::Plain, 30);
+}
+
+/// Nodes join and leave, and replicas return to nodes that they left.
+#[test]
+fn membership_changes_during_other_faults() {
+    use FaultKind::{Drain, Kill, PartitionOne, PowerLoss, Rebalance, ReplaceNode};
+    let settings = Settings {
+        rate: MEMBERSHIP_RATE,
+        ..Settings::new(111)
+    };
+    let kinds = [ReplaceNode, Rebalance, Drain, Kill, PowerLoss, PartitionOne];
+    survives_as(&settings, &kinds, NetworkKind::Best, 14);
+}
+
+#[test]
+fn a_cluster_grows_from_one_node_and_is_replaced() {
+    let settings = Settings {
+        nodes: 1,
+        rate: MEMBERSHIP_RATE,
+        reshape: Some(Reshape {
+            old: None,
+            grow_to: NODES_AFTER_SCRIPT,
+            dwell: Duration::from_millis(200),
+        }),
+        ..Settings::new(121)
+    };
+    survives_as(&settings, &[], NetworkKind::Plain, 0);
 }
 
 fn survives(seed: u64, kinds: &[FaultKind], network: NetworkKind, seconds: u64) {

@@ -12,7 +12,7 @@ use super::report::{Anomaly, Property, Report};
 use crate::history::{FaultRecord, Nanos};
 
 /// Parts of the names of faults that end a node's process.
-const ENDS_PROCESS: [&str; 7] = [
+const ENDS_PROCESS: [&str; 9] = [
     "kill",
     "power",
     "nats",
@@ -20,6 +20,8 @@ const ENDS_PROCESS: [&str; 7] = [
     "cut",
     "disk_full",
     "fsync",
+    "regrow",
+    "readdress",
 ];
 
 pub fn check(facts: &Facts<'_>, report: &mut Report) {

@@ -5,6 +5,9 @@
 //! appends through healthy nodes that all failed or were late, while a majority of the channel's
 //! replicas and of all nodes was healthy. A pause of the clients ends it, since nothing is known
 //! about that time. O(appends × faults).
+//!
+//! The history does not say where the replicas were while the membership changed. In such a history, a majority
+//! counts as healthy if at most one node is unhealthy, or none during `few_replicas`.
 
 use std::collections::BTreeSet;
 
@@ -31,12 +34,17 @@ pub fn check(facts: &Facts<'_>, report: &mut Report) {
         return;
     };
     let health = Health::new(history);
+    let tolerance = Tolerance::new(history);
     for (channel, replicas) in &ending.replicas {
         let mut stall: Vec<&Operation> = Vec::new();
         for append in appends(history, *channel) {
             let unhealthy = health.unhealthy_at(append.invoked);
-            let is_due =
-                has_majority(replicas, &unhealthy) && has_majority(&history.nodes, &unhealthy);
+            let is_due = match &tolerance {
+                Some(tolerance) => unhealthy.len() <= tolerance.at(append.invoked),
+                None => {
+                    has_majority(replicas, &unhealthy) && has_majority(&history.nodes, &unhealthy)
+                }
+            };
             let is_after_pause = stall
                 .last()
                 .is_some_and(|last| append.invoked - last.invoked > ATTEMPTS_APART_MAX);
@@ -79,6 +87,36 @@ impl<'h> Health<'h> {
             .filter(|(from, until, _)| *from <= at.saturating_add(PROMPT) && at <= *until)
             .flat_map(|(_, _, nodes)| nodes.iter().copied())
             .collect()
+    }
+}
+
+/// The number of unhealthy nodes that every group tolerates, wherever its replicas are.
+struct Tolerance {
+    /// The periods in which a channel may have had fewer than three replicas.
+    few_replicas: Vec<(Nanos, Nanos)>,
+}
+
+impl Tolerance {
+    /// None if the membership never changed.
+    fn new(history: &History) -> Option<Self> {
+        let kind = |fault: &FaultRecord| fault.kind.parse::<FaultKind>().ok();
+        let faults = history.faults.iter();
+        faults
+            .clone()
+            .filter_map(kind)
+            .find(|kind| kind.changes_membership())?;
+        let few_replicas = faults
+            .filter(|fault| kind(fault) == Some(FaultKind::FewReplicas))
+            .map(|fault| (fault.began, fault.ended.unwrap_or(Nanos::MAX)))
+            .collect();
+        Some(Self { few_replicas })
+    }
+
+    fn at(&self, at: Nanos) -> usize {
+        let mut periods = self.few_replicas.iter();
+        usize::from(
+            !periods.any(|(from, until)| *from <= at.saturating_add(PROMPT) && at <= *until),
+        )
     }
 }
 

@@ -89,6 +89,11 @@ pub struct ClusterView {
     pub feature_level: u32,
     #[serde(default)]
     pub version: String,
+    #[serde(default)]
+    pub replication: u64,
+    /// Older programs do not report it.
+    #[serde(default)]
+    pub moves_pending: Option<u64>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -98,6 +103,9 @@ pub struct NodeView {
     pub peer: String,
     pub zone: Option<String>,
     pub up: bool,
+    /// `joining`, `active`, `draining` or `leaving`. Older programs do not report it.
+    #[serde(default)]
+    pub state: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]

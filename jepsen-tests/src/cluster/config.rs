@@ -32,12 +32,22 @@ pub struct LimitOptions {
     pub sockets_max: Option<u64>,
 }
 
+/// Overrides of the keys in `[cluster]` that pace moves and draining.
+#[derive(Debug, Clone, Copy)]
+pub struct MoveOptions {
+    /// 0 means unthrottled.
+    pub moves_per_second: u64,
+    pub drain_ms: u64,
+}
+
 /// One `[[node]]` of the file.
 #[derive(Debug, Clone)]
 pub struct NodeEntry {
     pub id: u64,
     pub api: SocketAddr,
     pub peer: SocketAddr,
+    /// Where the node listens, if a proxy has the address `peer`.
+    pub peer_listen: Option<SocketAddr>,
     pub data_dir: PathBuf,
     pub zone: Option<String>,
 }
@@ -126,6 +136,9 @@ fn node_section(text: &mut String, node: &NodeEntry) {
             quoted(&node.data_dir.to_string_lossy()),
         ),
     );
+    if let Some(listen) = node.peer_listen {
+        push(text, format_args!("peer_listen = \"{listen}\"\n"));
+    }
     if let Some(zone) = &node.zone {
         push(text, format_args!("zone = {}\n", quoted(zone)));
     }
@@ -168,6 +181,7 @@ mod tests {
                 id: 1,
                 api: "127.0.0.1:8081".parse().unwrap(),
                 peer: "127.0.0.1:9081".parse().unwrap(),
+                peer_listen: None,
                 data_dir: PathBuf::from("/tmp/one"),
                 zone: Some("a".to_owned()),
             }],

@@ -8,6 +8,7 @@
 pub(crate) mod config;
 mod guard;
 mod manage;
+pub(crate) mod members;
 pub(crate) mod ports;
 pub(crate) mod process;
 mod secure;
@@ -23,10 +24,11 @@ use crate::client::access::Access;
 use crate::client::api::Api;
 use crate::client::http::Http;
 use crate::wait::wait_until;
-use config::{ConfigFile, LimitOptions, NodeEntry, RaftOptions};
+use config::{ConfigFile, LimitOptions, MoveOptions, NodeEntry, RaftOptions};
 use guard::Guard;
-use ports::free_port;
-use process::{Launch, NodeProcess, Stopped};
+use members::{Addresses, Standing};
+use ports::free_address;
+use process::{Launch, NodeProcess, ProcessId, Stopped};
 
 /// The environment variable that keeps the data of successful tests too.
 pub(crate) const KEEP_VARIABLE: &str = "ACCORD_KEEP";
@@ -54,6 +56,10 @@ pub fn binary_under_test() -> Option<PathBuf> {
 pub struct ClusterOptions {
     /// Number of nodes; their ids are 1 to this.
     pub nodes: u64,
+    /// Slots for nodes that may be added later. Their ids follow those of the nodes.
+    pub spares: u64,
+    /// `None` leaves the product's defaults.
+    pub moves: Option<MoveOptions>,
     pub replication: u64,
     /// The cluster's name.
     pub name: String,
@@ -90,6 +96,8 @@ impl ClusterOptions {
     pub fn new(nodes: u64) -> Self {
         Self {
             nodes,
+            spares: 0,
+            moves: None,
             replication: nodes.min(3),
             name: "accord-test".to_owned(),
             raft: RaftOptions::default(),
@@ -115,6 +123,10 @@ impl ClusterOptions {
 pub struct NodePlace {
     pub api: Option<SocketAddr>,
     pub peer: Option<SocketAddr>,
+    /// Where the node listens, if a proxy has the address `peer`.
+    pub peer_listen: Option<SocketAddr>,
+    /// Updated at each start.
+    pub process_id: ProcessId,
     /// Where this node believes its peers to be, by their ids, where that is not where they are:
     /// there stands something between them.
     pub peers_seen: Vec<(u64, SocketAddr)>,
@@ -159,7 +171,11 @@ pub enum ClusterError {
 }
 
 struct NodeSlot {
-    entry: NodeEntry,
+    addresses: Mutex<Addresses>,
+    standing: Mutex<Standing>,
+    data_dir: PathBuf,
+    zone: Option<String>,
+    process_id: ProcessId,
     peers_seen: Vec<(u64, SocketAddr)>,
     launch: Launch,
     process: Mutex<Option<NodeProcess>>,
@@ -207,7 +223,7 @@ impl Cluster {
             .map_err(|source| io_error("making a directory for a cluster", source))?
             .keep();
         let guard = Guard::start().map_err(|source| io_error("starting the guard", source))?;
-        let nodes = (1..=options.nodes)
+        let nodes = (1..=options.nodes + options.spares)
             .map(|id| node_slot(&directory, &binary, id, &options))
             .collect::<Result<Vec<_>, _>>()?;
         let mut cluster = Self {
@@ -224,11 +240,6 @@ impl Cluster {
             cluster.secure()?;
         }
         Ok(cluster)
-    }
-
-    /// The ids of all nodes, running or not.
-    pub fn ids(&self) -> Vec<u64> {
-        self.nodes.iter().map(|slot| slot.entry.id).collect()
     }
 
     /// All ids but `node`.
@@ -263,15 +274,15 @@ impl Cluster {
     }
 
     pub fn api_addr(&self, node: u64) -> SocketAddr {
-        self.slot(node).entry.api
+        self.addresses(node).api
     }
 
     pub fn peer_addr(&self, node: u64) -> SocketAddr {
-        self.slot(node).entry.peer
+        self.addresses(node).peer
     }
 
     pub fn data_dir(&self, node: u64) -> &Path {
-        &self.slot(node).entry.data_dir
+        &self.slot(node).data_dir
     }
 
     /// Where data, logs and cluster files lie.
@@ -302,6 +313,13 @@ impl Cluster {
     pub fn exit_status(&self, node: u64) -> Option<ExitStatus> {
         let mut process = lock(&self.slot(node).process);
         process.as_mut().and_then(|process| process.ended().ok()?)
+    }
+
+    /// How the node's last process ended, unless it still runs or the harness killed it.
+    pub fn own_exit(&self, node: u64) -> Option<ExitStatus> {
+        let mut process = lock(&self.slot(node).process);
+        let process = process.as_mut().filter(|process| !process.was_killed())?;
+        process.ended().ok()?
     }
 
     /// Runs another command of the product on this node's configuration to its end, such as
@@ -352,6 +370,7 @@ impl Cluster {
         environment: &[(String, String)],
     ) -> Result<(), ClusterError> {
         let slot = self.slot(node);
+        let join = self.standing(node) == Standing::Joining;
         let mut process = lock(&slot.process);
         if process
             .as_mut()
@@ -361,15 +380,17 @@ impl Cluster {
         }
         let mut launch = Launch {
             binary: binary.to_owned(),
+            join,
             environment: [&slot.launch.environment, environment].concat(),
             ..slot.launch.clone()
         };
-        if self.options.anonymous_manage {
-            launch.config = manage::config_for(binary, &launch.config)
-                .map_err(|source| io_error("adding anonymous_manage to a cluster file", source))?;
+        if self.options.anonymous_manage || self.options.moves.is_some() {
+            launch.config = manage::config_for(binary, &launch.config, &self.options)
+                .map_err(|source| io_error("adding keys to a cluster file", source))?;
         }
         let started = NodeProcess::start(&launch, &self.guard)
             .map_err(|source| io_error(&format!("starting node {node}"), source))?;
+        slot.process_id.set(started.pid());
         *process = Some(started);
         Ok(())
     }
@@ -404,7 +425,9 @@ impl Cluster {
                     .map_err(|source| io_error("pausing before the kill", source))?;
             }
         }
-        self.ids().into_iter().try_for_each(|node| self.kill(node))
+        self.slot_ids()
+            .into_iter()
+            .try_for_each(|node| self.kill(node))
     }
 
     /// SIGTERM without waiting for the end.
@@ -518,40 +541,59 @@ impl Cluster {
         slots.try_for_each(|slot| self.write_config(slot, &Oddity::default()))
     }
 
+    /// Writes a file that lists the current nodes and this one.
     fn write_config(&self, slot: &NodeSlot, oddity: &Oddity) -> Result<(), ClusterError> {
-        let mut nodes: Vec<NodeEntry> = self.nodes.iter().map(|s| s.entry.clone()).collect();
+        let (own, current) = (slot.launch.node, self.ids());
+        let mut listed = self.slot_ids();
+        listed.retain(|node| *node == own || current.contains(node));
+        let mut file = self.config_file(&listed, oddity);
         for (id, seen) in &slot.peers_seen {
-            for node in nodes.iter_mut().filter(|node| node.id == *id) {
+            for node in file.nodes.iter_mut().filter(|node| node.id == *id) {
                 node.peer = *seen;
             }
         }
         if let Some(data_dir) = &oddity.data_dir {
-            for node in nodes.iter_mut().filter(|node| node.id == slot.entry.id) {
+            for node in file.nodes.iter_mut().filter(|node| node.id == own) {
                 node.data_dir.clone_from(data_dir);
             }
         }
-        let file = ConfigFile {
+        std::fs::write(&slot.launch.config, file.to_toml())
+            .map_err(|source| io_error("writing a cluster file", source))
+    }
+
+    fn config_file(&self, listed: &[u64], oddity: &Oddity) -> ConfigFile {
+        let entry = |id: &u64| {
+            let slot = self.slot(*id);
+            let addresses = slot.addresses();
+            NodeEntry {
+                id: *id,
+                api: addresses.api,
+                peer: addresses.peer,
+                peer_listen: addresses.peer_listen,
+                data_dir: slot.data_dir.clone(),
+                zone: slot.zone.clone(),
+            }
+        };
+        ConfigFile {
             cluster: oddity
                 .cluster
                 .clone()
                 .unwrap_or_else(|| self.options.name.clone()),
             replication: oddity.replication.unwrap_or(self.options.replication),
-            nodes,
+            nodes: listed.iter().map(entry).collect(),
             raft: self.options.raft.clone(),
             limits: self.options.limits.clone(),
             extra: format!(
                 "{}{}{}",
                 self.options.extra, oddity.extra, self.secure_sections
             ),
-        };
-        std::fs::write(&slot.launch.config, file.to_toml())
-            .map_err(|source| io_error("writing a cluster file", source))
+        }
     }
 
     fn slot(&self, node: u64) -> &NodeSlot {
         self.nodes
             .iter()
-            .find(|slot| slot.entry.id == node)
+            .find(|slot| slot.launch.node == node)
             .unwrap_or_else(|| panic!("a test asked for node {node}, which this cluster lacks"))
     }
 
@@ -612,31 +654,32 @@ fn node_slot(
     id: u64,
     options: &ClusterOptions,
 ) -> Result<NodeSlot, ClusterError> {
-    let address = |given: Option<SocketAddr>| match given {
-        Some(address) => Ok(address),
-        None => free_port()
-            .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
-            .ok_or(ClusterError::NoPort),
-    };
+    let address = |given: Option<SocketAddr>| given.map_or_else(free_address, Ok);
     let position = usize::try_from(id - 1).unwrap_or(usize::MAX);
     let place = options.places.get(position).cloned().unwrap_or_default();
     let environment = [options.environment.clone(), place.environment].concat();
     Ok(NodeSlot {
-        entry: NodeEntry {
-            id,
+        addresses: Mutex::new(Addresses {
             api: address(place.api)?,
             peer: address(place.peer)?,
-            data_dir: place
-                .data_dir
-                .unwrap_or_else(|| directory.join(format!("node-{id}"))),
-            zone: options.zones.get(position).cloned(),
-        },
+            peer_listen: place.peer_listen,
+        }),
+        standing: Mutex::new(match id <= options.nodes {
+            true => Standing::Member,
+            false => Standing::Spare,
+        }),
+        data_dir: place
+            .data_dir
+            .unwrap_or_else(|| directory.join(format!("node-{id}"))),
+        zone: options.zones.get(position).cloned(),
+        process_id: place.process_id,
         peers_seen: place.peers_seen,
         launch: Launch {
             binary: binary.to_owned(),
             prefix: place.prefix,
             config: directory.join(format!("cluster-{id}.toml")),
             node: id,
+            join: false,
             log: directory.join(format!("node-{id}.log")),
             environment,
         },
@@ -651,10 +694,9 @@ fn io_error(what: &str, source: io::Error) -> ClusterError {
     }
 }
 
-/// A test that panicked while it held the lock left a process handle, which is
-/// as good as before.
-fn lock(process: &Mutex<Option<NodeProcess>>) -> MutexGuard<'_, Option<NodeProcess>> {
-    process.lock().unwrap_or_else(PoisonError::into_inner)
+/// A test that panicked while it held the lock left a whole value, which is as good as before.
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -755,6 +797,29 @@ mod tests {
             assert!(texts[0].contains(&cluster.peer_addr(node).to_string()));
         }
         assert_eq!(cluster.others(2), [1, 3]);
+    }
+
+    #[tokio::test]
+    async fn a_spare_joins_with_a_file_of_its_own_and_is_removed_by_its_exit_code() {
+        let (_kept, options) = scripted("echo \"$@\"; exit 69");
+        let cluster = Cluster::prepare(ClusterOptions {
+            spares: 2,
+            ..options
+        })
+        .unwrap();
+        assert_eq!(cluster.ids(), [1, 2, 3]);
+        cluster.set_standing(4, Standing::Joining);
+        cluster.update_config(4).unwrap();
+        let file = |node| std::fs::read_to_string(cluster.config_path(node)).unwrap();
+        assert!(file(4).contains("id = 4") && !file(4).contains("id = 5"));
+        assert!(!file(1).contains("id = 4"));
+        cluster.start_node(4).unwrap();
+        let within = Duration::from_secs(10);
+        cluster.wait_ended(4, Instant::now(), within).await.unwrap();
+        assert!(cluster.log(4).contains("--join"));
+        assert_eq!(cluster.ids(), [1, 2, 3, 4], "nobody asked it to leave");
+        cluster.set_standing(4, Standing::Leaving);
+        assert_eq!(cluster.standing(4), Standing::Removed);
     }
 
     #[test]

@@ -5,8 +5,10 @@
 //! outgoing connections, each is handed out once per process, and different
 //! processes begin at different places.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use super::ClusterError;
 
 /// Below Linux's ephemeral range (32768 and up), above the well-known services.
 const FIRST: u32 = 12_000;
@@ -25,6 +27,12 @@ pub fn free_port() -> Option<u16> {
             .ok()
             .map(|_| port)
     })
+}
+
+/// A loopback address with a [`free_port`].
+pub fn free_address() -> Result<SocketAddr, ClusterError> {
+    let port = free_port().ok_or(ClusterError::NoPort)?;
+    Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,6 +26,20 @@ pub struct Stopped {
     pub took: Duration,
 }
 
+/// The id of a node's latest process, shared with the proxies. It is 0 before the first start.
+#[derive(Debug, Clone, Default)]
+pub struct ProcessId(Arc<AtomicU32>);
+
+impl ProcessId {
+    pub fn get(&self) -> u32 {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    pub fn set(&self, pid: u32) {
+        self.0.store(pid, Ordering::SeqCst);
+    }
+}
+
 /// How a node is started.
 #[derive(Debug, Clone)]
 pub struct Launch {
@@ -33,6 +49,8 @@ pub struct Launch {
     pub prefix: Vec<String>,
     pub config: PathBuf,
     pub node: u64,
+    /// Passes `--join` to `serve`.
+    pub join: bool,
     /// Output is appended to it.
     pub log: PathBuf,
     pub environment: Vec<(String, String)>,
@@ -66,6 +84,7 @@ impl Launch {
 pub struct NodeProcess {
     child: Child,
     ended: Option<ExitStatus>,
+    was_killed: bool,
 }
 
 impl NodeProcess {
@@ -76,10 +95,15 @@ impl NodeProcess {
             .append(true)
             .open(&launch.log)?;
         let mut command = launch.command("serve");
+        command.args(launch.join.then_some("--join"));
         command.stdout(output.try_clone()?).stderr(output);
         guard.adopt(&mut command)?;
         let child = command.spawn()?;
-        Ok(Self { child, ended: None })
+        Ok(Self {
+            child,
+            ended: None,
+            was_killed: false,
+        })
     }
 
     pub fn pid(&self) -> u32 {
@@ -98,9 +122,15 @@ impl NodeProcess {
     pub fn kill(&mut self) -> io::Result<()> {
         if self.ended()?.is_none() {
             self.child.kill()?;
+            self.was_killed = true;
             self.ended = Some(self.child.wait()?);
         }
         Ok(())
+    }
+
+    /// Whether [`NodeProcess::kill`] ended the process.
+    pub fn was_killed(&self) -> bool {
+        self.was_killed
     }
 
     pub fn terminate(&mut self) -> io::Result<()> {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::config::quoted;
-use super::{Cluster, ClusterError, io_error};
+use super::{Cluster, ClusterError, Oddity, io_error};
 use crate::client::access::Access;
 use crate::rng::Rng;
 
@@ -12,7 +12,16 @@ impl Cluster {
     /// Rewrites the cluster files so that the nodes ask for TLS and a token, and gives clients both.
     pub(super) fn secure(&mut self) -> Result<(), ClusterError> {
         let tls = self.directory.join("tls");
-        output_of(self.command(&["cert", "new"]).arg("--out").arg(&tls))?;
+        // The spares need certificates too.
+        let all_nodes = self.directory.join("all-nodes.toml");
+        let file = self.config_file(&self.slot_ids(), &Oddity::default());
+        std::fs::write(&all_nodes, file.to_toml())
+            .map_err(|source| io_error("writing a cluster file", source))?;
+        output_of(
+            self.command(&["cert", "new"], &all_nodes)
+                .arg("--out")
+                .arg(&tls),
+        )?;
         let secret_file = self.directory.join("token.secret");
         let mut rng = Rng::fresh();
         let secret = [(); 4].map(|()| format!("{:016x}", rng.next_u64()));
@@ -21,7 +30,7 @@ impl Cluster {
         self.secure_sections = sections(&secret_file, &tls);
         self.write_configs()?;
         let token = output_of(
-            self.command(&["token"])
+            self.command(&["token"], self.config_path(1))
                 .args(["--user", "jepsen"])
                 .args(["--allow", "read,write,manage,impersonate"])
                 .args(["--valid", "30d"]),
@@ -33,12 +42,12 @@ impl Cluster {
         Ok(())
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, words: &[&str], config: &Path) -> Command {
         let mut command = Command::new(&self.binary);
         command
             .args(words)
             .arg("--config")
-            .arg(self.config_path(1))
+            .arg(config)
             .envs(self.options.environment.iter().cloned())
             .stdin(Stdio::null());
         command

@@ -98,9 +98,10 @@ pub async fn nats(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
 
 /// A node's files are damaged while it is down. It must refuse to start; then it rejoins.
 pub async fn corrupt(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
+    let _membership = strike.world.membership_turn().await;
     let _turn = strike.world.disk_turn(TURN_WITHIN).await?;
     let (world, cluster) = (strike.world, strike.world.cluster());
-    let node = strike.shuffled()[0];
+    let node = strike.member();
     strike.begin();
     strike.take_down(node)?;
     let data_dir = cluster.data_dir(node);
@@ -136,7 +137,7 @@ pub async fn corrupt(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
 /// all the same: as a follower, or as if it had no replicas.
 pub async fn fill(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let _turn = strike.world.disk_turn(TURN_WITHIN).await?;
-    let node = strike.shuffled()[0];
+    let node = strike.member();
     let channel = strike.world.probe_channel().await?;
     let api = strike.world.cluster().api(node);
     let disk = strike.disk(node)?;
@@ -200,7 +201,7 @@ pub async fn slow(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
 /// A sync of a node fails once; its process must end, since it cannot know what is on the disk.
 pub async fn fail_sync(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let _turn = strike.world.disk_turn(TURN_WITHIN).await?;
-    let node = strike.shuffled()[0];
+    let node = strike.member();
     let cluster = strike.world.cluster();
     let control = strike.syncs_of(node)?;
     let before = control.done()?.errors_injected;

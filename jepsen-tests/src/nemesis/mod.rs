@@ -5,13 +5,14 @@
 //! - a fault never damages the data of a minority's worth of nodes or more at once, and never while
 //!   another node's disk is at fault: a majority of the disks is always honest, so whatever a run
 //!   loses, the product lost;
-//! - every fault is undone at its end, and says by what it was seen to take effect; one that was
+//! - every fault but a change of the membership is undone at its end; each says by what it was seen to take effect; one that was
 //!   not seen is recorded as [`Bite::No`](crate::history::Bite), never as a success;
 //! - the nemesis fails no run: what goes wrong while it strikes stands in the fault's record.
 
 mod clients;
 mod clocks;
 mod disks;
+mod membership;
 mod networks;
 mod operators;
 mod overload;
@@ -84,7 +85,7 @@ pub enum FaultKind {
     CutWal,
     /// An old copy of a node's data is put back; the node must refuse it, and rejoins.
     RestoreCopy,
-    /// A node is started with more nodes in its configuration than the cluster has.
+    /// A node is started with more nodes in its configuration than the cluster has, and must ignore them.
     Regrow,
     /// A node's disk is full.
     DiskFull,
@@ -95,6 +96,24 @@ pub enum FaultKind {
     /// Clients ask nothing for a while, and then all at once: channels close, and wake while some of
     /// their replicas are still closing. Needs a short `hibernation.idle_ms`.
     Lull,
+    /// A spare joins. Half of the time, a rebalance follows.
+    AddNode,
+    /// A running node is removed.
+    RemoveNode,
+    /// A node is killed and removed, and then started on its old data.
+    RemoveDead,
+    /// A spare joins, and the oldest node is removed.
+    ReplaceNode,
+    /// The replication factor changes, between 3 and 5.
+    Replication,
+    /// The replication factor falls to 1 or 2, and returns to 3.
+    FewReplicas,
+    /// Replicas move to a new node. That node is then removed, so they return to nodes that they left.
+    Rebalance,
+    /// A node is drained, and undrained.
+    Drain,
+    /// A node restarts with new addresses, which only its own file has.
+    Readdress,
 }
 
 /// Faults of different tracks may overlap; those of one track follow each other.
@@ -106,6 +125,8 @@ pub enum FaultTrack {
     Network,
     Clocks,
     Clients,
+    /// The moves that one of these begins may go on during the next.
+    Membership,
 }
 
 /// A fault at its time.
@@ -131,10 +152,12 @@ pub(crate) enum Need {
     Shim,
     /// The product's `rejoin` command, and more than two nodes.
     Rejoin,
+    /// Spare slots, the product's `serve --join`, and more than two nodes.
+    Spares,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 44] = [
         Self::Kill,
         Self::KillLeader,
         Self::KillMajority,
@@ -170,6 +193,15 @@ impl FaultKind {
         Self::SlowDisk,
         Self::FsyncError,
         Self::Lull,
+        Self::AddNode,
+        Self::RemoveNode,
+        Self::RemoveDead,
+        Self::ReplaceNode,
+        Self::Replication,
+        Self::FewReplicas,
+        Self::Rebalance,
+        Self::Drain,
+        Self::Readdress,
     ];
 
     pub fn name(self) -> &'static str {
@@ -209,12 +241,22 @@ impl FaultKind {
             Self::SlowDisk => "slow_disk",
             Self::FsyncError => "fsync_error",
             Self::Lull => "lull",
+            Self::AddNode => "add_node",
+            Self::RemoveNode => "remove_node",
+            Self::RemoveDead => "remove_dead",
+            Self::ReplaceNode => "replace_node",
+            Self::Replication => "replication",
+            Self::FewReplicas => "few_replicas",
+            Self::Rebalance => "rebalance",
+            Self::Drain => "drain",
+            Self::Readdress => "readdress",
         }
     }
 
     pub fn track(self) -> FaultTrack {
         match self.need() {
             Need::Links => FaultTrack::Network,
+            Need::Spares => FaultTrack::Membership,
             Need::Shim if matches!(self, Self::ClockJump | Self::ClockSkew) => FaultTrack::Clocks,
             Need::Nothing if self == Self::Lull => FaultTrack::Clients,
             Need::Nothing | Need::Disks | Need::Shim | Need::Rejoin => FaultTrack::Nodes,
@@ -222,9 +264,17 @@ impl FaultKind {
     }
 
     /// Whether the nodes in its record count as unhealthy for the liveness check. Load and links that
-    /// are equally narrow are no excuse.
+    /// are equally narrow are no excuse, and neither is a change of the membership that kills no node.
     pub fn impairs_nodes(self) -> bool {
-        !matches!(self, Self::Bandwidth | Self::Burst | Self::Lull)
+        match self {
+            Self::Bandwidth | Self::Burst | Self::Lull => false,
+            Self::RemoveDead | Self::Readdress => true,
+            _ => !self.changes_membership(),
+        }
+    }
+
+    pub fn changes_membership(self) -> bool {
+        self.track() == FaultTrack::Membership
     }
 
     /// Whether it damages what a node has stored for good.
@@ -266,6 +316,15 @@ impl FaultKind {
             | Self::CorruptManifest
             | Self::CutWal
             | Self::RestoreCopy => Need::Rejoin,
+            Self::AddNode
+            | Self::RemoveNode
+            | Self::RemoveDead
+            | Self::ReplaceNode
+            | Self::Replication
+            | Self::FewReplicas
+            | Self::Rebalance
+            | Self::Drain
+            | Self::Readdress => Need::Spares,
         }
     }
 }

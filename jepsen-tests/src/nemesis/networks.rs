@@ -48,7 +48,7 @@ pub async fn partition(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
 /// Cuts and mends the links of one node again and again.
 pub async fn flap(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let node = strike.shuffled()[0];
-    let shape = isolation(&strike.ids(), node);
+    let shape = isolation(&strike.world.cluster().slot_ids(), node);
     let before = counts(strike, &shape.links);
     strike.begin();
     let mut left = strike.step.lasts;
@@ -121,15 +121,17 @@ pub async fn worsen(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
 
 async fn shape_of(strike: &mut Strike<'_>) -> Result<Shape, StrikeError> {
     let nodes = strike.shuffled();
+    // A node that joins meanwhile must not reach the isolated one.
+    let slots = strike.world.cluster().slot_ids();
     Ok(match strike.step.kind {
         FaultKind::PartitionLeader => {
             let leader = strike.leader().await?;
-            isolation(&nodes, leader)
+            isolation(&slots, leader)
         }
         FaultKind::PartitionRing if nodes.len() >= RING_NODES_MIN => ring(&nodes),
         FaultKind::PartitionRing | FaultKind::PartitionBridge => bridge(&nodes),
-        FaultKind::PartitionOneWay => one_way(&nodes, nodes[0], strike.rng.below(2) == 0),
-        _ => isolation(&nodes, nodes[0]),
+        FaultKind::PartitionOneWay => one_way(&slots, nodes[0], strike.rng.below(2) == 0),
+        _ => isolation(&slots, nodes[0]),
     })
 }
 

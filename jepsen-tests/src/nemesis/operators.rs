@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::cluster::Oddity;
+use crate::cluster::ports::free_address;
 use crate::wait::{moment, wait_until};
 use crate::world::LOOK_MAX;
 
@@ -18,16 +19,16 @@ const TURN_WITHIN: Duration = Duration::from_secs(30);
 const REFUSAL_WITHIN: Duration = Duration::from_secs(30);
 /// In which nodes report to each other how far their disks are.
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);
-/// A node that nobody has.
-const STRANGER: &str = "\n[[node]]\nid = 99\napi = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\n\
-                        data_dir = \"stranger\"\n";
+/// The id of a node that nobody has added.
+const STRANGER: u64 = 99;
 
 /// A node's data is copied while it is down, and put back after it has gone on. It must refuse to go on with
 /// that; then it rejoins.
 pub async fn restore_copy(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
+    let _membership = strike.world.membership_turn().await;
     let _turn = strike.world.disk_turn(TURN_WITHIN).await?;
     let (world, cluster) = (strike.world, strike.world.cluster());
-    let node = strike.shuffled()[0];
+    let node = strike.member();
     let data_dir = cluster.data_dir(node);
     let copy = cluster.directory().join(format!("copy-{node}"));
     strike.begin();
@@ -40,7 +41,7 @@ pub async fn restore_copy(strike: &mut Strike<'_>) -> Result<Struck, StrikeError
         if !world.rules().are_none() {
             return Err("links are broken".to_owned());
         }
-        for node in cluster.ids() {
+        for node in world.operator().members() {
             if !world.caught_up(node, LOOK_MAX).await {
                 return Err(format!("node {node} is not ready"));
             }
@@ -81,35 +82,39 @@ pub async fn restore_copy(strike: &mut Strike<'_>) -> Result<Struck, StrikeError
     })
 }
 
-/// A node is started with a configuration that names one node more. It must refuse, and change nothing.
+/// A node is started with a configuration that names one node more. The directory owns the membership, so the node
+/// must run on and ignore the other one.
 pub async fn regrow(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
+    let _membership = strike.world.membership_turn().await;
     let cluster = strike.world.cluster();
-    let node = strike.shuffled()[0];
-    strike.begin();
-    strike.take_down(node)?;
-    let started = Instant::now();
+    let node = strike.member();
+    let (api, peer) = (free_address()?, free_address()?);
     let odd = Oddity {
-        extra: STRANGER.to_owned(),
+        extra: format!(
+            "\n[[node]]\nid = {STRANGER}\napi = \"{api}\"\npeer = \"{peer}\"\ndata_dir = \"stranger\"\n"
+        ),
         ..Oddity::default()
     };
+    strike.begin();
+    strike.take_down(node)?;
     cluster.start_odd(node, &odd)?;
-    let ended = cluster.wait_ended(node, started, REFUSAL_WITHIN).await;
-    cluster.kill(node)?;
     strike.last(strike.step.lasts).await;
-    cluster.start_odd(node, &Oddity::default())?;
+    let api = cluster.api(node);
+    let view = wait_until("the node's status", REFUSAL_WITHIN, || async {
+        api.cluster().await.map_err(|error| error.to_string())
+    });
+    let view = Box::pin(view).await;
+    cluster.kill(node)?;
+    cluster.update_config(node)?;
     strike.up(node)?;
-    let is_refused = ended.as_ref().is_ok_and(|ended| !ended.status.success());
-    let refusal = match ended {
-        Ok(ended) => format!(
-            "it ended {:?} after its start, {}",
-            ended.took, ended.status
-        ),
-        Err(_) => "it RAN ON".to_owned(),
-    };
+    let listed: Vec<u64> = view?.nodes.iter().map(|node| node.id).collect();
     Ok(Struck {
         detail: format!("node {node} was started with one node more in its configuration"),
         nodes: vec![node],
-        bite: judged(is_refused, refusal),
+        bite: judged(
+            !listed.contains(&STRANGER),
+            format!("it ran on, with the nodes {listed:?}"),
+        ),
     })
 }
 

@@ -22,6 +22,7 @@ pub fn plan(kinds: &[FaultKind], time: Duration, seed: u64) -> Vec<PlannedFault>
         (FaultTrack::Network, 2),
         (FaultTrack::Clocks, 3),
         (FaultTrack::Clients, 4),
+        (FaultTrack::Membership, 5),
     ] {
         let mut dealt: Vec<FaultKind> = kinds
             .iter()
@@ -112,6 +113,13 @@ fn bounds(kind: FaultKind) -> ((u64, u64), (u64, u64)) {
         F::FsyncError => ((2_000, 1_500), (5_000, 6_000)),
         // The calm after it is long enough to wait until something sleeps.
         F::Lull => ((500, 4_000), (3_000, 6_000)),
+        // These take as long as the cluster needs. The times only space them out.
+        F::AddNode | F::RemoveNode | F::ReplaceNode | F::Replication | F::Readdress => {
+            ((500, 2_000), (2_000, 6_000))
+        }
+        F::RemoveDead | F::FewReplicas | F::Rebalance => ((2_000, 4_000), (6_000, 10_000)),
+        // Longer than the `drain_ms` of a run, so that the node also gives up its leadership.
+        F::Drain => ((2_500, 500), (8_000, 4_000)),
     }
 }
 
@@ -227,7 +235,7 @@ mod tests {
                 let (least, most) = (shortest(step.kind).lasts, longest(step.kind).lasts);
                 prop_assert!((least..=most).contains(&millis(step.lasts)), "{step:?}");
             }
-            for track in [FaultTrack::Nodes, FaultTrack::Network, FaultTrack::Clocks, FaultTrack::Clients] {
+            for track in [FaultTrack::Nodes, FaultTrack::Network, FaultTrack::Clocks, FaultTrack::Clients, FaultTrack::Membership] {
                 let own: Vec<_> = steps.iter().filter(|step| step.kind.track() == track).collect();
                 for pair in own.windows(2) {
                     let calm = shortest(pair[0].kind).after + shortest(pair[1].kind).before;

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use tokio::time::timeout;
 
 use crate::history::clock::RunClock;
@@ -13,11 +13,18 @@ use crate::world::World;
 
 use super::strike::{Leader, PauseClients, Strike, StrikeError, Struck};
 use super::{
-    FaultKind, PlannedFault, clients, clocks, disks, networks, operators, overload, processes,
+    FaultKind, PlannedFault, clients, clocks, disks, membership, networks, operators, overload,
+    processes,
 };
+
+/// A repeated change of the membership is skipped if it would begin later than this after its time.
+const LATE_MAX: Duration = Duration::from_secs(3);
 
 /// Strikes with every step at its time, and undoes each. One record for each step, in the order of
 /// their beginnings.
+///
+/// Each change of the membership waits for the previous one. It is skipped, and has no record, if its kind has
+/// already occurred and it is late or no spare is left.
 ///
 /// `leader_of` says which node leads what the run is about, as far as it knows; [`World::leader`] serves.
 /// `pause_clients` pauses or resumes the run's clients.
@@ -39,10 +46,23 @@ where
     F: Future<Output = Option<u64>> + Send,
 {
     let leader = || -> BoxFuture<'_, Option<u64>> { Box::pin(leader_of()) };
-    let strikes = steps
+    let strike = |step| run_step(world, step, clock, until, &leader, &pause_clients);
+    let (changes, others): (Vec<PlannedFault>, Vec<PlannedFault>) = steps
         .iter()
-        .map(|step| run_step(world, *step, clock, until, &leader, &pause_clients));
-    let mut records = join_all(strikes).await;
+        .partition(|step| step.kind.changes_membership());
+    let in_order = async {
+        let mut records: Vec<FaultRecord> = Vec::new();
+        for step in changes {
+            let is_repeat = records.iter().any(|it| it.kind == step.kind.name());
+            let is_late = till(step.at + LATE_MAX, clock).is_zero();
+            if !(is_repeat && (is_late || world.operator().next_spare().is_none())) {
+                records.push(strike(step).await);
+            }
+        }
+        records
+    };
+    let (mut records, changed) = join(join_all(others.into_iter().map(strike)), in_order).await;
+    records.extend(changed);
     records.sort_by_key(|record| record.began);
     records
 }
@@ -132,5 +152,14 @@ async fn strike_with(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
         F::SlowDisk => disks::slow(strike).await,
         F::FsyncError => disks::fail_sync(strike).await,
         F::Lull => clients::lull(strike).await,
+        F::AddNode => membership::add_node(strike).await,
+        F::RemoveNode => membership::remove_node(strike).await,
+        F::RemoveDead => membership::remove_dead(strike).await,
+        F::ReplaceNode => membership::replace_node(strike).await,
+        F::Replication => membership::replication(strike).await,
+        F::FewReplicas => membership::few_replicas(strike).await,
+        F::Rebalance => membership::rebalance(strike).await,
+        F::Drain => membership::drain(strike).await,
+        F::Readdress => membership::readdress(strike).await,
     }
 }

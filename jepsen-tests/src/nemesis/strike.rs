@@ -142,6 +142,14 @@ impl<'a> Strike<'a> {
         shuffled
     }
 
+    /// A random node that is neither joining nor leaving.
+    pub fn member(&mut self) -> u64 {
+        let members = self.world.operator().members();
+        let mut shuffled = self.shuffled().into_iter();
+        let member = shuffled.find(|node| members.contains(node));
+        member.expect("the last member is never removed")
+    }
+
     pub async fn leader(&self) -> Result<u64, StrikeError> {
         let given = (self.leader)().await;
         let leader = match given {

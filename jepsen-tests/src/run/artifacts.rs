@@ -61,7 +61,8 @@ pub fn draw(directory: &Path, history: &History, report: &Report) -> io::Result<
 /// Copies what the nodes wrote. They should not run any more.
 pub fn keep_nodes(directory: &Path, cluster: &Cluster) -> io::Result<()> {
     fs::create_dir_all(directory)?;
-    for node in cluster.ids() {
+    let started = |node: &u64| cluster.pid(*node).is_some();
+    for node in cluster.slot_ids().into_iter().filter(started) {
         fs::write(
             directory.join(format!("node-{node}.log")),
             cluster.log(node),

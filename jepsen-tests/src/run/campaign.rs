@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::episode::{self, Episode, RunError, world_options};
-use super::settings::{Nemesis, Settings};
+use super::settings::Settings;
 use super::totals::Totals;
 use super::{Say, Verdict, artifacts};
 use crate::nemesis::FaultKind;
@@ -166,10 +166,7 @@ struct Possible {
 
 impl Possible {
     async fn here(settings: &Settings) -> Result<Self, RunError> {
-        let asked = match &settings.nemesis {
-            Nemesis::All => FaultKind::ALL.to_vec(),
-            Nemesis::These(kinds) => kinds.clone(),
-        };
+        let asked = settings.nemesis.kinds();
         let can = |cannot: &[(FaultKind, String)]| -> Vec<FaultKind> {
             let impossible = |kind: &FaultKind| cannot.iter().any(|(other, _)| other == kind);
             asked
@@ -209,6 +206,8 @@ pub async fn cannot_inject(
 ) -> Result<Vec<(FaultKind, String)>, RunError> {
     let options = world_options(&Settings {
         network,
+        // One spare is enough to find out.
+        time: Duration::ZERO,
         ..settings.clone()
     });
     let world = World::start(options).await?;

@@ -1,5 +1,6 @@
 //! One episode, from the start of a cluster to the verdict.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,16 +8,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::ending::membership::addresses;
 use super::settings::{Nemesis, Settings};
 use super::{Say, Verdict, artifacts, ending};
 use crate::agents::{Endpoint, Script};
 use crate::checker::{self, Report};
 use crate::client::access::Access;
 use crate::client::wire::ChannelRef;
+use crate::cluster::members::Standing;
 use crate::history::recorder::Setting;
 use crate::history::{Bite, FaultRecord, History, Outcome, Recorder, RunClock, Value};
 use crate::nemesis::{self, FaultKind, PlannedFault};
 use crate::rng::Rng;
+use crate::wait::moment;
 use crate::workload::commands::agent_section;
 use crate::workload::context::{Context, NodeAddress, Oddities};
 use crate::workload::rest::Rest;
@@ -34,6 +38,8 @@ const FAILING_PERCENT: u64 = 50;
 /// Attempts to make the run's server and channels.
 const SETUP_ATTEMPTS_MAX: u32 = 100;
 const SETUP_PAUSE: Duration = Duration::from_millis(100);
+/// The delay after which clients know of a new node or address.
+const FOLLOW_EVERY: Duration = Duration::from_millis(100);
 /// Between two lines about the progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
@@ -91,7 +97,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     }
     let recorder = Recorder::new(RunClock::start());
     let (phase, watched) = watch::channel(Phase::Running);
-    let nodes: Vec<NodeAddress> = addresses(&world);
+    let nodes: Vec<NodeAddress> = addresses(&world, &[Standing::Member]);
     let access = world.cluster().access();
     let channels = set_up(settings, &recorder, &nodes, &access, &watched).await?;
     let mut context = Context::new(recorder.clone(), nodes, access, channels, watched);
@@ -99,7 +105,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
         true => settings.commands,
         false => 0,
     };
-    if settings.upgrade.is_none() {
+    if !settings.begins_with_old_binary() {
         context.changes.enable();
     }
     let context = Arc::new(context);
@@ -112,9 +118,16 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
 
     let clients = workload::start(&context, &settings.workloads, settings.rate, settings.seed);
     let steps = nemesis::plan(&kinds, settings.time, settings.seed);
-    let faults = match &settings.upgrade {
-        Some(upgrade) => Box::pin(upgrade.run(&world, &context, say)).await,
-        None => load(&world, &context, &phase, &steps, settings, say).await,
+    let work = async {
+        match (&settings.upgrade, &settings.reshape) {
+            (Some(upgrade), _) => Box::pin(upgrade.run(&world, &context, say)).await,
+            (_, Some(reshape)) => Box::pin(reshape.run(&world, &context, say)).await,
+            _ => Box::pin(load(&world, &context, &phase, &steps, settings, say)).await,
+        }
+    };
+    let faults = tokio::select! {
+        faults = work => faults,
+        never = follow_nodes(&world, &context) => match never {},
     };
     // Nobody listens any more only if every client has ended, which is what this asks for.
     let _ = phase.send(Phase::Settling);
@@ -134,6 +147,9 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
 
+    for exit in world.unexpected_exits() {
+        context.odd(exit);
+    }
     if let Some(endpoint) = &endpoint {
         report_calls(endpoint, say);
     }
@@ -143,7 +159,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     }
     let setting = Setting {
         seed: settings.seed,
-        nodes: world.cluster().ids(),
+        nodes: world.operator().members(),
         channels: context
             .channels
             .iter()
@@ -211,11 +227,7 @@ async fn slept(world: &World) -> f64 {
 /// The faults that this world can inject and those that were asked for and it cannot.
 fn chosen(settings: &Settings, world: &World) -> (Vec<FaultKind>, Vec<(FaultKind, String)>) {
     let cannot = world.cannot();
-    let asked: Vec<FaultKind> = match &settings.nemesis {
-        Nemesis::All => FaultKind::ALL.to_vec(),
-        Nemesis::These(kinds) => kinds.clone(),
-    };
-    asked_apart(&asked, &cannot)
+    asked_apart(&settings.nemesis.kinds(), &cannot)
 }
 
 fn asked_apart(
@@ -238,9 +250,13 @@ fn asked_apart(
 }
 
 pub fn world_options(settings: &Settings) -> WorldOptions {
+    let reshape = settings.reshape.as_ref();
     WorldOptions {
         seed: settings.seed,
+        spares: settings.spares(),
+        moves: settings.moves(),
         binary: settings.binary.clone(),
+        first_binary: reshape.and_then(|reshape| reshape.old.clone()),
         network: settings.network,
         raft: settings.raft(),
         secure: settings.secure,
@@ -249,16 +265,12 @@ pub fn world_options(settings: &Settings) -> WorldOptions {
     }
 }
 
-fn addresses(world: &World) -> Vec<NodeAddress> {
-    let cluster = world.cluster();
-    cluster
-        .ids()
-        .into_iter()
-        .map(|id| NodeAddress {
-            id,
-            api: cluster.api_addr(id),
-        })
-        .collect()
+/// Points the clients at every node from its first readiness until its exit. They keep using a node that drains.
+async fn follow_nodes(world: &World, context: &Context) -> Infallible {
+    loop {
+        moment(FOLLOW_EVERY).await;
+        context.set_nodes(addresses(world, &[Standing::Member, Standing::Leaving]));
+    }
 }
 
 /// The run's server and its channels. These are operations of the history too.

@@ -5,6 +5,7 @@ pub mod artifacts;
 pub mod campaign;
 pub mod ending;
 pub mod episode;
+pub mod reshape;
 pub mod settings;
 pub mod totals;
 pub mod upgrade;

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::reshape::Reshape;
 use super::upgrade::Upgrade;
-use crate::cluster::config::RaftOptions;
-use crate::nemesis::{FaultKind, time_needed};
+use crate::cluster::config::{MoveOptions, RaftOptions};
+use crate::nemesis::{FaultKind, plan, time_needed};
 use crate::rng::Rng;
 use crate::workload::Workload;
 use crate::workload::names::{duration_text, listed};
@@ -32,6 +33,16 @@ const KINDS_MAX: u64 = 4;
 pub const DOZE_MS: u64 = 200;
 /// Shortest and longest load of an episode of a campaign, in seconds, unless its faults need longer.
 const CAMPAIGN_LOAD_S: (u64, u64) = (30, 75);
+/// Most spares of an episode. Each costs a network namespace and a disk.
+const SPARES_MAX: u64 = 24;
+/// The throttles that a seed chooses from. The low ones keep moves running while other faults strike.
+const MOVES_PER_SECOND: [u64; 4] = [4, 10, 40, 0];
+/// The product's default.
+const RESHAPE_MOVES_PER_SECOND: u64 = 40;
+/// A tenth of the product's default, so that an episode has time for many removals.
+const DRAIN_MS: u64 = 1_000;
+/// One episode in this many changes the membership, in a campaign of all faults.
+const MEMBERSHIP_EVERY: u64 = 3;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -63,6 +74,8 @@ pub struct Settings {
     pub environment: Vec<(String, String)>,
     /// Replaces the plan of faults by an upgrade from `binary` to another program.
     pub upgrade: Option<Upgrade>,
+    /// Replaces the plan of faults by a script of membership changes.
+    pub reshape: Option<Reshape>,
 }
 
 /// Which faults to inject.
@@ -75,6 +88,13 @@ pub enum Nemesis {
 }
 
 impl Nemesis {
+    pub fn kinds(&self) -> Vec<FaultKind> {
+        match self {
+            Self::All => FaultKind::ALL.to_vec(),
+            Self::These(kinds) => kinds.clone(),
+        }
+    }
+
     pub fn text(&self) -> String {
         match self {
             Self::All => "all".to_owned(),
@@ -103,6 +123,7 @@ impl Settings {
             binary: None,
             environment: Vec::new(),
             upgrade: None,
+            reshape: None,
         }
     }
 
@@ -119,14 +140,6 @@ impl Settings {
                 self.seed, self.nodes
             );
         }
-        let mut line = format!(
-            "make jepsen SEED={} NEMESIS={} TIME={} NODES={} NETWORK={}",
-            self.seed,
-            self.nemesis.text(),
-            duration_text(self.time),
-            self.nodes,
-            network_name(self.network)
-        );
         let mut arguments = Vec::new();
         if self.rate != RATE_DEFAULT {
             arguments.push(format!("--rate {}", self.rate));
@@ -146,7 +159,21 @@ impl Settings {
         if self.secure {
             arguments.push("--secure".to_owned());
         }
-        if !arguments.is_empty() {
+        let (seed, network) = (self.seed, network_name(self.network));
+        let mut line = match &self.reshape {
+            Some(reshape) => {
+                arguments.extend(reshape.arguments());
+                let arguments = arguments.join(" ");
+                format!("accord-jepsen reshape --seed {seed} --network {network} {arguments}")
+            }
+            None => format!(
+                "make jepsen SEED={seed} NEMESIS={} TIME={} NODES={} NETWORK={network}",
+                self.nemesis.text(),
+                duration_text(self.time),
+                self.nodes,
+            ),
+        };
+        if self.reshape.is_none() && !arguments.is_empty() {
             line.push_str(&format!(" ARGS='{}'", arguments.join(" ")));
         }
         for (key, value) in &self.environment {
@@ -167,6 +194,36 @@ impl Settings {
     /// Whether an agent is called.
     pub fn has_commands(&self) -> bool {
         self.workloads.contains(&Workload::Commands)
+    }
+
+    /// Whether the cluster begins below the current feature level.
+    pub fn begins_with_old_binary(&self) -> bool {
+        self.upgrade.is_some() || self.reshape.as_ref().is_some_and(|it| it.old.is_some())
+    }
+
+    /// The number of nodes that the episode may add: one for each planned change of the membership.
+    pub fn spares(&self) -> u64 {
+        if let Some(reshape) = &self.reshape {
+            return reshape.spares();
+        }
+        let mut kinds = self.nemesis.kinds();
+        kinds.retain(|kind| kind.changes_membership());
+        match kinds.is_empty() {
+            true => 0,
+            false => (plan(&kinds, self.time, self.seed).len() as u64).clamp(1, SPARES_MAX),
+        }
+    }
+
+    /// The pace of moves and draining, if the episode changes the membership.
+    pub fn moves(&self) -> Option<MoveOptions> {
+        let moves_per_second = match self.reshape {
+            Some(_) => RESHAPE_MOVES_PER_SECOND,
+            None => *Rng::new(self.seed ^ 0x307e).pick(&MOVES_PER_SECOND),
+        };
+        (self.spares() > 0).then_some(MoveOptions {
+            moves_per_second,
+            drain_ms: DRAIN_MS,
+        })
     }
 
     /// Whether clients are to pause, so that channels sleep.
@@ -198,7 +255,7 @@ impl Settings {
 
     /// The `number`th episode of a campaign that was asked for with these settings: its seed, time,
     /// size and faults follow from the campaign's seed. `possible` says which faults a network
-    /// allows.
+    /// allows. If the campaign names changes of the membership, every episode has some besides its other faults.
     pub fn of_campaign<'a>(
         &self,
         number: u64,
@@ -217,7 +274,13 @@ impl Settings {
             NetworkKind::Best if proxied => NetworkKind::Proxy,
             asked => asked,
         };
-        let kinds = mixed(possible(network), &mut rng);
+        let (changes, others): (Vec<FaultKind>, Vec<FaultKind>) = possible(network)
+            .iter()
+            .partition(|kind| kind.changes_membership());
+        let mut kinds = mixed(&others, &mut rng);
+        if self.nemesis != Nemesis::All || rng.below(MEMBERSHIP_EVERY) == 0 {
+            kinds.extend(mixed(&changes, &mut rng));
+        }
         let seconds = seconds.max(time_needed(&kinds).as_secs() + 1);
         Self {
             seed,
@@ -295,9 +358,19 @@ mod tests {
             let Nemesis::These(kinds) = &episode.nemesis else {
                 panic!("an episode names its faults");
             };
-            assert!((1..=4).contains(&kinds.len()));
+            let others = kinds.iter().filter(|kind| !kind.changes_membership());
+            assert!((1..=4).contains(&others.count()));
             assert!((3..=9).contains(&episode.channels()));
         }
+        assert!(all.iter().any(|it| it.spares() == 0) && all.iter().any(|it| it.spares() > 0));
+        let named = [FaultKind::Kill, FaultKind::Drain];
+        let mixing = Settings {
+            nemesis: Nemesis::These(named.to_vec()),
+            ..Settings::new(3)
+        };
+        assert!(
+            (0..20).all(|number| mixing.of_campaign(number, |_| &named).nemesis == mixing.nemesis)
+        );
         let alone = campaign.of_campaign(1, |_| &[FaultKind::Kill]);
         assert_eq!(alone.nemesis, Nemesis::These(vec![FaultKind::Kill]));
     }

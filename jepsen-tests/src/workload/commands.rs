@@ -66,7 +66,7 @@ fn share_of(commands: u64, index: u32) -> impl Iterator<Item = u64> {
 pub async fn answered(context: &Context, channel: ChannelIx, within: Duration) -> Option<u64> {
     let waiting = wait_until("the agent's replies", within, || async {
         let mut why = "no node answers".to_owned();
-        for node in &context.nodes {
+        for node in &context.nodes() {
             let api = context.api(*node);
             match unanswered(&api, context, channel).await {
                 Some((0, head)) => return Ok(head),

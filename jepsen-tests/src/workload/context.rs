@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -37,15 +36,14 @@ pub struct NodeAddress {
 pub struct Context {
     pub recorder: Recorder,
     pub clock: RunClock,
-    pub nodes: Vec<NodeAddress>,
     pub access: Access,
     pub channels: Vec<ChannelRef>,
     pub phase: watch::Receiver<Phase>,
     /// How many commands the clients of that workload make together.
     pub commands: u64,
     pub changes: Board,
-    /// Until when each node is avoided, in the order of `nodes`.
-    shunned: Vec<AtomicU64>,
+    /// The nodes that clients use, each with the time until which it is avoided.
+    nodes: Mutex<Vec<(NodeAddress, Nanos)>>,
     /// The last seq that each subscriber got.
     reached: Mutex<BTreeMap<u32, (ChannelIx, u64)>>,
     oddities: Mutex<Oddities>,
@@ -68,10 +66,9 @@ impl Context {
         phase: watch::Receiver<Phase>,
     ) -> Self {
         Self {
-            shunned: nodes.iter().map(|_| AtomicU64::new(0)).collect(),
+            nodes: Mutex::new(nodes.into_iter().map(|node| (node, 0)).collect()),
             clock: *recorder.clock(),
             recorder,
-            nodes,
             access,
             channels,
             phase,
@@ -80,6 +77,25 @@ impl Context {
             reached: Mutex::new(BTreeMap::new()),
             oddities: Mutex::new(Oddities::default()),
         }
+    }
+
+    /// The nodes that clients use now.
+    pub fn nodes(&self) -> Vec<NodeAddress> {
+        self.lock_nodes().iter().map(|(node, _)| *node).collect()
+    }
+
+    /// Makes clients use these nodes for their next requests. Open connections stay.
+    pub fn set_nodes(&self, nodes: Vec<NodeAddress>) {
+        let mut known = self.lock_nodes();
+        let kept = |node| known.iter().copied().find(|(other, _)| *other == node);
+        let new = nodes
+            .into_iter()
+            .map(|node| kept(node).unwrap_or((node, 0)));
+        *known = new.collect();
+    }
+
+    fn lock_nodes(&self) -> MutexGuard<'_, Vec<(NodeAddress, Nanos)>> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A client of this node, with connections of its own.
@@ -137,12 +153,12 @@ impl Context {
         let stubborn = rng.below(STUBBORN_EVERY) == 0;
         let draw = rng.next_u64();
         let now = self.clock.now();
-        let answering = |place: usize| self.shunned[place].load(Ordering::Relaxed) <= now;
+        let nodes = self.lock_nodes().clone();
         let fitting = |strict: bool| -> Vec<NodeAddress> {
-            let places = self.nodes.iter().enumerate();
-            places
-                .filter(|(place, node)| wanted(node) && (!strict || answering(*place)))
-                .map(|(_, node)| *node)
+            let nodes = nodes.iter();
+            nodes
+                .filter(|(node, shunned_until)| wanted(node) && (!strict || *shunned_until <= now))
+                .map(|(node, _)| *node)
                 .collect()
         };
         let mut candidates = fitting(!stubborn);
@@ -150,7 +166,7 @@ impl Context {
             candidates = fitting(false);
         }
         if candidates.is_empty() {
-            candidates.clone_from(&self.nodes);
+            candidates = self.nodes();
         }
         candidates[(draw % candidates.len() as u64) as usize]
     }
@@ -158,8 +174,9 @@ impl Context {
     /// Notes that a node did not answer in time.
     pub fn shun(&self, node: u64) {
         let until: Nanos = self.clock.now() + SHUNNED.as_nanos() as Nanos;
-        if let Some(place) = self.nodes.iter().position(|other| other.id == node) {
-            self.shunned[place].store(until, Ordering::Relaxed);
+        let mut nodes = self.lock_nodes();
+        if let Some((_, shunned_until)) = nodes.iter_mut().find(|(other, _)| other.id == node) {
+            *shunned_until = until;
         }
     }
 

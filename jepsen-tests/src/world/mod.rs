@@ -18,6 +18,7 @@ pub(crate) mod disk;
 mod ioctl;
 mod namespaces;
 mod network;
+pub(crate) mod operator;
 pub(crate) mod proc;
 mod proxy;
 pub(crate) mod rules;
@@ -29,19 +30,22 @@ mod timer;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::client::api::Api;
 use crate::client::wire::ChannelRef;
-use crate::cluster::config::RaftOptions;
+use crate::cluster::config::{MoveOptions, RaftOptions};
+use crate::cluster::members::Standing;
 use crate::cluster::{Cluster, ClusterError, ClusterOptions, KEEP_VARIABLE};
 use crate::nemesis::FaultKind;
 use crate::nemesis::Need;
-use crate::wait::wait_until;
+use crate::wait::{TimedOut, wait_until};
 
 use disk::Disk;
 use network::Network;
+use operator::{Intent, Operator};
 pub use rules::LinkProfile;
 use rules::{Rule, Rules};
 use shim::Shim;
@@ -63,13 +67,19 @@ pub(crate) const LOOK_MAX: Duration = Duration::from_millis(500);
 /// How a world is started. `..WorldOptions::new(3)` gives the rest.
 #[derive(Debug, Clone)]
 pub struct WorldOptions {
-    /// Number of nodes; their ids are 1 to this. At most 60.
+    /// Number of nodes; their ids are 1 to this. With the spares, at most 60.
     pub nodes: u64,
+    /// Slots for nodes that may be added later, each with its own links, disk and certificate.
+    pub spares: u64,
+    /// `None` leaves the product's defaults.
+    pub moves: Option<MoveOptions>,
     pub replication: u64,
     /// Decides which frames are lost and how late they are.
     pub seed: u64,
     /// The product. `None` means the file that `ACCORD_BIN` names.
     pub binary: Option<PathBuf>,
+    /// Another version of the product, for the nodes' first start only.
+    pub first_binary: Option<PathBuf>,
     pub network: NetworkKind,
     /// The profile that all links start with. A plain network ignores it.
     pub links: LinkProfile,
@@ -91,6 +101,9 @@ impl WorldOptions {
     pub fn new(nodes: u64) -> Self {
         Self {
             nodes,
+            spares: 0,
+            moves: None,
+            first_binary: None,
             replication: nodes.min(3),
             seed: 0,
             binary: None,
@@ -113,7 +126,7 @@ pub enum NetworkKind {
     Best,
     /// A network namespace for each node, and a switch of ours between them: faults of packets.
     Namespaces,
-    /// A TCP proxy for each ordered pair of nodes: faults of connections.
+    /// A TCP proxy in front of each node: faults of connections.
     Proxy,
     /// Loopback, which cannot be broken.
     Plain,
@@ -123,6 +136,8 @@ pub enum NetworkKind {
 pub enum WorldError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    TimedOut(#[from] TimedOut),
     #[error("{what}: {source}")]
     Io {
         what: String,
@@ -161,6 +176,11 @@ pub struct World {
     cannot: Vec<(FaultKind, String)>,
     /// Held by a fault that leaves a disk less than honest.
     disk_turn: tokio::sync::Mutex<()>,
+    /// Held by a fault that changes the membership or destroys a node's data.
+    membership_turn: tokio::sync::Mutex<()>,
+    intent: Mutex<Intent>,
+    /// Processes that ended without a fault or a removal, by node and process id.
+    own_exits: Mutex<BTreeMap<(u64, u32), ExitStatus>>,
     probe: tokio::sync::Mutex<Option<ChannelRef>>,
     burst_channels: tokio::sync::OnceCell<Vec<ChannelRef>>,
     /// Images, mount points, the library and its control files, and the cluster's directory.
@@ -176,20 +196,20 @@ impl World {
     pub async fn start(options: WorldOptions) -> Result<Self, WorldError> {
         sweep::sweep();
         let home = Home::create()?;
-        let (network, mut places) =
-            Network::start(options.network, options.nodes, options.seed).await?;
+        let slots = options.nodes + options.spares;
+        let (network, mut places) = Network::start(options.network, slots, options.seed)?;
         let mut cannot = Cannot::default();
         let disks = if cannot.lacks(Need::Disks, options.own_disks, Disk::missing()) {
             Vec::new()
         } else {
-            (1..=options.nodes)
+            (1..=slots)
                 .map(|node| Disk::create(&home.0, node, DISK_BYTES))
                 .collect::<Result<Vec<_>, _>>()?
         };
         let shim = if cannot.lacks(Need::Shim, options.shim, Shim::missing()) {
             None
         } else {
-            Some(Shim::build(&home.0, options.nodes)?)
+            Some(Shim::build(&home.0, slots)?)
         };
         for (place, node) in places.iter_mut().zip(1..) {
             let data_dir = match disks.get(place_of(node)) {
@@ -208,6 +228,8 @@ impl World {
         }
         let extra = with_storage(&options.extra, !disks.is_empty());
         let cluster = Cluster::prepare(ClusterOptions {
+            spares: options.spares,
+            moves: options.moves,
             replication: options.replication,
             raft: options.raft,
             binary: options.binary,
@@ -224,8 +246,16 @@ impl World {
         } else if let Some(why) = lacks_rejoin(&cluster) {
             cannot.add(Need::Rejoin, &why);
         }
+        if options.nodes < 3 || options.spares == 0 {
+            cannot.add(Need::Spares, "it takes three nodes and a spare");
+        } else if !can_join(&cluster) {
+            cannot.add(Need::Spares, "this program has no `serve --join`");
+        }
         let world = Self {
-            nodes: Mutex::new(vec![NodeState::default(); cluster.ids().len()]),
+            nodes: Mutex::new(vec![NodeState::default(); cluster.slot_ids().len()]),
+            membership_turn: tokio::sync::Mutex::new(()),
+            intent: Mutex::new(Intent::new(options.replication)),
+            own_exits: Mutex::default(),
             cluster,
             network,
             disks,
@@ -237,8 +267,12 @@ impl World {
             home,
         };
         world.set_all_links(options.links);
+        let binary = options
+            .first_binary
+            .as_deref()
+            .unwrap_or(world.cluster.binary());
         for node in world.cluster.ids() {
-            world.cluster.start_node(node)?;
+            world.cluster.start_program(node, binary, &[])?;
         }
         world.cluster.wait_all_ready().await?;
         Ok(world)
@@ -282,12 +316,14 @@ impl World {
     /// node names which believes to lead itself, otherwise the one that most nodes name. None if
     /// no node answers or knows.
     pub async fn leader(&self, channel: Option<&str>) -> Option<u64> {
-        let apis = self.cluster.apis(&self.cluster.ids());
+        let nodes = self.cluster.ids();
+        let apis = self.cluster.apis(&nodes);
         let looks = apis.iter().map(|api| leader_seen_by(api, channel));
         let named: Vec<(u64, u64)> = futures_util::future::join_all(looks)
             .await
             .into_iter()
             .flatten()
+            .filter(|(_, leader)| nodes.contains(leader))
             .collect();
         let votes = |leader: u64| named.iter().filter(|(_, named)| *named == leader).count();
         named
@@ -370,6 +406,7 @@ impl World {
             })?;
         }
         for node in self.cluster.ids() {
+            self.note_own_exit(node);
             self.with_state(node, |state| {
                 state.downs = 0;
                 state.pauses = 0;
@@ -384,11 +421,49 @@ impl World {
             if self.state(node).damaged {
                 self.rejoin(node)?;
             }
-            if !self.cluster.is_running(node) {
+            if self.needs_start(node) {
                 self.cluster.start_node(node)?;
             }
         }
         Ok(())
+    }
+
+    /// Describes each process that ended although no fault and no removal made it.
+    pub fn unexpected_exits(&self) -> Vec<String> {
+        for node in self.cluster.ids() {
+            self.note_own_exit(node);
+        }
+        let exits = self
+            .own_exits
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let exits = exits.iter();
+        exits
+            .map(|((node, pid), status)| {
+                format!("process {pid} of node {node} ended by itself, {status}")
+            })
+            .collect()
+    }
+
+    /// Whether nodes can be added to this world.
+    pub(crate) fn has_spare_slots(&self) -> bool {
+        self.cluster.slot_ids().len() as u64 > self.cluster.first_nodes()
+    }
+
+    pub(crate) fn operator(&self) -> Operator<'_> {
+        Operator::new(self)
+    }
+
+    /// The right to change the membership or to destroy a node's data, until the guard is dropped. Take it before
+    /// [`World::disk_turn`]. The caller bounds the wait.
+    pub(crate) async fn membership_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.membership_turn.lock().await
+    }
+
+    /// Whether the node runs, and no fault holds it down or paused.
+    pub(crate) fn is_undisturbed(&self, node: u64) -> bool {
+        let state = self.state(node);
+        state.downs == 0 && state.pauses == 0 && self.cluster.is_running(node)
     }
 
     pub(crate) fn rules(&self) -> &Rules {
@@ -487,6 +562,7 @@ impl World {
 
     /// SIGKILL; the node stays down until `let_up` was called as often as this.
     pub(crate) fn hold_down(&self, node: u64) -> Result<(), WorldError> {
+        self.note_own_exit(node);
         self.with_state(node, |state| state.downs += 1);
         Ok(self.cluster.kill(node)?)
     }
@@ -497,7 +573,7 @@ impl World {
             state.downs = state.downs.saturating_sub(1);
             state.downs == 0
         });
-        if free && !self.cluster.is_running(node) {
+        if free && self.needs_start(node) {
             self.cluster.start_node(node)?;
         }
         Ok(())
@@ -512,7 +588,8 @@ impl World {
     pub(crate) fn raise_ended(&self) -> Result<Vec<String>, WorldError> {
         let mut raised = Vec::new();
         for node in self.cluster.ids() {
-            if self.state(node).downs == 0 && !self.cluster.is_running(node) {
+            if self.state(node).downs == 0 && self.needs_start(node) {
+                self.note_own_exit(node);
                 let status = self.cluster.exit_status(node);
                 let how = status.map_or_else(|| "unknown".to_owned(), |s| s.to_string());
                 self.cluster.start_node(node)?;
@@ -548,6 +625,10 @@ impl World {
 
     /// See [`rejoin`].
     pub(crate) fn rejoin(&self, node: u64) -> Result<String, WorldError> {
+        if self.has_spare_slots() {
+            // The command asks the nodes that the file lists.
+            self.cluster.update_config(node)?;
+        }
         let said = rejoin(&self.cluster, node)?;
         self.with_state(node, |state| {
             state.damaged = false;
@@ -564,6 +645,24 @@ impl World {
             disk.mount()?;
         }
         Ok(())
+    }
+
+    /// Reads the process first and the standing second, so that a node that exits in between is not started.
+    fn needs_start(&self, node: u64) -> bool {
+        !self.cluster.is_running(node) && self.cluster.ids().contains(&node)
+    }
+
+    fn note_own_exit(&self, node: u64) {
+        if let Some((pid, status)) = self.cluster.pid(node).zip(self.cluster.own_exit(node))
+            && self.state(node).downs == 0
+            && self.cluster.standing(node) != Standing::Removed
+        {
+            let mut exits = self
+                .own_exits
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            exits.insert((node, pid), status);
+        }
     }
 
     fn state(&self, node: u64) -> NodeState {
@@ -669,6 +768,13 @@ fn lacks_rejoin(cluster: &Cluster) -> Option<String> {
         Ok(_) => Some("this program has no `rejoin` command".to_owned()),
         Err(error) => Some(format!("`rejoin --help` cannot be run: {error}")),
     }
+}
+
+fn can_join(cluster: &Cluster) -> bool {
+    let help = std::process::Command::new(cluster.binary())
+        .args(["serve", "--help"])
+        .output();
+    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--join"))
 }
 
 /// The node, and whom it believes to lead.

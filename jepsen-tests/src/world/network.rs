@@ -1,8 +1,11 @@
 //! What lies between the nodes: one of three things, with the same rules.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::cluster::NodePlace;
+use crate::cluster::members::Addresses;
+use crate::cluster::ports::free_address;
 
 use super::namespaces::Namespaces;
 use super::proxy::Proxies;
@@ -19,13 +22,13 @@ pub struct Network {
 #[derive(Debug)]
 enum Path {
     Switched { _namespaces: Namespaces },
-    Proxied { _proxies: Proxies },
+    Proxied(Proxies),
     Plain,
 }
 
 impl Network {
     /// The network, and where each node runs in it.
-    pub async fn start(
+    pub fn start(
         kind: NetworkKind,
         nodes: u64,
         seed: u64,
@@ -46,8 +49,8 @@ impl Network {
                 (path, places)
             }
             NetworkKind::Proxy => {
-                let (proxies, places) = Proxies::start(nodes, &rules, seed).await?;
-                (Path::Proxied { _proxies: proxies }, places)
+                let (proxies, places) = Proxies::start(nodes, &rules, seed)?;
+                (Path::Proxied(proxies), places)
             }
             NetworkKind::Plain => (Path::Plain, vec![NodePlace::default(); nodes_len(nodes)]),
         };
@@ -58,10 +61,28 @@ impl Network {
         &self.rules
     }
 
+    /// Gives a node new ports. Its hosts stay, so its certificate stays valid.
+    pub fn readdress(&self, node: u64, old: Addresses) -> Result<Addresses, WorldError> {
+        let next = |old: SocketAddr| SocketAddr::new(old.ip(), old.port() + 1);
+        let (api, peer, peer_listen) = match &self.path {
+            Path::Switched { .. } => (next(old.api), next(old.peer), None),
+            Path::Proxied(proxies) => {
+                let (peer, peer_listen) = proxies.open(node)?;
+                (free_address()?, peer, Some(peer_listen))
+            }
+            Path::Plain => (free_address()?, free_address()?, None),
+        };
+        Ok(Addresses {
+            api,
+            peer,
+            peer_listen,
+        })
+    }
+
     pub fn kind(&self) -> NetworkKind {
         match self.path {
             Path::Switched { .. } => NetworkKind::Namespaces,
-            Path::Proxied { .. } => NetworkKind::Proxy,
+            Path::Proxied(_) => NetworkKind::Proxy,
             Path::Plain => NetworkKind::Plain,
         }
     }

@@ -1,5 +1,7 @@
 //! What /proc says about a process.
 
+use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::wait::{TimedOut, wait_until};
@@ -17,6 +19,28 @@ pub fn thread_states(pid: u32) -> Vec<char> {
         .filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok())
         .filter_map(|stat| state_of(&stat))
         .collect()
+}
+
+/// The inode of the IPv4 TCP socket that is connected from port `from` to port `to`.
+pub fn socket_inode(from: SocketAddr, to: SocketAddr) -> Option<u64> {
+    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let [from, to] = [from, to].map(|address| format!(":{:04X}", address.port()));
+    table.lines().find_map(|line| {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let is_it = fields.next()?.ends_with(&from) && fields.next()?.ends_with(&to);
+        is_it.then(|| fields.nth(6)?.parse().ok())?
+    })
+}
+
+/// Whether the process has this socket open.
+pub fn has_socket(pid: u32, inode: u64) -> bool {
+    let Ok(descriptors) = std::fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
+    let name = format!("socket:[{inode}]");
+    descriptors
+        .flatten()
+        .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|it| it == Path::new(&name)))
 }
 
 /// Waits until every thread is stopped; how many there are.

@@ -1,5 +1,5 @@
-//! A TCP proxy for each ordered pair of nodes, where there is no root: node `i` believes node `j`
-//! to be at the proxy `i` to `j`.
+//! A TCP proxy in front of each node, where there is no root. The node advertises the proxy's address, and listens
+//! on another one. All nodes dial the advertised address, so the proxy finds the dialling node in /proc.
 //!
 //! A proxy sees a stream, not packets, so its faults look as TCP makes them look: what a cut link swallows arrives
 //! once the link is whole again, unless the connection was reset; a lost chunk is late by a retransmission. Bytes
@@ -11,10 +11,10 @@
 //! Invariants: no byte is lost, added or reordered within a connection; what a proxy holds back is
 //! bounded, and beyond that its sender waits.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
@@ -25,12 +25,13 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use crate::cluster::NodePlace;
-use crate::cluster::ports::free_port;
+use crate::cluster::ports::free_address;
+use crate::cluster::process::ProcessId;
 use crate::rng::Rng;
 
-use super::WorldError;
 use super::rules::{Fate, Link, Rule, Rules};
 use super::timer::Timer;
+use super::{WorldError, proc};
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -50,51 +51,66 @@ const RETRANSMISSION: Duration = Duration::from_millis(220);
 /// A node's own peer port may be taken over from a process that ended: its dialler tries again, so
 /// we need not.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// /proc may omit a socket while others open and close.
+const LOOKUPS_MAX: usize = 3;
 
 /// The proxies of one world; dropping them ends their connections.
 #[derive(Debug)]
 pub struct Proxies {
-    _tasks: JoinSet<()>,
+    shared: Arc<Shared>,
+    /// By the node behind the proxy.
+    tasks: Mutex<BTreeMap<u64, JoinSet<()>>>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    rules: Arc<Rules>,
+    processes: Vec<(u64, ProcessId)>,
+    seed: u64,
 }
 
 impl Proxies {
-    /// Starts one for each link, and says where nodes run and whom they see where.
-    pub async fn start(
+    /// Starts one for each node, and says where the nodes run.
+    pub fn start(
         nodes: u64,
         rules: &Arc<Rules>,
         seed: u64,
     ) -> Result<(Self, Vec<NodePlace>), WorldError> {
+        let proxies = Self {
+            shared: Arc::new(Shared {
+                rules: Arc::clone(rules),
+                processes: (1..=nodes).map(|id| (id, ProcessId::default())).collect(),
+                seed,
+            }),
+            tasks: Mutex::default(),
+        };
         let mut places = Vec::new();
-        for _ in 1..=nodes {
+        for (node, process_id) in &proxies.shared.processes {
+            let (peer, peer_listen) = proxies.open(*node)?;
             places.push(NodePlace {
-                peer: Some(loopback_port()?),
+                peer: Some(peer),
+                peer_listen: Some(peer_listen),
+                process_id: process_id.clone(),
                 ..NodePlace::default()
             });
         }
-        let mut tasks = JoinSet::new();
-        for link @ (from, to) in rules.links() {
-            let target = place_of(&places, to)
-                .peer
-                .expect("every place was just given a peer address");
-            let listener = listen(loopback_port()?).map_err(|source| WorldError::Io {
-                what: format!("listening for the proxy from {from} to {to}"),
-                source,
-            })?;
-            let seen = listener.local_addr().map_err(|source| WorldError::Io {
-                what: "asking a proxy for its address".to_owned(),
-                source,
-            })?;
-            let at = usize::try_from(from - 1).expect("a node's place fits in memory");
-            places[at].peers_seen.push((to, seen));
-            tasks.spawn(serve(listener, link, target, Arc::clone(rules), seed));
-        }
-        Ok((Self { _tasks: tasks }, places))
+        Ok((proxies, places))
     }
-}
 
-fn loopback_port() -> Result<SocketAddr, WorldError> {
-    let port = free_port().ok_or(crate::cluster::ClusterError::NoPort)?;
-    Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+    /// Starts a proxy for this node, and closes its previous one. Returns the proxy's address, and the address on
+    /// which the node has to listen.
+    pub fn open(&self, node: u64) -> Result<(SocketAddr, SocketAddr), WorldError> {
+        let (front, target) = (free_address()?, free_address()?);
+        let listener = listen(front).map_err(|source| WorldError::Io {
+            what: format!("listening for the proxy of node {node}"),
+            source,
+        })?;
+        let mut task = JoinSet::new();
+        task.spawn(serve(listener, node, target, Arc::clone(&self.shared)));
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        tasks.insert(node, task);
+        Ok((front, target))
+    }
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
@@ -112,36 +128,39 @@ fn small_socket() -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-fn place_of(places: &[NodePlace], node: u64) -> &NodePlace {
-    let at = usize::try_from(node - 1).expect("a node's place fits in memory");
-    &places[at]
-}
-
 /// Accepts until it is dropped; its connections end with it.
-async fn serve(
-    listener: TcpListener,
-    link: Link,
-    target: SocketAddr,
-    rules: Arc<Rules>,
-    seed: u64,
-) {
-    let connections = AtomicU64::new(0);
+async fn serve(listener: TcpListener, to: u64, target: SocketAddr, shared: Arc<Shared>) {
+    let mut connections = 0_u64;
     let mut carried = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 let Ok((near, _)) = accepted else { continue };
-                let number = connections.fetch_add(1, Ordering::Relaxed);
-                let salt = (link.0 << 40) ^ (link.1 << 32) ^ number;
-                let carry = carry(near, link, target, Arc::clone(&rules), Rng::new(seed ^ salt));
+                connections += 1;
+                let (number, shared) = (connections, Arc::clone(&shared));
                 carried.spawn(async move {
+                    let Some(from) = dialler(&near, &shared).await else { return };
+                    let rng = Rng::new(shared.seed ^ (from << 40) ^ (to << 32) ^ number);
                     // The nodes see a broken connection; nobody else needs to know why.
-                    let _ = carry.await;
+                    let _ = carry(near, (from, to), target, Arc::clone(&shared.rules), rng).await;
                 });
             }
             Some(_) = carried.join_next() => {}
         }
     }
+}
+
+/// The node that opened this connection. None if it has closed the connection since, or has ended.
+async fn dialler(near: &TcpStream, shared: &Arc<Shared>) -> Option<u64> {
+    let (from, to) = (near.peer_addr().ok()?, near.local_addr().ok()?);
+    let shared = Arc::clone(shared);
+    let lookup = move || {
+        let inode = (0..LOOKUPS_MAX).find_map(|_| proc::socket_inode(from, to))?;
+        let mut processes = shared.processes.iter();
+        let owner = processes.find(|(_, process)| proc::has_socket(process.get(), inode));
+        owner.map(|(node, _)| *node)
+    };
+    tokio::task::spawn_blocking(lookup).await.ok()?
 }
 
 /// Carries one connection until one side ends it or a rule resets it.
@@ -276,11 +295,14 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(10);
 
-    /// The proxy from 1 to 2, with an echo at 2; a connection of 1.
+    /// The proxy of node 2, with an echo behind it. The test's own process is node 1.
     async fn echoing() -> (Proxies, Arc<Rules>, SocketAddr) {
         let rules = Arc::new(Rules::new(2));
-        let (proxies, places) = Proxies::start(2, &rules, 1).await.unwrap();
-        let echo = TcpListener::bind(places[1].peer.unwrap()).await.unwrap();
+        let (proxies, places) = Proxies::start(2, &rules, 1).unwrap();
+        places[0].process_id.set(std::process::id());
+        let echo = TcpListener::bind(places[1].peer_listen.unwrap())
+            .await
+            .unwrap();
         tokio::spawn(async move {
             loop {
                 let (mut stream, _) = echo.accept().await.unwrap();
@@ -290,9 +312,7 @@ mod tests {
                 });
             }
         });
-        assert_eq!(places[0].peers_seen[0].0, 2);
-        let seen = places[0].peers_seen[0].1;
-        (proxies, rules, seen)
+        (proxies, rules, places[1].peer.unwrap())
     }
 
     async fn exchange(stream: &mut TcpStream, text: &[u8]) -> Vec<u8> {

@@ -796,6 +796,27 @@ const CASES: &[Case] = &[
         properties: &[P17],
     },
     Case {
+        name: "a removal stops a channel, however many nodes leave",
+        sound: || {
+            let mut history = refused_for(20, "remove_dead");
+            history.faults[0].nodes = vec![1, 3];
+            history
+        },
+        breaks: |history| history.faults[0].kind = "remove_node".to_owned(),
+        properties: &[P17],
+    },
+    Case {
+        name: "one slow node stops a channel that has three replicas again",
+        sound: || {
+            let mut history = refused_for(20, "slow_disk");
+            history.faults[0].nodes = vec![1];
+            history.faults.push(fault("few_replicas", 0, 20 * SECOND));
+            history
+        },
+        breaks: |history| history.faults[1].ended = Some(SECOND),
+        properties: &[P17],
+    },
+    Case {
         name: "a node gives no log",
         sound: || {
             let mut history = three();

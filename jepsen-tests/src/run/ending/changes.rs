@@ -57,7 +57,7 @@ async fn erase(context: &Context, requests: &Requests, within: Duration, seed: u
             .await;
         let status = Request::get("/api/cluster".to_owned());
         let is_done = || async {
-            let response = requests.send(context.nodes[0], &status).await.ok();
+            let response = requests.send(context.nodes()[0], &status).await.ok();
             let body = response.and_then(|response| response.json::<Value>().ok());
             body.is_some_and(|body| body["erasures_pending"] == 0)
         };
@@ -82,7 +82,8 @@ impl Look<'_> {
             "{}?consistency=stale",
             self.target.channel.messages()
         ));
-        let waits = self.context.nodes.iter().map(|node| async move {
+        let nodes = self.context.nodes();
+        let waits = nodes.iter().map(|node| async move {
             let is_absent = || async {
                 let answer = self.requests.send(*node, request).await;
                 answer.is_err_and(|failure| failure.status() == Some(404))
@@ -126,7 +127,7 @@ impl Look<'_> {
         eventually(self.patience.streams, have_arrived).await;
         join_all(
             self.context
-                .nodes
+                .nodes()
                 .iter()
                 .map(|node| self.read_final(*node, last.pos)),
         )

@@ -123,6 +123,6 @@ async fn page_after(
 }
 
 fn apis(context: &Context) -> Vec<Api> {
-    let nodes = context.nodes.iter();
-    nodes.map(|node| context.api(*node)).collect()
+    let nodes = context.nodes().into_iter();
+    nodes.map(|node| context.api(node)).collect()
 }

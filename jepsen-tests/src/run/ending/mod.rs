@@ -1,10 +1,11 @@
 //! After the load: heal, and look at every node.
 //!
 //! What is waited for has a bound, and what did not come within it stands in the [`Ending`] as
-//! absent. Nothing here judges; that is the checker's part.
+//! absent. The checker judges that. Only `membership` reports violations itself.
 
 pub mod changes;
 mod logs;
+pub(super) mod membership;
 mod patience;
 
 use std::collections::BTreeMap;
@@ -42,12 +43,9 @@ pub async fn look(
     seed: u64,
     say: Say<'_>,
 ) -> Ending {
-    let ready = join_all(
-        context
-            .nodes
-            .iter()
-            .map(|node| ready_at(world, context, *node)),
-    );
+    membership::finish(world, context).await;
+    let nodes = context.nodes();
+    let ready = join_all(nodes.iter().map(|node| ready_at(world, context, *node)));
     let writes = context
         .channel_ixs()
         .map(|channel| first_write(world, context, channel, seed));
@@ -70,6 +68,7 @@ pub async fn look(
     let all_ready = ready.iter().all(|(_, at)| at.is_some());
     let all_writable = writable.iter().all(|(_, at)| at.is_some());
     let patience = Patience::WHOLE.after(all_ready && all_writable);
+    let patience = patience.after(Box::pin(membership::settle(world, context, say)).await);
     let (heads, patience) = wait_for_replies(context, heads, patience, say).await;
     let patience = wait_for_all_to_show(context, &heads, patience, say).await;
     let states = context.channel_ixs().map(|channel| async move {
@@ -154,8 +153,8 @@ async fn final_logs(
     say: Say<'_>,
 ) -> Vec<FinalLog> {
     let reads = states.iter().flat_map(|(channel, _, hashes)| {
-        context.nodes.iter().map(move |node| async move {
-            let log = logs::whole_log(context, *node, *channel, patience.page).await;
+        context.nodes().into_iter().map(move |node| async move {
+            let log = logs::whole_log(context, node, *channel, patience.page).await;
             (*channel, node.id, log, hashes.get(&node.id))
         })
     });
@@ -242,7 +241,8 @@ async fn wait_caught_up(
     heads: &BTreeMap<ChannelIx, u64>,
     within: Duration,
 ) -> bool {
-    let waits = context.nodes.iter().map(|node| async {
+    let nodes = context.nodes();
+    let waits = nodes.iter().map(|node| async {
         let mut rest = Rest::new(Arc::clone(context));
         let until = Instant::now() + within;
         for (channel, head) in heads {

@@ -36,8 +36,18 @@ const NEW_ROUTES: [(&str, &str, &str); 6] = [
     ("PATCH", "", r#"{"retention":{"max_messages":1}}"#),
     ("DELETE", "", ""),
 ];
+/// The feature level at which the membership can change.
+const MEMBERSHIP_LEVEL: u32 = 6;
+/// Method, path and body of the changes that need that level.
+const MEMBERSHIP_ROUTES: [(&str, &str, &str); 5] = [
+    ("DELETE", "/api/cluster/nodes/1", ""),
+    ("PUT", "/api/cluster/nodes/1/drain", ""),
+    ("DELETE", "/api/cluster/nodes/1/drain", ""),
+    ("PUT", "/api/cluster/replication", r#"{"replicas":1}"#),
+    ("POST", "/api/cluster/rebalance", ""),
+];
 
-type Failure = Box<dyn Error + Send + Sync>;
+pub(super) type Failure = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, Clone)]
 pub struct Upgrade {
@@ -111,13 +121,13 @@ impl Operator<'_> {
             libraries.push(Library::start(command, self.cluster).await?);
         }
         // As in a cluster that has run the old program for a while.
-        let old_level = self.finalize().await?;
+        let old_level = finalize(self.cluster, self.say).await?;
         moment(DWELL).await;
 
         self.roll("upgrade", Stop::Terminate, new).await?;
         self.roll("rollback", Stop::Kill, old).await?;
         self.roll("upgrade", Stop::Terminate, new).await?;
-        if self.finalize().await? > old_level {
+        if finalize(self.cluster, self.say).await? > old_level {
             self.check_refused(old, new).await?;
         }
         self.context.changes.enable();
@@ -205,18 +215,26 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Below their feature level, the routes that change messages must answer 501, or not exist.
+    /// Below their feature level, the routes that change messages or the membership must answer 501, or not exist.
     ///
     /// If one of them wrote to the log, the old program would fail on that entry after the rollback.
     async fn check_new_routes_refused(&self, node: u64) -> Result<(), Failure> {
         let api = self.cluster.api(node);
-        if api.cluster().await?.feature_level >= changes::LEVEL {
-            return Ok(());
-        }
+        let level = api.cluster().await?.feature_level;
         let channel = self.probes[0].path();
         let json = [("content-type", "application/json")];
-        for (method, path, body) in NEW_ROUTES {
-            let target = format!("{channel}{path}?username=probe");
+        let mut routes = Vec::new();
+        if level < changes::LEVEL {
+            routes.extend(NEW_ROUTES.map(|(method, path, body)| {
+                (method, format!("{channel}{path}?username=probe"), body)
+            }));
+        }
+        if level < MEMBERSHIP_LEVEL {
+            routes.extend(
+                MEMBERSHIP_ROUTES.map(|(method, path, body)| (method, path.to_owned(), body)),
+            );
+        }
+        for (method, target, body) in routes {
             let answer = api.send(method, &target, &json, body).await?;
             if !matches!(answer.status, 404 | 405 | 501) {
                 return Err(format!(
@@ -228,30 +246,6 @@ impl Operator<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Raises the feature level as far as it goes, and waits until all nodes report it.
-    async fn finalize(&self) -> Result<u32, Failure> {
-        let apis = self.cluster.apis(&self.cluster.ids());
-        let level = wait_until("the finalization", SERVES_WITHIN, || async {
-            let answer = apis[0].send("POST", "/api/cluster/upgrade", &[], "").await;
-            let answer = answer.map_err(|error| error.to_string())?;
-            let body = answer.json::<serde_json::Value>().ok();
-            let level = body.and_then(|body| u32::try_from(body["feature_level"].as_u64()?).ok());
-            level.ok_or_else(|| answer.text())
-        })
-        .await?;
-        for api in &apis {
-            wait_until("the new feature level", SERVES_WITHIN, || async {
-                match api.cluster().await {
-                    Ok(view) if view.feature_level == level => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
-            })
-            .await?;
-        }
-        (self.say)(&format!("finalized at feature level {level}"));
-        Ok(level)
     }
 
     /// The old program must refuse to start, and must leave the node's data usable.
@@ -266,6 +260,30 @@ impl Operator<'_> {
         self.start(node, new)?;
         Ok(self.cluster.wait_ready(node).await?)
     }
+}
+
+/// Raises the feature level as far as it goes, and waits until all nodes report it.
+pub(super) async fn finalize(cluster: &Cluster, say: Say<'_>) -> Result<u32, Failure> {
+    let apis = cluster.apis(&cluster.ids());
+    let level = wait_until("the finalization", SERVES_WITHIN, || async {
+        let answer = apis[0].send("POST", "/api/cluster/upgrade", &[], "").await;
+        let answer = answer.map_err(|error| error.to_string())?;
+        let body = answer.json::<serde_json::Value>().ok();
+        let level = body.and_then(|body| u32::try_from(body["feature_level"].as_u64()?).ok());
+        level.ok_or_else(|| answer.text())
+    })
+    .await?;
+    for api in &apis {
+        wait_until("the new feature level", SERVES_WITHIN, || async {
+            match api.cluster().await {
+                Ok(view) if view.feature_level == level => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await?;
+    }
+    say(&format!("finalized at feature level {level}"));
+    Ok(level)
 }
 
 async fn shows(api: &Api, channel: &ChannelRef, seq: u64) -> Result<(), String> {

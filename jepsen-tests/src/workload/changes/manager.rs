@@ -192,7 +192,7 @@ impl Manager {
         self.rename(target, id, &path, lineage.original_name)
             .await?;
         let read = |node: &_| names::read(&context, &self.requests, target, *node, &path);
-        join_all(context.nodes.iter().map(read)).await;
+        join_all(context.nodes().iter().map(read)).await;
 
         let invoked = context.clock.now();
         let id = self
@@ -267,7 +267,7 @@ impl Manager {
 
         let rng = Rng::new(self.client.rng.next_u64());
         let mut sender = Sender::new(&context, Arc::clone(target), "manager", rng);
-        for number in 0..context.nodes.len() {
+        for number in 0..context.nodes().len() {
             let text = format!("too late {number}");
             sender
                 .send(vec![Op::Post {
