@@ -103,7 +103,7 @@ pub fn cluster_toml(bytes: &[u8]) {
     match Config::parse(text, "fuzz", 1, &Overrides::default()) {
         Ok(config) => {
             assert!(config.node(1).is_some());
-            assert!((1..=config.nodes.len()).contains(&config.replication));
+            assert!((1..=crate::config::REPLICATION_MAX).contains(&config.replication));
             assert!(config.heartbeat < config.election_timeout);
         }
         Err(error) => assert!(!error.to_string().is_empty()),

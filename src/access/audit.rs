@@ -60,13 +60,16 @@ pub struct Event<'a> {
     pub made: Option<&'a ActionDetails>,
 }
 
-/// Details of an action that its path does not show: the new id, or the granted rights. Handlers add this to
-/// the response extensions.
+/// Details of an action that its path does not show: the new id, or the values that it set. Handlers add this
+/// to the response extensions.
 #[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub enum ActionDetails {
     Id(uuid::Uuid),
     Allow(Vec<Right>),
+    Added { id: u64, api: String, peer: String },
+    Replicas(u32),
+    DryRun(bool),
 }
 
 #[derive(Serialize)]

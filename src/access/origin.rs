@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use accord_raft::Node;
 use axum::http::HeaderMap;
 use axum::http::Uri;
 use axum::http::header;
@@ -44,18 +45,19 @@ impl Origins {
 impl Hosts {
     /// Whether every host that the request names is allowed. A request without one is not from a browser, and
     /// passes.
-    pub fn admit(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+    pub fn admit(&self, uri: &Uri, headers: &HeaderMap, node: &Node) -> bool {
         let in_headers = headers.get_all(header::HOST).iter();
         let mut named = in_headers
             .map(|host| host.to_str().unwrap_or_default())
             .chain(uri.authority().map(|authority| authority.as_str()));
         let is_ip_address = |host| Host::parse(host).is_some_and(|host| host.is_ip_address());
+        let is_allowed = |host| self.allow(host) || is_member_host(node, host);
         match uri.path() {
             // Load balancers send arbitrary hosts in health checks.
             "/livez" | "/readyz" => true,
             // Prometheus finds its targets by IP address, which DNS rebinding cannot produce.
-            "/metrics" => named.all(|host| self.allow(host) || is_ip_address(host)),
-            _ => named.all(|host| self.allow(host)),
+            "/metrics" => named.all(|host| is_allowed(host) || is_ip_address(host)),
+            _ => named.all(is_allowed),
         }
     }
 }
@@ -130,6 +132,17 @@ pub fn is_for_loopback(headers: &HeaderMap) -> bool {
             .trim_matches(['[', ']'])
             .parse()
             .is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+/// Whether `host` names the `api` address of a node in the roster, on any port.
+fn is_member_host(node: &Node, host: &str) -> bool {
+    let Some(host) = Host::parse(host) else {
+        return false;
+    };
+    let roster = node.roster();
+    let roster = roster.borrow();
+    let mut apis = roster.members.values().filter_map(|it| Host::parse(&it.api));
+    apis.any(|api| api.has_name_of(&host))
 }
 
 fn host(headers: &HeaderMap) -> Option<&str> {

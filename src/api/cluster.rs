@@ -6,6 +6,7 @@ use std::sync::Arc;
 use accord_raft::ErasureStatus;
 use accord_raft::GroupStatus;
 use accord_raft::Metrics;
+use accord_raft::NodeState;
 use accord_raft::ReadError;
 use accord_raft::machine::directory::Object;
 use axum::extract::RawQuery;
@@ -39,6 +40,8 @@ struct Overview<'a> {
     version: &'static str,
     timestamp: u64,
     replication: usize,
+    /// An estimate of the channels that have yet to move. It is 0 only once the cluster has settled.
+    moves_pending: u64,
     /// The number of channel replicas on nodes that are down or recovering.
     replicas_missing: u64,
     /// The sum of this field over the nodes that are up.
@@ -80,10 +83,13 @@ struct NamedChannel<'a> {
 #[derive(Debug, Serialize)]
 struct NodeView<'a> {
     id: u64,
-    api: Option<&'a str>,
+    api: &'a str,
     peer: &'a str,
     zone: Option<&'a str>,
     up: bool,
+    state: &'static str,
+    /// The number of channels in which the node votes.
+    replicas: u64,
     /// The number of replicas whose files may hold removed text, or null if the node is down.
     erasures_pending: Option<u64>,
 }
@@ -123,19 +129,22 @@ struct ChannelView<'a> {
 
 pub async fn overview(State(app): State<Arc<App>>) -> Response {
     let status = app.node.status();
-    let api = |id: u64| {
-        let node = app.nodes.iter().find(|node| node.id == id);
-        node.map(|node| node.api.as_str())
-    };
     let erasures = erasures(&app);
     let erasure = |id: u64| erasures.iter().find(|(node, _)| *node == id);
     let nodes = status.members.iter().map(|member| NodeView {
         erasures_pending: erasure(member.member.node).map(|(_, it)| it.pending),
         id: member.member.node,
-        api: api(member.member.node),
+        api: &member.member.api,
         peer: &member.member.peer,
         zone: member.member.zone.as_deref(),
         up: member.up,
+        state: match member.state {
+            NodeState::Joining => "joining",
+            NodeState::Active => "active",
+            NodeState::Draining => "draining",
+            NodeState::Leaving => "leaving",
+        },
+        replicas: member.replicas,
     });
     let GroupStatus {
         leader,
@@ -172,7 +181,8 @@ pub async fn overview(State(app): State<Arc<App>>) -> Response {
         problems: [status.problems, app.tls.problems()].concat(),
         version: env!("ACCORD_VERSION"),
         timestamp: app.node.now_ms(),
-        replication: app.replication,
+        replication: status.replication,
+        moves_pending: status.moves_pending,
         replicas_missing: gauge(&metrics, "channel_replicas_missing"),
         erasures_pending: erasures.iter().map(|(_, it)| it.pending).sum(),
         nodes_erasing: erasures.iter().filter(|(_, it)| it.is_erasing).count(),
@@ -183,7 +193,7 @@ pub async fn overview(State(app): State<Arc<App>>) -> Response {
 
 /// Returns the progress of erasure on the nodes that are up.
 fn erasures(app: &App) -> Vec<(u64, ErasureStatus)> {
-    let ids = app.nodes.iter().map(|node| node.id);
+    let ids = app.roster().nodes(|_| true).into_iter();
     ids.filter_map(|id| Some((id, app.node.erasure_status(id)?)))
         .collect()
 }

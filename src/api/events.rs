@@ -37,6 +37,7 @@ use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::extract;
@@ -54,7 +55,6 @@ use crate::delivery::consume_page;
 use crate::net::stall::Client;
 use crate::net::stall::HalfCloseGuard;
 use crate::ops::app::App;
-use crate::ops::app::Phase;
 use crate::ops::subscribe::Subscribed;
 use crate::ops::subscribe::subscribe;
 use crate::parse::query::Query;
@@ -90,9 +90,7 @@ pub async fn stream(
     let mut resume = Resume::of_query(&query)?;
     extract::apply_last_event_id(&headers, &mut resume)?;
     let reader = reads::reader(&query, Some(&caller));
-    if app.phase() != Phase::Running {
-        return Err(Problem::stopping());
-    }
+    app.check_accepts_streams()?;
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let channel = app.node.channel(ids.server, ids.channel).await;
     let channel = channel.map_err(of_read)?;
@@ -116,6 +114,7 @@ pub async fn stream(
         out.event(&said, None);
     }
     let mut events = Events {
+        must_close: app.close_signals.subscribe(),
         app,
         channel,
         permit,
@@ -176,6 +175,7 @@ struct Events {
     catch_up: CatchUp,
     out: EventQueue,
     has_ended: bool,
+    must_close: watch::Receiver<bool>,
     _slot: OwnedSemaphorePermit,
     _listening: HalfCloseGuard,
 }
@@ -200,7 +200,8 @@ impl Events {
         if self.permit.due().now_or_never().is_some() {
             self.review();
         }
-        let mut phase = self.app.phase.clone();
+        let mut must_close = self.must_close.clone();
+        self.has_ended |= *must_close.borrow();
         while self.out.is_empty() && !self.has_ended {
             self.events();
             if !self.catch_up.is_reading() && self.read() == ReadResult::Behind {
@@ -212,7 +213,7 @@ impl Events {
             let mut received = Vec::new();
             tokio::select! {
                 biased;
-                _ = phase.wait_for(|phase| *phase >= Phase::Closing) => self.has_ended = true,
+                _ = must_close.wait_for(|must| *must) => self.has_ended = true,
                 () = self.permit.due() => self.review(),
                 page = self.catch_up.page() => self.handle_page_result(page),
                 () = self.subscription.changed(&mut received) => {}

@@ -33,6 +33,11 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
     write_process_metrics(&mut text, &usage);
     super::process_metrics::write(&mut text.0, &usage);
     write_store_metrics(&mut text, &app.node.metrics());
+    text.gauge(
+        "moves_pending",
+        "Estimated number of channels whose replicas have yet to move.",
+        app.node.status().moves_pending as f64,
+    );
     let mut response = Response::new(Body::from(text.0));
     let value = HeaderValue::from_static(CONTENT_TYPE);
     response.headers_mut().insert(header::CONTENT_TYPE, value);

@@ -12,6 +12,7 @@ pub mod events;
 pub mod extract;
 pub mod health;
 pub mod jobs;
+pub mod membership;
 pub mod messages;
 pub mod metrics;
 pub mod objects;

@@ -103,7 +103,7 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             logging::write_line(&format!("accord: {error}"));
-            ExitCode::FAILURE
+            serve::exit_code(&*error)
         }
     };
     logging::flush();

@@ -1,9 +1,11 @@
 //! The serde schema of `cluster.toml`, and its validation into a [`Config`].
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use accord_raft::MoveOptions;
 use serde::Deserialize;
 
 use super::Config;
@@ -31,6 +33,8 @@ use super::path::CONFIG_DIR;
 use super::path::NODE;
 use super::tls::TlsConfig;
 use super::web::WebSection;
+
+const NODE_IDS: RangeInclusive<u64> = 1..=u32::MAX as u64;
 
 /// The whole file. Missing sections and keys take their defaults.
 #[derive(Debug, Deserialize)]
@@ -72,6 +76,11 @@ pub struct ClusterSection {
     pub name: String,
     /// Defaults to three, or to the number of nodes if that is smaller.
     pub replication: Option<usize>,
+    /// 0 turns the throttle off.
+    pub moves_per_second: u32,
+    /// 0 turns the limit off.
+    pub move_mb_per_second: u64,
+    pub drain_ms: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -142,6 +151,9 @@ impl Default for ClusterSection {
         ClusterSection {
             name: "accord".to_owned(),
             replication: None,
+            moves_per_second: 40,
+            move_mb_per_second: 32,
+            drain_ms: 10_000,
         }
     }
 }
@@ -203,9 +215,12 @@ impl Default for StorageSection {
 /// of `[[agent]]` are excluded because there may be several agents. Access, TLS and `[web]` are excluded so
 /// that a stray variable cannot weaken security.
 #[cfg(test)]
-pub const KEYS: [&str; 26] = [
+pub const KEYS: [&str; 29] = [
     "cluster.name",
     "cluster.replication",
+    "cluster.moves_per_second",
+    "cluster.move_mb_per_second",
+    "cluster.drain_ms",
     "node.api",
     "node.api_listen",
     "node.peer",
@@ -340,8 +355,9 @@ impl File {
             Some(replication) => replication,
             None => nodes.len().min(3),
         };
-        let most = nodes.len().min(REPLICATION_MAX);
-        within("cluster.replication", replication, 1..=most)?;
+        // The file of a node in a running cluster need not list all nodes, so startup checks that there are enough.
+        within("cluster.replication", replication, 1..=REPLICATION_MAX)?;
+        let moves = check_moves(&self.cluster)?;
         check_name("cluster.name", &self.cluster.name)?;
         let limits = check_limits(&self.limits)?;
         let timing = &self.timing;
@@ -405,6 +421,7 @@ impl File {
         Ok(Config {
             cluster: self.cluster.name,
             replication,
+            moves,
             agents: check_agents(self.agent)?,
             access: AccessConfig::check(self.auth, self.api_key, self.rates, self.audit, &nodes)?,
             nodes,
@@ -427,6 +444,30 @@ impl File {
     }
 }
 
+/// Checks a node that is added to a running cluster. The rules are those for a `[[node]]`, but neither address may
+/// be a wildcard, because listen addresses are not part of the roster.
+pub fn check_new_node(
+    id: Option<u64>,
+    api: &str,
+    peer: &str,
+    zone: Option<&str>,
+) -> Result<(), ConfigError> {
+    id.map_or(Ok(()), |id| within("id", id, NODE_IDS))?;
+    for (key, address) in [("api", api), ("peer", peer)] {
+        let is_any_host = matches!(address.rsplit_once(':'), Some(("" | "*", _)));
+        if is_any_host || is_wildcard(address) {
+            let address = address.escape_debug();
+            let reason = format!("must name the machine, because nobody can dial \"{address}\"");
+            return Err(invalid(key, reason));
+        }
+        check_address(key, address)?;
+    }
+    if api.eq_ignore_ascii_case(peer) {
+        return Err(invalid("peer", "must differ from api"));
+    }
+    zone.map_or(Ok(()), |zone| check_name("zone", zone))
+}
+
 /// Returns the 1-based line and character column of a byte offset.
 fn place(text: &str, at: usize) -> (usize, usize) {
     let before = text.get(..at).unwrap_or(text);
@@ -447,6 +488,18 @@ fn without_value(message: &str) -> String {
         }
         _ => message.to_owned(),
     }
+}
+
+fn check_moves(cluster: &ClusterSection) -> Result<MoveOptions, ConfigError> {
+    let (moves, megabytes) = (cluster.moves_per_second, cluster.move_mb_per_second);
+    within("cluster.moves_per_second", moves, 0..=100_000)?;
+    within("cluster.move_mb_per_second", megabytes, 0..=100_000)?;
+    within("cluster.drain_ms", cluster.drain_ms, 0..=3_600_000)?;
+    Ok(MoveOptions {
+        per_second: (moves > 0).then_some(moves),
+        bytes_per_second: (megabytes > 0).then_some(megabytes << 20),
+        drain_time: Duration::from_millis(cluster.drain_ms),
+    })
 }
 
 fn check_limits(limits: &LimitsSection) -> Result<Limits, ConfigError> {
@@ -494,7 +547,7 @@ fn check_nodes(sections: Vec<NodeSection>) -> Result<Vec<NodeConfig>, ConfigErro
     }
     let mut nodes: Vec<NodeConfig> = Vec::with_capacity(sections.len());
     for section in sections {
-        within("node.id", section.id, 1..=u64::from(u32::MAX))?;
+        within("node.id", section.id, NODE_IDS)?;
         if nodes.iter().any(|node| node.id == section.id) {
             return Err(invalid("node", format!("has id {} twice", section.id)));
         }

@@ -88,6 +88,11 @@ impl Host {
         self.name.parse::<IpAddr>().is_ok()
     }
 
+    /// Whether both have the same name, whatever their ports.
+    pub fn has_name_of(&self, other: &Host) -> bool {
+        self.name == other.name
+    }
+
     fn covers(&self, asked: &Host) -> bool {
         self.name == asked.name
             && match (self.port, asked.port) {

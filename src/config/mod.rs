@@ -34,6 +34,7 @@ use std::time::Duration;
 use accord_raft::Encryption;
 use accord_raft::Hibernation;
 use accord_raft::Member;
+use accord_raft::MoveOptions;
 use accord_raft::NodeOptions;
 use accord_raft::SnapshotPolicy;
 use accord_raft::Timing;
@@ -64,8 +65,10 @@ pub const WORKER_THREADS_MAX: usize = 1_024;
 pub struct Config {
     /// The cluster name. It must be equal on all nodes.
     pub cluster: String,
-    /// The number of replicas of each channel. It must be equal on all nodes.
+    /// The number of replicas of each channel. It must be equal on all nodes, until an operator changes the roster.
     pub replication: usize,
+    pub moves: MoveOptions,
+    /// The nodes of a new cluster. In a running cluster, the roster lists the nodes, and these are addresses to try.
     pub nodes: Vec<NodeConfig>,
     pub agents: Vec<AgentConfig>,
     pub access: AccessConfig,
@@ -202,7 +205,7 @@ impl Config {
             members: self.nodes.iter().map(member).collect(),
             replication: self.replication,
             join: false,
-            moves: accord_raft::MoveOptions::default(),
+            moves: self.moves,
             data_dir: own.data_dir.clone(),
             listen,
             encryption,
@@ -325,6 +328,16 @@ data_dir = "data/node-3"
     }
 
     #[test]
+    fn zero_turns_the_throttles_of_moves_off() {
+        assert_eq!(parse(THREE).unwrap().moves, MoveOptions::default());
+        let keys = "moves_per_second = 0\nmove_mb_per_second = 0";
+        let moves = parse(&THREE.replace("name = \"test\"", keys))
+            .unwrap()
+            .moves;
+        assert_eq!((moves.per_second, moves.bytes_per_second), (None, None));
+    }
+
+    #[test]
     fn a_single_node_replicates_to_itself() {
         let one = "[[node]]\nid = 1\napi = \"h:1\"\npeer = \"h:2\"\ndata_dir = \"d\"\n";
         let config = parse(one).unwrap();
@@ -416,7 +429,7 @@ data_dir = "data/node-3"
             "cluster.name",
         );
         refused(
-            &THREE.replace("name = \"test\"", "replication = 4"),
+            &THREE.replace("name = \"test\"", "replication = 8"),
             "cluster.replication",
         );
         refused("[cluster]\n", "there is no [[node]] with id 1");
@@ -498,6 +511,7 @@ data_dir = "data/node-3"
         let cli = Cli::try_parse_from(["test", "--api=0.0.0.0:80", "--peer=0.0.0.0:90"]).unwrap();
         let config = Config::parse(THREE, "test.toml", 2, &cli.overrides).unwrap();
         assert_eq!(config.node(2).unwrap().peer_listens_at(), "0.0.0.0:90");
+        assert_eq!(config.node(2).unwrap().peer, "127.0.0.1:9082");
         let alone = three("api = \"0.0.0.0:81\"\npeer = \"0.0.0.0:91\"");
         let alone = alone.split("[[node]]\nid = 2").next().unwrap();
         parse(alone).unwrap();
@@ -559,7 +573,7 @@ data_dir = "data/node-3"
         assert_eq!(config.snapshot_after_entries, 50);
         let own = config.node(2).unwrap();
         assert_eq!(
-            (own.api.as_str(), own.zone.as_deref()),
+            (own.api_listens_at(), own.zone.as_deref()),
             ("0.0.0.0:80", Some("b"))
         );
         assert_eq!(own.data_dir, PathBuf::from("/tmp/x"));

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use super::file::File;
 use super::file::NodeSection;
+use super::node::is_wildcard;
 
 /// One optional value per key.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -18,6 +19,15 @@ pub struct Overrides {
     /// cluster.replication: replicas of each channel
     #[arg(long, env = "ACCORD_REPLICATION", value_name = "COUNT")]
     replication: Option<usize>,
+    /// cluster.moves_per_second: replica moves that begin each second, or 0 for no throttle
+    #[arg(long, env = "ACCORD_MOVES_PER_SECOND", value_name = "COUNT")]
+    moves_per_second: Option<u32>,
+    /// cluster.move_mb_per_second: the rate of copying to new replicas, or 0 for no limit
+    #[arg(long, env = "ACCORD_MOVE_MB_PER_SECOND", value_name = "MIB")]
+    move_mb_per_second: Option<u64>,
+    /// cluster.drain_ms: the time in which a draining node closes its sockets
+    #[arg(long, env = "ACCORD_DRAIN_MS", value_name = "MS")]
+    drain_ms: Option<u64>,
     /// node.api: the address that clients connect to
     #[arg(long, env = "ACCORD_API", value_name = "HOST:PORT")]
     api: Option<String>,
@@ -94,8 +104,12 @@ pub struct Overrides {
 
 impl Overrides {
     pub(super) fn apply(&self, file: &mut File) {
-        replace(&mut file.cluster.name, &self.cluster_name);
-        replace_optional(&mut file.cluster.replication, &self.replication);
+        let cluster = &mut file.cluster;
+        replace(&mut cluster.name, &self.cluster_name);
+        replace_optional(&mut cluster.replication, &self.replication);
+        replace(&mut cluster.moves_per_second, &self.moves_per_second);
+        replace(&mut cluster.move_mb_per_second, &self.move_mb_per_second);
+        replace(&mut cluster.drain_ms, &self.drain_ms);
         let limits = &mut file.limits;
         replace(&mut limits.message_bytes_max, &self.message_bytes_max);
         replace(&mut limits.request_bytes_max, &self.request_bytes_max);
@@ -124,13 +138,21 @@ impl Overrides {
     }
 
     pub(super) fn apply_to_node(&self, node: &mut NodeSection) {
-        replace(&mut node.api, &self.api);
-        replace(&mut node.peer, &self.peer);
+        replace_address(&mut node.api, &mut node.api_listen, &self.api);
+        replace_address(&mut node.peer, &mut node.peer_listen, &self.peer);
         replace(&mut node.data_dir, &self.data_dir);
         replace_optional(&mut node.api_listen, &self.api_listen);
         replace_optional(&mut node.peer_listen, &self.peer_listen);
         replace_optional(&mut node.zone, &self.zone);
         replace_optional(&mut node.fast_path, &self.fast_path);
+    }
+}
+
+/// Treats a wildcard as a listen address. A node announces its addresses to the cluster, where nobody could dial one.
+fn replace_address(address: &mut String, listen: &mut Option<String>, with: &Option<String>) {
+    match with {
+        Some(with) if is_wildcard(with) => drop(listen.get_or_insert_with(|| with.clone())),
+        _ => replace(address, with),
     }
 }
 

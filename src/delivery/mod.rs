@@ -352,7 +352,7 @@ mod tests {
             Arc::default(),
             Handle::current(),
             MemoryPool::new(usize::MAX),
-            Presence::new([], 0),
+            Presence::new(0),
         )
     }
 

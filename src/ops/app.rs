@@ -6,20 +6,24 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use accord_raft::Budget;
 use accord_raft::Node;
+use accord_raft::NodeState;
+use accord_raft::Roster;
 use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
+use super::drain::CloseSignals;
 use crate::access::Access;
 use crate::access::origin::Siblings;
 use crate::agents::Agents;
 use crate::agents::Executor;
 use crate::config::Limits;
-use crate::config::node::NodeConfig;
 use crate::config::supervisor::Supervisor;
 use crate::config::web::WebConfig;
 use crate::delivery::History;
 use crate::delivery::Hub;
 use crate::net::tls::Tls;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
 use crate::telemetry::counters::Counters;
 
 /// The node's services, configuration and resource limits.
@@ -33,10 +37,7 @@ pub struct App {
     pub executor: Executor,
     pub counters: Arc<Counters>,
     pub limits: Limits,
-    /// The configured nodes, for display only.
-    pub nodes: Vec<NodeConfig>,
     pub cluster: String,
-    pub replication: usize,
     pub web: WebConfig,
     /// The other nodes that the page can connect to. Empty if the page is disabled.
     pub siblings: Siblings,
@@ -50,11 +51,30 @@ pub struct App {
     pub event_streams: Arc<Semaphore>,
     pub open: OpenConnections,
     pub phase: watch::Receiver<Phase>,
+    pub close_signals: CloseSignals,
 }
 
 impl App {
     pub fn phase(&self) -> Phase {
         *self.phase.borrow()
+    }
+
+    /// Returns the cluster's current nodes.
+    pub fn roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.node.roster().borrow())
+    }
+
+    /// Checks that this node accepts new sockets and event streams.
+    pub fn check_accepts_streams(&self) -> Result<(), Problem> {
+        if self.phase() != Phase::Running {
+            return Err(Problem::stopping());
+        }
+        let state = self.roster().state(self.node.id());
+        if state.is_some_and(NodeState::drains) {
+            let detail = "This node is draining. Try again, preferably on another node.";
+            return Err(Problem::new(Kind::UNAVAILABLE, detail));
+        }
+        Ok(())
     }
 
     /// Checks whether this node should receive traffic. The error gives the reason if it should not.

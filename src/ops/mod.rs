@@ -7,7 +7,9 @@
 pub mod app;
 pub mod change;
 pub mod create;
+pub mod drain;
 pub mod jobs;
+pub mod membership;
 pub mod objects;
 pub mod post;
 pub mod read;

@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 pub use notice::Notice;
 pub use notice::Occupancy;
+use replication::PEERS_MAX;
 use replication::Replication;
 pub use roster::Name;
 use roster::Tick;
@@ -40,22 +41,20 @@ const TICK: Duration = Duration::from_millis(1_000 / roster::SECOND as u64);
 #[derive(Debug)]
 pub struct Presence {
     state: Mutex<Replication>,
-    /// The peers, each with the signal that wakes its send loop. The roster identifies a peer by its index
-    /// here.
-    peers: Vec<(NodeId, Notify)>,
+    /// The signals that wake the send loops, one for each peer slot.
+    senders: Vec<Notify>,
     changed: Notify,
     began: Instant,
 }
 
 impl Presence {
-    /// Creates the service. `members_max` limits the number of (channel, user) pairs; further users are not
-    /// shown.
-    pub fn new(peers: impl IntoIterator<Item = NodeId>, members_max: usize) -> Presence {
-        let peers: Vec<_> = peers.into_iter().map(|id| (id, Notify::new())).collect();
+    /// Creates the service. It tracks `members_per_node` (channel, user) pairs for each node of the cluster;
+    /// further users are not shown.
+    pub fn new(members_per_node: usize) -> Presence {
         let random = Uuid::now_v7().as_u64_pair().1;
         Presence {
-            state: Mutex::new(Replication::new(peers.len(), members_max, random)),
-            peers,
+            state: Mutex::new(Replication::new(members_per_node, random)),
+            senders: (0..PEERS_MAX).map(|_| Notify::new()).collect(),
             changed: Notify::new(),
             began: Instant::now(),
         }
@@ -86,19 +85,46 @@ impl Presence {
 
     /// Applies an update from a peer. Returns false to make the peer restart its update stream.
     pub fn receive(&self, from: NodeId, update: &[u8]) -> bool {
-        let peer = self.peers.iter().position(|(id, _)| *id == from);
-        let (Some(peer), Ok(update)) = (peer, serde_json::from_slice(update)) else {
+        let Ok(update) = serde_json::from_slice(update) else {
             return false;
         };
-        let is_accepted = lock(&self.state).receive(peer, update, self.now());
+        let mut state = lock(&self.state);
+        let peer = state.slot_of(from);
+        let is_accepted = peer.is_some_and(|peer| state.receive(peer, update, self.now()));
         self.changed.notify_one();
         is_accepted
     }
 
     /// Sends updates to peers and passes notices to `notify`. Runs until the future is dropped.
     pub async fn run(&self, node: &Node, notify: impl Fn(GroupId, &Notice)) {
-        let sending = (0..self.peers.len()).map(|peer| self.send(node, peer));
-        tokio::join!(join_all(sending), self.publish(node, notify));
+        tokio::join!(self.send_to_peers(node), self.publish(node, notify));
+    }
+
+    /// Runs a send loop for each peer, and restarts the loops when the cluster's nodes change. If that cancels an
+    /// update, the peer rejects the next one, and the stream restarts.
+    async fn send_to_peers(&self, node: &Node) {
+        let mut changes = node.roster();
+        loop {
+            let members = changes.borrow_and_update().nodes(|_| true);
+            let others: Vec<_> = members
+                .iter()
+                .copied()
+                .filter(|id| *id != node.id())
+                .collect();
+            let peers = lock(&self.state).set_peers(&others, self.now());
+            let sending = peers
+                .into_iter()
+                .map(|(peer, id)| self.send(node, peer, id));
+            let sending = async {
+                join_all(sending).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = sending => {}
+                // The sender lives as long as `node`.
+                _ = changes.wait_for(|roster| roster.members.keys().ne(&members)) => {}
+            }
+        }
     }
 
     async fn publish(&self, node: &Node, notify: impl Fn(GroupId, &Notice)) {
@@ -118,8 +144,8 @@ impl Presence {
         }
     }
 
-    async fn send(&self, node: &Node, peer: usize) {
-        let (id, changed) = &self.peers[peer];
+    async fn send(&self, node: &Node, peer: usize, id: NodeId) {
+        let changed = &self.senders[peer];
         loop {
             let update = lock(&self.state).next_update(peer);
             let Some(update) = update else {
@@ -127,7 +153,7 @@ impl Presence {
                 continue;
             };
             let body = serde_json::to_vec(&update).expect("strings and numbers always serialize");
-            let is_accepted = node.send_presence(*id, body.into()).await;
+            let is_accepted = node.send_presence(id, body.into()).await;
             lock(&self.state).handle_response(peer, is_accepted);
             if !is_accepted {
                 tokio::time::sleep_until(node.next_beat()).await;
@@ -141,9 +167,7 @@ impl Presence {
 
     fn wake(&self) {
         self.changed.notify_one();
-        self.peers
-            .iter()
-            .for_each(|(_, changed)| changed.notify_one());
+        self.senders.iter().for_each(Notify::notify_one);
     }
 
     /// Returns the ticks since startup. The value saturates after 13 years.

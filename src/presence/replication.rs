@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use accord_raft::GroupId;
+use accord_raft::NodeId;
 use accord_raft::names::Username;
 use serde::Deserialize;
 use serde::Serialize;
@@ -23,6 +24,9 @@ use super::roster::Tick;
 const UPDATE_CHANGES_MAX: usize = 512;
 /// The number of changes by which a peer's queue may exceed a full resend. Beyond it, the stream restarts.
 const BACKLOG_MAX: usize = 16_384;
+
+/// The maximum number of peers: a member has one bit for each.
+pub const PEERS_MAX: usize = u64::BITS as usize;
 
 /// A presence update for a peer, encoded as JSON.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -52,13 +56,16 @@ impl Update {
 #[derive(Debug)]
 pub struct Replication {
     pub roster: Roster,
+    /// The slots, whose indexes identify the peers. The slot of a removed node is used again.
     peers: Vec<Peer>,
+    members_per_node: usize,
     /// The number of roster members with a socket on this node.
     local: usize,
 }
 
 #[derive(Debug)]
 struct Peer {
+    node: Option<NodeId>,
     stream: Stream,
     sent: u64,
     /// The serial and arrival time of the last update from this peer.
@@ -73,17 +80,46 @@ enum Stream {
 }
 
 impl Replication {
-    pub fn new(peers: usize, members_max: usize, random: u64) -> Replication {
+    /// Creates the state of a node without peers.
+    pub fn new(members_per_node: usize, random: u64) -> Replication {
         let peer = |_| Peer {
+            node: None,
             stream: Stream::Closed,
             sent: random,
             received: None,
         };
         Replication {
-            roster: Roster::new(members_max),
-            peers: (0..peers).map(peer).collect(),
+            roster: Roster::new(members_per_node),
+            peers: (0..PEERS_MAX).map(peer).collect(),
+            members_per_node,
             local: 0,
         }
+    }
+
+    /// Replaces the peers, and returns each with its slot. A node keeps its slot for as long as it is a peer.
+    pub fn set_peers(&mut self, nodes: &[NodeId], now: Tick) -> Vec<(usize, NodeId)> {
+        for (slot, peer) in self.peers.iter_mut().enumerate() {
+            if peer.node.take_if(|node| !nodes.contains(node)).is_some() {
+                (peer.stream, peer.received) = (Stream::Closed, None);
+                self.roster.disconnect_peer(slot, now);
+            }
+        }
+        for node in nodes {
+            if self.slot_of(*node).is_none()
+                && let Some(free) = self.peers.iter_mut().find(|peer| peer.node.is_none())
+            {
+                free.node = Some(*node);
+            }
+        }
+        self.roster.members_max = self.members_per_node.saturating_mul(nodes.len() + 1);
+        let slots = self.peers.iter().enumerate();
+        slots
+            .filter_map(|(slot, peer)| Some((slot, peer.node?)))
+            .collect()
+    }
+
+    pub fn slot_of(&self, node: NodeId) -> Option<usize> {
+        self.peers.iter().position(|peer| peer.node == Some(node))
     }
 
     /// Registers a local socket. Returns false if the roster is full.
@@ -201,10 +237,29 @@ mod tests {
 
     const CHANNEL: GroupId = GroupId(7);
 
+    fn with_peer(random: u64) -> Replication {
+        let mut state = Replication::new(100, random);
+        state.set_peers(&[2], 0);
+        state
+    }
+
     fn exchange(from: &mut Replication, to: &mut Replication, now: Tick) {
         if let Some(update) = from.next_update(0) {
             from.handle_response(0, to.receive(0, update, now));
         }
+    }
+
+    #[test]
+    fn a_new_peer_inherits_nothing_with_a_slot() {
+        let (mut from, mut to) = (with_peer(1), with_peer(2));
+        from.enter(CHANNEL, &user(1));
+        (0..2).for_each(|now| exchange(&mut from, &mut to, now));
+        assert_eq!(to.set_peers(&[9, 2], 2), [(0, 2), (1, 9)]);
+        assert_eq!(to.set_peers(&[70, 9], 2), [(0, 70), (1, 9)]);
+        let users = |to: &Replication| to.roster.occupancy(CHANNEL).users.unwrap().len();
+        assert_eq!(users(&to), 1);
+        to.tick(2 * LINGER);
+        assert_eq!(users(&to), 0);
     }
 
     #[test]
@@ -228,7 +283,7 @@ mod tests {
         fn a_peer_ends_with_the_senders_users_whatever_was_lost(
             steps in prop::collection::vec((0..12_u8, 0..5_usize), 0..80),
         ) {
-            let node = |now| Replication::new(1, 100, u64::from(now) << 32);
+            let node = |now| with_peer(u64::from(now) << 32);
             let (mut from, mut to, mut now) = (node(0_u32), node(0), 0);
             let (mut here, mut delayed) = (BTreeSet::new(), Vec::new());
             for (step, number) in steps {

@@ -37,8 +37,9 @@ pub struct Roster {
     channels: HashMap<GroupId, Members>,
     /// The interned names, each with the number of channels that use it.
     names: HashMap<Name, usize>,
-    /// The remaining capacity, in members.
-    free_capacity: usize,
+    /// The number of members in all channels.
+    members: usize,
+    pub members_max: usize,
     /// Channels that may have members in their grace period.
     lingering: HashSet<GroupId>,
     /// Channels with unreported changes, and their pending notices.
@@ -73,7 +74,7 @@ impl Member {
 impl Roster {
     pub fn new(members_max: usize) -> Roster {
         Roster {
-            free_capacity: members_max,
+            members_max,
             ..Roster::default()
         }
     }
@@ -192,7 +193,10 @@ impl Roster {
     fn admit(&mut self, channel: GroupId, user: &Username) -> Option<&mut Member> {
         let members = self.channels.get(&channel);
         if !members.is_some_and(|members| members.by_name.contains_key(user)) {
-            self.free_capacity = self.free_capacity.checked_sub(1)?;
+            if self.members >= self.members_max {
+                return None;
+            }
+            self.members += 1;
             let name = self.name(user);
             *self.names.entry(Arc::clone(&name)).or_default() += 1;
             let members = self.channels.entry(channel).or_default();
@@ -221,7 +225,7 @@ impl Roster {
             .by_name
             .extract_if(|_, it| !it.is_connected() && now > it.lingers_until);
         for (name, _) in gone.collect::<Vec<_>>() {
-            self.free_capacity += 1;
+            self.members -= 1;
             let notice = members.notice(&name, PresenceEvent::Leave);
             self.unreported.entry(channel).or_default().extend(notice);
             match self.names.get_mut(&name) {

@@ -15,6 +15,7 @@ pub struct Close {
 impl Close {
     /// The node is shutting down. The client should connect to another node and resume with `after`.
     pub const GOING_AWAY: Close = Close::new(1001, "this node is stopping");
+    pub const DRAINING: Close = Close::new(1001, "this node is draining");
     pub const PROTOCOL: Close = Close::new(1002, "WebSocket protocol error");
     pub const NOT_UTF8: Close = Close::new(1007, "text must be valid UTF-8");
     pub const BINARY: Close = Close::new(1008, "binary frames are not supported");

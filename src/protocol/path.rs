@@ -135,6 +135,21 @@ impl<S: Send + Sync> FromRequestParts<S> for Seq {
     }
 }
 
+/// The `{node}` path parameter.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeInPath(pub u64);
+
+impl<S: Send + Sync> FromRequestParts<S> for NodeInPath {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let text = path_text(parts, state, "node").await?;
+        let id = text.parse().ok().filter(|_| !text.starts_with('+'));
+        id.map(NodeInPath)
+            .ok_or_else(|| Problem::bad_request("The node id in the path must be a whole number."))
+    }
+}
+
 /// The reaction key in the path. The operation validates it.
 #[derive(Debug)]
 pub struct Reaction(pub String);

@@ -423,7 +423,7 @@ pub struct FrameFields<'a> {
 }
 
 /// Capitalises the first letter, to turn an error fragment into a sentence.
-fn capitalised(text: &str) -> String {
+pub fn capitalised(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(letters).collect()

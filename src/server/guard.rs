@@ -75,7 +75,8 @@ pub async fn guard(
     let has_public_metrics = config.auth.as_ref().is_none_or(|auth| auth.public_metrics);
     let is_public = need == Need::Nothing || need == Need::Monitor && has_public_metrics;
     let hosts = config.hosts.as_ref();
-    let is_host_allowed = hosts.is_none_or(|hosts| hosts.admit(request.uri(), request.headers()));
+    let is_host_allowed =
+        hosts.is_none_or(|hosts| hosts.admit(request.uri(), request.headers(), &app.node));
     if is_public && is_host_allowed {
         return next.run(request).await;
     }

@@ -6,6 +6,8 @@
 //! 3. Respond to the frames already received, and close the sockets with code 1001.
 //! 4. Close the store.
 //!
+//! A node that the cluster removes stops in the same way.
+//!
 //! A second signal exits the process immediately. SIGHUP never stops a node: it reopens the log file and
 //! reloads the certificates.
 
@@ -13,6 +15,7 @@ mod browsers;
 mod guard;
 pub mod listen;
 mod memory;
+mod roster;
 mod router;
 mod routes;
 
@@ -25,6 +28,8 @@ use accord_os::process;
 use accord_raft::Budget;
 use accord_raft::MemoryPool;
 use accord_raft::Node;
+use accord_raft::NodeOptions;
+use accord_raft::StartError;
 use accord_raft::vital;
 use rustix::process::DumpableBehavior;
 use rustix::process::set_dumpable_behavior;
@@ -59,6 +64,7 @@ use crate::ops::app::App;
 use crate::ops::app::OpenConnections;
 use crate::ops::app::Phase;
 use crate::ops::app::SocketSlots;
+use crate::ops::drain::CloseSignals;
 use crate::presence::Presence;
 use crate::server::listen::address;
 use crate::server::listen::address::ListenError;
@@ -81,7 +87,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// File descriptors reserved for the store, peer links and plain HTTP connections.
 const RESERVED_FILES: u64 = 5_000;
 
-/// An error that prevents a node from starting.
+/// An error that prevents a node from starting, or from continuing.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("{0}")]
@@ -95,17 +101,29 @@ pub enum ServeError {
     #[error("{0}")]
     Tls(#[from] TlsError),
     #[error("{0}")]
-    Start(#[from] accord_raft::StartError),
+    Start(#[from] StartError),
+    #[error(
+        "--join needs a member to contact, but the configuration lists only node {0}: add a [[node]] section for a \
+         node of the running cluster"
+    )]
+    NoMemberToJoin(u64),
+    #[error(
+        "cluster.replication must be 1 to {nodes} in a new cluster, not {replication}: list more nodes, or lower it. \
+         To join a running cluster instead, use --join"
+    )]
+    TooFewNodes { replication: usize, nodes: usize },
 }
 
-/// Runs a node until shutdown is requested. `writers` is the runtime for fan-out to channels with many
-/// subscribers.
+/// Runs a node until shutdown is requested or the cluster removes it. `writers` is the runtime for fan-out to
+/// channels with many subscribers.
 pub async fn serve(
     config: Config,
     own: NodeConfig,
+    join: bool,
     exit_with_parent: bool,
     writers: Handle,
 ) -> Result<(), ServeError> {
+    roster::check_start(&config, &own, join)?;
     let mut signals = Signals::new()?;
     let hangups = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
     tracing::info!(
@@ -165,19 +183,17 @@ pub async fn serve(
         );
     }
     let counters = Arc::<Counters>::default();
-    let peers = config
-        .nodes
-        .iter()
-        .map(|node| node.id)
-        .filter(|id| *id != own.id);
-    let presence = Presence::new(peers, (memory.joins + sockets_max) * config.nodes.len());
+    let presence = Presence::new(memory.joins + sockets_max);
     let hub = Hub::new(
         Arc::clone(&counters),
         writers,
         MemoryPool::new(memory.tails),
         presence,
     );
-    let options = config.node_options(&own, peer_listen, &memory, tls.peer_encryption());
+    let options = NodeOptions {
+ join,
+ ..config.node_options(&own, peer_listen, &memory, tls.peer_encryption())
+};
     let executor = Executor::new(agents.clone(), own.id, config.limits.message_bytes_max);
     let (phase, phase_seen) = watch::channel(Phase::Running);
     let node = tokio::select! {
@@ -206,10 +222,8 @@ pub async fn serve(
         executor,
         counters,
         limits: config.limits,
-        nodes: config.nodes,
-        cluster: config.cluster,
-        replication: config.replication,
-        web: config.web,
+        cluster: config.cluster.clone(),
+        web: config.web.clone(),
         siblings,
         supervisor: Supervisor::of_this_process().filter(|_| exit_with_parent),
         responses,
@@ -218,6 +232,7 @@ pub async fn serve(
         event_streams: Arc::new(Semaphore::new(api::EVENT_STREAMS_MAX)),
         open: OpenConnections::new(),
         phase: phase_seen,
+        close_signals: CloseSignals::new(),
     });
     let router = router::router(app.clone());
     let may_end = {
@@ -232,7 +247,18 @@ pub async fn serve(
     let tidying = tokio::spawn(vital::task("tidy-tails", evict_idle_tails(app.clone())));
     let guarding = tokio::spawn(vital::task("credentials", refresh_credentials(app.clone())));
     let presence = tokio::spawn(vital::task("presence", share_presence(app.clone())));
-    wait_for_shutdown(&mut signals, exit_with_parent).await;
+    let following = async {
+        let draining = roster::drain_when_asked(&app, config.moves.drain_time);
+        tokio::join!(draining, roster::report_differences(&app, &config)).0
+    };
+    let result = tokio::select! {
+        () = wait_for_shutdown(&mut signals, exit_with_parent) => Ok(()),
+        () = node.removed() => {
+            tracing::warn!("the cluster has removed this node");
+            Err(StartError::Removed(own.id).into())
+        }
+        never = following => match never {},
+    };
     tokio::spawn(async move {
         signals.next().await;
         tracing::warn!("received a second signal, exiting immediately");
@@ -244,7 +270,7 @@ pub async fn serve(
     accepting.abort();
     guarding.abort();
     presence.abort();
-    Ok(())
+    result
 }
 
 async fn stop(app: &App, phase: &watch::Sender<Phase>) {
@@ -259,6 +285,7 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
         tracing::warn!("leadership transfer timed out");
     }
     phase.send_replace(Phase::Closing);
+    app.close_signals.close_all();
     let connections_end = end - STORE_CLOSE_MIN;
     if tokio::time::timeout_at(connections_end, app.open.wait_until_closed())
         .await

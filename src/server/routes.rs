@@ -19,6 +19,7 @@ use crate::api::cluster;
 use crate::api::events;
 use crate::api::health;
 use crate::api::jobs;
+use crate::api::membership;
 use crate::api::messages;
 use crate::api::metrics;
 use crate::api::objects;
@@ -51,6 +52,13 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
         .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::finalize_upgrade)
         .add(Method::POST, "/api/cluster/erase", Need::Administer, cluster::erase)
+        .add(Method::POST, "/api/cluster/nodes", Need::Administer, membership::add)
+        .add(Method::DELETE, "/api/cluster/nodes/{node}", Need::Administer, membership::remove)
+        .add(Method::PUT, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::drain)
+        .add(Method::DELETE, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::undrain)
+        .add(Method::PUT, "/api/cluster/replication", Need::Administer, membership::set_replication)
+        .add(Method::POST, "/api/cluster/rebalance", Need::Administer, membership::rebalance)
+        .add(Method::GET, "/api/cluster/moves", Need::Operate, membership::moves)
         .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
         .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
         .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)

@@ -2,7 +2,7 @@
 //!
 //! An invalid request gets an HTTP problem response. An access denial gets a close code instead, because a
 //! browser cannot read the status of a failed upgrade. An open socket lasts until the client leaves, the node
-//! stops, or an error closes it with a specific code.
+//! drains or stops, or an error closes it with a specific code.
 
 mod budgeted_stream;
 mod channels;
@@ -46,7 +46,6 @@ use crate::net::Accepted;
 use crate::net::tls::Stream;
 use crate::ops;
 use crate::ops::app::App;
-use crate::ops::app::Phase;
 use crate::ops::app::SocketSlot;
 use crate::ops::app::SocketSlots;
 use crate::ops::subscribe::subscribe;
@@ -83,9 +82,7 @@ pub async fn connect(
     request: Request,
 ) -> Result<Response, Problem> {
     let mut asked = ConnectQuery::parse(request.uri().query(), caller.name())?;
-    if app.phase() != Phase::Running {
-        return Err(Problem::stopping());
-    }
+    app.check_accepts_streams()?;
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let upgrade = Upgrade::of(&request)?;
     // A plain socket has only the frames of the core protocol.
@@ -155,9 +152,7 @@ pub async fn connect_many(
     request: Request,
 ) -> Result<Response, Problem> {
     let username = username(&Query::parse(request.uri().query())?, caller.name())?;
-    if app.phase() != Phase::Running {
-        return Err(Problem::stopping());
-    }
+    app.check_accepts_streams()?;
     let upgrade = Upgrade::of(&request)?;
     let permit = Permit::new(
         &app.access,

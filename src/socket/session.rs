@@ -136,10 +136,10 @@ impl<C: Channels> Session<C> {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut phase = self.sender.app.phase.clone();
+        let mut must_close = self.sender.app.close_signals.subscribe();
         // Register the waiter once, not in each iteration. A dropped sender also means that the process is
         // exiting.
-        let stopping = phase.wait_for(|phase| *phase >= Phase::Closing).map(drop);
+        let stopping = must_close.wait_for(|must| *must).map(drop);
         let mut stopping = pin!(stopping.fuse());
         let mut timer = pin!(tokio::time::sleep_until(self.liveness.due()));
         loop {
@@ -184,7 +184,10 @@ impl<C: Channels> Session<C> {
             // End the delegation, because handling the event may need to write and block.
             self.must_flush |= self.channels.undelegate();
             match event {
-                Some(Event::Stopping) => self.finish(Close::GOING_AWAY),
+                Some(Event::Stopping) => self.finish(match self.sender.app.phase() {
+                    Phase::Running => Close::DRAINING,
+                    Phase::Draining | Phase::Closing => Close::GOING_AWAY,
+                }),
                 Some(Event::Review) => self.review()?,
                 Some(Event::Channels(change)) => {
                     let applied = self.channels.apply(&mut self.sender, change, &mut self.out);

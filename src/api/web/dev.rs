@@ -74,7 +74,7 @@ fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor
         ));
     }
     match node {
-        Ok(Path(id)) if app.nodes.iter().any(|node| node.id == id) => Ok((supervisor, id)),
+        Ok(Path(id)) if app.roster().members.contains_key(&id) => Ok((supervisor, id)),
         _ => Err(Problem::bad_request(
             "The cluster has no node with this id.",
         )),
