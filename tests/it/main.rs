@@ -43,6 +43,7 @@ mod leader_loss;
 mod lists;
 mod local_cluster;
 mod logical_hash;
+mod membership;
 mod memory;
 mod multiplex;
 mod names;

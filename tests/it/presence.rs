@@ -7,7 +7,7 @@ use crate::multiplex::{join, next};
 use crate::support::{SOON, own_cluster, rich, run, shared_apis};
 
 /// Waits until the node counts so many, and answers with the names.
-async fn present(api: &Api, channel: &ChannelRef, count: usize) -> Value {
+pub async fn present(api: &Api, channel: &ChannelRef, count: usize) -> Value {
     let path = channel.messages().replace("/messages", "/presence");
     let users = wait_until("the count", SOON, || async {
         let text = api.get(&path).await.unwrap().text();

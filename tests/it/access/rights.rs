@@ -36,7 +36,10 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
     let is_object = ["{server}", "{channel}", "{seq}"]
         .iter()
         .any(|last| path.ends_with(last));
-    method != "GET" && is_object || path == "/api/cluster/erase"
+    let is_dev_change = ["/api/dev/nodes", "/api/dev/nodes/{node}"].contains(&path);
+    method != "GET"
+        && (is_object || path.starts_with("/api/cluster/") || is_dev_change)
+        && path != "/api/cluster/upgrade"
 }
 
 /// Returns the method and path of every route.
@@ -114,6 +117,11 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                     assert_eq!(answer.status, 401, "{route}");
                 } else if !needs_anonymous_manage(method, path) {
                     assert!(![401, 403].contains(&answer.status), "{route}");
+                } else if manages && path.starts_with("/api/cluster/") {
+                    // A single node cannot make most changes.
+                    assert!([202, 400, 409].contains(&answer.status), "{route}");
+                } else if manages && path.starts_with("/api/dev/") {
+                    assert_eq!(answer.status, 404, "{route}");
                 } else if manages {
                     assert!((200..300).contains(&answer.status), "{route}");
                 } else {

@@ -27,12 +27,12 @@ async fn cluster(agents: &str) -> Cluster {
     .await
 }
 
-async fn endpoint() -> Endpoint {
+pub async fn endpoint() -> Endpoint {
     Endpoint::start(Script::Kind).await.unwrap()
 }
 
 /// An agent of this name that asks the endpoint, with short times and four attempts.
-fn openai(name: &str, base_url: &str, more: &str) -> String {
+pub fn openai(name: &str, base_url: &str, more: &str) -> String {
     format!(
         "\n[[agent]]\nname = \"{name}\"\nkind = \"openai\"\nbase_url = \"{base_url}\"\nmodel = \"m\"\n\
          attempts_max = 4\nbackoff_ms = 20\nbackoff_max_ms = 200\n{more}\n"
@@ -48,7 +48,7 @@ fn closed(name: &str, more: &str) -> (TcpSocket, String) {
 }
 
 /// Waits until the channel holds so many replies, and then returns all of it.
-async fn with_replies(api: &Api, channel: &ChannelRef, count: usize) -> Vec<Message> {
+pub async fn with_replies(api: &Api, channel: &ChannelRef, count: usize) -> Vec<Message> {
     let waiting = wait_until("the replies", SOON * 3, || async {
         let all = api
             .read_all(channel, Consistency::Linearizable)
@@ -65,7 +65,7 @@ async fn with_replies(api: &Api, channel: &ChannelRef, count: usize) -> Vec<Mess
 
 /// The one reply to a command.
 #[track_caller]
-fn reply_to<'a>(all: &'a [Message], command: &Message) -> &'a Message {
+pub fn reply_to<'a>(all: &'a [Message], command: &Message) -> &'a Message {
     let mut replies = all
         .iter()
         .filter(|it| it.reply_to.as_deref() == Some(command.id.as_str()));

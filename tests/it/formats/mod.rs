@@ -83,6 +83,22 @@ fn format_5_opens_whole() {
 }
 
 #[test]
+fn the_nodes_of_level_5_change_only_after_the_upgrade() {
+    run(120, async {
+        let cluster = start_from(LEVEL_5).await;
+        let api = cluster.api(1);
+        let drain = "/api/cluster/nodes/3/drain";
+        for target in [drain, "/api/cluster/nodes/3/drain?dry_run=true"] {
+            assert_problem(&api.send("PUT", target, &[], "").await.unwrap(), 501);
+        }
+        assert_eq!(api.get("/api/cluster/moves").await.unwrap().status, 200);
+        let finalized = api.send("POST", "/api/cluster/upgrade", &[], "").await;
+        assert_eq!(finalized.unwrap().status, 200);
+        assert_eq!(api.send("PUT", drain, &[], "").await.unwrap().status, 202);
+    });
+}
+
+#[test]
 fn text_in_format_5_is_erased_only_after_the_upgrade() {
     run(120, async {
         let cluster = start_from(FORMAT_5).await;
