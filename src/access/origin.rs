@@ -1,12 +1,15 @@
 //! Checks of the `Origin` and `Host` headers, which decide which web pages may send requests.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use accord_raft::Node;
+use accord_raft::Roster;
 use axum::http::HeaderMap;
 use axum::http::Uri;
 use axum::http::header;
 use serde::Serialize;
+use tokio::sync::watch;
 
 use crate::config::hosts::Host;
 use crate::config::hosts::Hosts;
@@ -66,7 +69,8 @@ impl Hosts {
 #[derive(Debug)]
 pub struct Siblings {
     scheme: &'static str,
-    nodes: Vec<Sibling>,
+    /// `None` if the page is disabled.
+    roster: Option<watch::Receiver<Arc<Roster>>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,39 +81,39 @@ pub struct Sibling {
 }
 
 impl Siblings {
-    /// Builds the origins from each node's id and `api` address.
-    pub fn new<'a>(scheme: &'static str, nodes: impl Iterator<Item = (u64, &'a str)>) -> Siblings {
-        let nodes = nodes.map(|(id, api)| Sibling {
-            id,
-            origins: origins_of(scheme, api),
-        });
-        Siblings {
-            scheme,
-            nodes: nodes.collect(),
-        }
+    pub fn new(scheme: &'static str, roster: Option<watch::Receiver<Arc<Roster>>>) -> Siblings {
+        Siblings { scheme, roster }
     }
 
     /// Returns all nodes if the request's `Host` is a node's own address, and none otherwise. This hides the
     /// internal addresses from the clients of a proxy.
-    pub fn visible_to(&self, headers: &HeaderMap) -> &[Sibling] {
+    pub fn visible_to(&self, headers: &HeaderMap) -> Vec<Sibling> {
         let own =
             host(headers).and_then(|host| normalize_origin(&format!("{}://{host}", self.scheme)));
-        match own.is_some_and(|own| self.include(own.as_bytes())) {
-            true => &self.nodes,
-            false => &[],
+        let Some((own, roster)) = own.zip(self.roster.as_ref()) else {
+            return Vec::new();
+        };
+        let roster = Arc::clone(&roster.borrow());
+        let nodes = roster.members.iter().map(|(id, member)| Sibling {
+            id: *id,
+            origins: origins_of(self.scheme, &member.api),
+        });
+        let nodes: Vec<_> = nodes.collect();
+        match include(&nodes, own.as_bytes()) {
+            true => nodes,
+            false => Vec::new(),
         }
     }
 
     pub fn is_sibling_page(&self, headers: &HeaderMap) -> bool {
         let page = headers.get(header::ORIGIN);
-        page.is_some_and(|page| self.include(page.as_bytes()))
-            && !self.visible_to(headers).is_empty()
+        page.is_some_and(|page| include(&self.visible_to(headers), page.as_bytes()))
     }
+}
 
-    fn include(&self, origin: &[u8]) -> bool {
-        let mut origins = self.nodes.iter().flat_map(|node| &node.origins);
-        origins.any(|known| known.as_bytes() == origin)
-    }
+fn include(nodes: &[Sibling], origin: &[u8]) -> bool {
+    let mut origins = nodes.iter().flat_map(|node| &node.origins);
+    origins.any(|known| known.as_bytes() == origin)
 }
 
 /// Whether `Origin` matches `Host`. An `http` origin never matches if the node uses TLS.
@@ -141,7 +145,10 @@ fn is_member_host(node: &Node, host: &str) -> bool {
     };
     let roster = node.roster();
     let roster = roster.borrow();
-    let mut apis = roster.members.values().filter_map(|it| Host::parse(&it.api));
+    let mut apis = roster
+        .members
+        .values()
+        .filter_map(|it| Host::parse(&it.api));
     apis.any(|api| api.has_name_of(&host))
 }
 

@@ -6,6 +6,7 @@ mod credentials;
 mod data_owner;
 mod dev;
 mod init;
+mod members;
 mod probe;
 mod recover;
 mod rejoin;

@@ -1,14 +1,14 @@
-//! Queries the client ports of the nodes in the cluster file, for commands such as `accord rejoin`.
+//! Queries the client ports of a cluster's nodes, for commands such as `accord rejoin`.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use reqwest::Method;
 
 use super::credentials::token;
 use crate::config::Config;
 use crate::config::endpoint::Endpoint;
-use crate::config::node::NodeConfig;
 use crate::config::rights::Right;
 use crate::net::outbound;
 use crate::net::tls;
@@ -18,6 +18,8 @@ use crate::net::tls;
 pub const TOKEN_VARIABLE: &str = "ACCORD_TOKEN";
 /// A running node responds immediately, so the timeout is short.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longer than a node waits for a leader.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum number of attempts while a node responds with 429.
 const ATTEMPTS_MAX: usize = 5;
 /// The lifetime of a signed token: longer than any command runs.
@@ -67,14 +69,29 @@ impl Probe {
         }
     }
 
-    /// Returns the status and the body of the response.
-    pub async fn get(&self, node: &NodeConfig, path: &str) -> io::Result<(u16, Bytes)> {
-        let url = Endpoint::parse(&format!("{}://{}{path}", self.scheme, node.api))
-            .map_err(io::Error::other)?;
+    /// Requests `path` from the node at the address `api`. Returns the status and the body of the response.
+    pub async fn get(&self, api: &str, path: &str) -> io::Result<(u16, Bytes)> {
+        self.send(Method::GET, api, path, REQUEST_TIMEOUT).await
+    }
+
+    /// Works like [`Probe::get`], for a write without a body.
+    pub async fn post(&self, api: &str, path: &str) -> io::Result<(u16, Bytes)> {
+        self.send(Method::POST, api, path, WRITE_TIMEOUT).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        api: &str,
+        path: &str,
+        timeout: Duration,
+    ) -> io::Result<(u16, Bytes)> {
+        let url =
+            Endpoint::parse(&format!("{}://{api}{path}", self.scheme)).map_err(io::Error::other)?;
         for _ in 0..ATTEMPTS_MAX {
             match self
                 .client
-                .get(&url, self.token.as_deref(), REQUEST_TIMEOUT)
+                .send(method.clone(), &url, self.token.as_deref(), timeout)
                 .await?
             {
                 (429, _) => accord_raft::pause(REQUEST_TIMEOUT).await,

@@ -10,14 +10,25 @@ use std::os::unix::process::parent_id;
 /// accident enables nothing.
 pub const VARIABLE: &str = "ACCORD_DEV_SUPERVISOR";
 
+/// The maximum number of nodes in a local cluster, so that one digit key controls each node of a new cluster.
+pub const NODES_MAX: u16 = 9;
+
 /// Proof that the parent process is a supervisor that accepts commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Supervisor(());
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SupervisorCommand {
     Kill(u64),
     Start(u64),
+    /// Starts a node that the cluster has just registered.
+    Join {
+        node: u64,
+        api: String,
+        peer: String,
+    },
+    /// Forgets a node that the cluster has removed.
+    Removed(u64),
 }
 
 impl Supervisor {
@@ -26,19 +37,29 @@ impl Supervisor {
         (named == parent_id()).then_some(Supervisor(()))
     }
 
-    pub fn send(self, order: SupervisorCommand) -> io::Result<()> {
+    pub fn send(self, order: &SupervisorCommand) -> io::Result<()> {
         match order {
             SupervisorCommand::Kill(node) => writeln!(io::stdout(), "kill {node}"),
             SupervisorCommand::Start(node) => writeln!(io::stdout(), "start {node}"),
+            SupervisorCommand::Join { node, api, peer } => {
+                writeln!(io::stdout(), "join {node} {api} {peer}")
+            }
+            SupervisorCommand::Removed(node) => writeln!(io::stdout(), "removed {node}"),
         }
     }
 }
 
 impl SupervisorCommand {
     pub fn parse(line: &str) -> Option<SupervisorCommand> {
-        match line.split_once(' ')? {
-            ("kill", node) => node.parse().ok().map(SupervisorCommand::Kill),
-            ("start", node) => node.parse().ok().map(SupervisorCommand::Start),
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["kill", node] => node.parse().ok().map(SupervisorCommand::Kill),
+            ["start", node] => node.parse().ok().map(SupervisorCommand::Start),
+            ["removed", node] => node.parse().ok().map(SupervisorCommand::Removed),
+            ["join", node, api, peer] => Some(SupervisorCommand::Join {
+                node: node.parse().ok()?,
+                api: api.to_owned(),
+                peer: peer.to_owned(),
+            }),
             _ => None,
         }
     }

@@ -203,11 +203,7 @@ pub async fn serve(
     };
     executor.started(node.clone());
     let responses = Budget::new(memory.responses);
-    let with_page = config.nodes.iter().filter(|_| config.web.page);
-    let siblings = Siblings::new(
-        config.tls.scheme(),
-        with_page.map(|node| (node.id, node.api.as_str())),
-    );
+    let siblings = Siblings::new(config.tls.scheme(), config.web.page.then(|| node.roster()));
     let app = Arc::new(App {
         node: node.clone(),
         access: Access::new(config.access.clone(), access_files, node.clone()),

@@ -62,6 +62,8 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
         .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
         .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)
+        .add(Method::POST, "/api/dev/nodes", Need::Administer, web::dev_nodes::add)
+        .add(Method::DELETE, "/api/dev/nodes/{node}", Need::Administer, web::dev_nodes::remove)
         .add(Method::GET, "/api/agents", Need::List, agents::list)
         .add(Method::GET, "/api/servers", Need::List, servers::list)
         .add(Method::POST, "/api/servers", Need::Operate, servers::create)

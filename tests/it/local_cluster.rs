@@ -7,6 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempDir};
 
 use crate::support::{SOON, assert_problem, options, own_cluster, run};
+use crate::writer::read_whole;
 
 /// A supervisor and what it says; its nodes end with it.
 struct Dev {
@@ -188,5 +189,49 @@ fn a_moved_folder_keeps_its_data() {
         dev.wait_for(READY).await;
         assert_eq!(api.servers().await.unwrap(), [server]);
         assert!(!folder("2").exists());
+    });
+}
+
+#[test]
+fn added_and_removed_nodes_are_remembered() {
+    run(180, async {
+        let home = tempfile::tempdir().unwrap();
+        let (arguments, first) = one_node();
+        let mut dev = Dev::start(&home, "", &arguments);
+        dev.wait_for(READY).await;
+        let channel = first.new_channel().await.unwrap();
+        first.post(&channel, "ada", "kept").await.unwrap();
+        let press = async |api: &Api, method: &str, path: &str| {
+            let path = format!("/api/dev/nodes{path}");
+            api.send(method, &path, &[], "").await.unwrap()
+        };
+        let refusal = assert_problem(&press(&first, "DELETE", "/1").await, 409);
+        assert!(refusal.detail.contains("0 would be left"), "{refusal:?}");
+        let foreign = [("origin", "http://localhost:1")];
+        let foreign = first.send("POST", "/api/dev/nodes", &foreign, "").await;
+        assert_problem(&foreign.unwrap(), 403);
+
+        for node in [2, 3] {
+            assert_eq!(press(&first, "POST", "").await.status, 201);
+            dev.wait_for(&format!("moving replicas to node {node}"))
+                .await;
+        }
+        let said = dev.said();
+        let address = said.split("node 3 is ready at http://").nth(1).unwrap();
+        let third = Api::new(
+            Http::new(),
+            3,
+            address.lines().next().unwrap().parse().unwrap(),
+        );
+        assert_eq!(press(&third, "DELETE", "/1").await.status, 202);
+        dev.wait_for("node 1 was removed; its data is deleted")
+            .await;
+        assert!(!home.path().join("node-1").exists());
+        assert!(dev.stop());
+
+        let dev = Dev::start(&home, "", &[]);
+        dev.wait_for("The cluster is ready").await;
+        assert!(dev.said().contains("starting 2 nodes"), "{}", dev.said());
+        assert_eq!(read_whole(&third, &channel).await.len(), 1);
     });
 }

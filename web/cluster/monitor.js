@@ -5,7 +5,16 @@ import { AccordError } from "../../accord.js";
 import { redraw } from "../ui/draw.js";
 import { History } from "./history.js";
 
-/** @typedef {{id: number, api: string | null, zone: string | null, up: boolean}} Member */
+/**
+ * @typedef {object} Member
+ * @property {number} id
+ * @property {string | null} api
+ * @property {string | null} zone
+ * @property {boolean} up
+ * @property {"joining" | "active" | "draining" | "leaving"} [state]
+ * @property {number} [replicas]
+ */
+/** @typedef {{name: string, from: number[], to: number[], bytes_left: number | null, stuck: string | null}} Move */
 /** @typedef {{timestamp: number, group: number, channel: {name: string} | null, leader: number}} LeaderChange */
 /**
  * @typedef {object} Report
@@ -17,6 +26,7 @@ import { History } from "./history.js";
  * @property {{leader: number | null}} directory
  * @property {number} replication
  * @property {number} replicas_missing
+ * @property {number} [moves_pending]
  * @property {string[]} problems
  * @property {Record<"sockets" | "disk_bytes" | "free_bytes" | "messages_in" | "fsyncs" | "fsync_seconds", number>} usage
  * @property {LeaderChange[]} leader_changes
@@ -29,12 +39,28 @@ const REPORT_AGE_MS_MAX = 20_000;
 const ORDER_POLL_MS = 250;
 const ORDER_MS_MAX = 20_000;
 
+/**
+ * Returns the nodes that count toward a majority.
+ * @param {Member[]} nodes
+ */
+export function voters(nodes) {
+  return nodes.filter(({ state }) => state !== "joining");
+}
+
+/** @param {Member[]} nodes */
+export function hasMajority(nodes) {
+  return 2 * voters(nodes).filter(({ up }) => up).length > voters(nodes).length;
+}
+
 export class Monitor {
   history = new History();
   /** @type {Member[]} As last reported. */
   nodes = [];
   /** @type {Map<number, "kill" | "start">} Orders whose effect is not seen yet. */
   orders = new Map();
+  /** @type {{waiting: string | null, moves: Move[]} | undefined} Known while moves are pending. */
+  moves;
+  isAdding = false;
   /** Why the user may not see the cluster. */
   refusal = "";
   /** @type {Map<number, {report: Report, url: string, at: number}>} */
@@ -61,7 +87,7 @@ export class Monitor {
 
   /** Whether no node that answers reaches a majority. */
   get lacksMajority() {
-    const isMinority = (/** @type {Report} */ { nodes }) => 2 * nodes.filter(({ up }) => up).length <= nodes.length;
+    const isMinority = (/** @type {Report} */ { nodes }) => !hasMajority(nodes);
     return this.reports.length > 0 && this.reports.every(isMinority);
   }
 
@@ -112,6 +138,54 @@ export class Monitor {
     }
   }
 
+  /** Has `accord dev` start one more node. */
+  async add() {
+    if (this.isAdding) return;
+    this.isAdding = true;
+    try {
+      await this.session.fetch(`${this.session.url}/api/dev/nodes`, "POST");
+      this.poll();
+    } finally {
+      this.isAdding = false;
+    }
+  }
+
+  /**
+   * Goes through another node, which tells `accord dev` when this one is gone.
+   * @param {number} id
+   */
+  async remove(id) {
+    await this.session.fetch(`${this.urlBeside(id) ?? this.session.url}/api/dev/nodes/${id}`, "DELETE");
+    if (id === this.session.site.settings.node) this.#leaveOrigin();
+    else this.poll();
+  }
+
+  /** Loads the page from a node that stays. The nodes do not admit a page at the address of a removed one. */
+  #leaveOrigin() {
+    const { urls, settings } = this.session.site;
+    const stays = this.nodes.find(
+      ({ id, up, state }) => id !== settings.node && up && state === "active" && urls.has(id),
+    );
+    if (stays) location.replace(`${urls.get(stays.id)}/${location.hash}`);
+  }
+
+  /**
+   * Follows the nodes and the moves in the report that the page shows.
+   * @param {Report} report
+   * @param {string} url
+   */
+  async #follow({ nodes, moves_pending }, url) {
+    const { site } = this.session;
+    if (nodes.some(({ id, state }) => id === site.settings.node && state === "leaving")) this.#leaveOrigin();
+    await site.update(
+      nodes.map(({ id }) => id),
+      url,
+    );
+    const fetchMoves = async () => (await this.session.fetch(`${url}/api/cluster/moves`)).json();
+    this.moves = moves_pending ? await fetchMoves().catch(() => undefined) : undefined;
+    redraw();
+  }
+
   /** @param {string} url */
   async #ask(url) {
     this.#asking.add(url);
@@ -122,13 +196,16 @@ export class Monitor {
     } catch (error) {
       if (error instanceof AccordError && [401, 403].includes(error.status)) this.refusal = error.message;
     }
-    this.#asking.delete(url);
     // During an upgrade, a node of the version before answers without `usage`.
     if (report?.usage) this.#answers.set(report.node, { report, url, at: Date.now() });
+    const used = [...this.session.site.urls.values()];
     for (const [id, answer] of this.#answers) {
-      if ((!report && answer.url === url) || Date.now() - answer.at > REPORT_AGE_MS_MAX) this.#answers.delete(id);
+      const isLost = (!report && answer.url === url) || !used.includes(answer.url);
+      if (isLost || Date.now() - answer.at > REPORT_AGE_MS_MAX) this.#answers.delete(id);
     }
     this.nodes = this.overview?.nodes ?? this.nodes.map((node) => ({ ...node, up: false }));
     redraw();
+    if (report && report === this.overview) await this.#follow(report, url);
+    this.#asking.delete(url);
   }
 }

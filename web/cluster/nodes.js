@@ -1,9 +1,12 @@
 // The nodes: as a short list beside the chat, and as cards.
 
 import { html, nothing } from "../ui/draw.js";
-import { bytes, number } from "../ui/format.js";
+import { bytes, counted, number } from "../ui/format.js";
+import { formDialog } from "../ui/prompt.js";
 
 /** @import { Member, Monitor, Report } from "./monitor.js" */
+
+const STATES = { joining: "Joining", active: "", draining: "Draining", leaving: "Leaving" };
 
 /** @param {Monitor} monitor */
 export function nodeList(monitor) {
@@ -21,15 +24,26 @@ export function nodeList(monitor) {
 export function nodeCard(monitor, node) {
   const report = monitor.reports.find((known) => known.node === node.id);
   const facts = [node.api, node.zone && `zone ${node.zone}`, report?.version];
-  const silence = node.up ? "No figures: this page has not reached the node." : "The node does not answer.";
+  const replicas = node.replicas === undefined ? "" : `Holds ${counted(node.replicas, "replica")}`;
   return html`
     <section class="node card stack ${node.up ? "" : "down"}" aria-label="Node ${node.id}">
       <div>
         <div class="row"><h2 class="grow">Node ${node.id}</h2>${status(monitor, node)}${button(monitor, node)}</div>
         <small>${facts.filter(Boolean).join(" · ")}</small>
       </div>
-      ${report ? figures(report) : html`<p class="muted">${silence}</p>`}
+      ${report ? figures(report) : html`<p class="muted">${silence(monitor, node)}</p>`}
+      <div class="row"><small class="grow">${replicas}</small>${removeButton(monitor, node)}</div>
     </section>`;
+}
+
+/**
+ * @param {Monitor} monitor
+ * @param {Member} node
+ */
+function silence({ session }, { id, up, state }) {
+  if (!up) return state === "joining" ? "The node has not connected yet." : "The node does not answer.";
+  if (session.site.needsReload(id)) return "Reload the page to see this node's figures.";
+  return "No figures: this page has not reached the node.";
 }
 
 /** @param {Report} report */
@@ -47,11 +61,25 @@ function figures({ groups, usage }) {
  * @param {Monitor} monitor
  * @param {Member} node
  */
-function status({ orders, overview }, { id, up }) {
+function status({ orders, overview }, { id, up, state = "active" }) {
   if (!overview) return html`<span class="badge">Unknown</span>`;
   if (orders.has(id))
     return html`<span class="badge warn">${orders.get(id) === "kill" ? "Killing…" : "Starting…"}</span>`;
+  if (STATES[state])
+    return html`<span class="badge ${up ? "warn" : "bad"}">${STATES[state]}${up ? "" : ", down"}</span>`;
   return up ? html`<span class="badge dot good">Up</span>` : html`<span class="badge bad">Down</span>`;
+}
+
+/**
+ * @param {Monitor} monitor
+ * @param {Member} node
+ */
+function removeButton(monitor, { id, state }) {
+  if (!monitor.session.site.settings.dev || state === "leaving") return nothing;
+  const body = () => html`<p>Its replicas move to the other nodes. Then it stops, and its data is deleted.</p>`;
+  const ask = () =>
+    formDialog({ title: `Remove node ${id}?`, verb: "Remove", tone: "danger", body }, () => monitor.remove(id));
+  return html`<button class="small order" aria-label="Remove node ${id}" @click=${ask}>Remove</button>`;
 }
 
 /**

@@ -5,6 +5,8 @@ import { counted, moment } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { chartView } from "./chart.js";
 import { mapView } from "./map.js";
+import { hasMajority, voters } from "./monitor.js";
+import { movesView } from "./moves.js";
 import { nodeCard } from "./nodes.js";
 
 /** @import { App } from "../app.js" */
@@ -33,7 +35,12 @@ export function clusterView(app) {
   return html`
     <div class="scroll" tabindex="0" role="region" aria-label="Cluster"><div class="sheet stack">
       ${health(app, overview)}
-      <div class="cards">${monitor.nodes.map((node) => nodeCard(monitor, node))}</div>
+      <div class="cards">${repeat(
+        monitor.nodes,
+        ({ id }) => id,
+        (node) => nodeCard(monitor, node),
+      )}</div>
+      ${movesView(monitor)}
       ${notices(monitor, overview)}
       <div class="cards">${FIGURES.map((figure) => chartView(monitor.history.samples, figure))}</div>
       ${leaderLog(monitor.reports, overview)}
@@ -47,20 +54,25 @@ export function clusterView(app) {
 function health({ monitor, session, traffic }, overview) {
   const { nodes, replication, directory } = overview;
   const up = nodes.filter((node) => node.up).length;
-  const hasLeader = nodes.some((node) => node.up && node.id === directory.leader) && 2 * up > nodes.length;
-  const trafficButton = html`
-    <p><button class="small" @click=${() => session.attempt(() => traffic.toggle())}>
-      ${traffic.isRunning ? "Stop" : "Send"} sample traffic
-    </button></p>`;
+  const hasLeader = nodes.some((node) => node.up && node.id === directory.leader) && hasMajority(nodes);
+  const buttons = html`
+    <div class="row wrap">
+      <button class="small" @click=${() => session.attempt(() => traffic.toggle())}>
+        ${traffic.isRunning ? "Stop" : "Send"} sample traffic
+      </button>
+      <button class="small" aria-disabled=${monitor.isAdding} @click=${() => session.attempt(() => monitor.add())}>
+        Add node
+      </button>
+    </div>`;
   return html`
     <div class="health">
       <div class="stack">
-        <h2 class="title" aria-live="polite">${verdict(monitor.reports, overview, up)}</h2>
+        <h2 class="title" aria-live="polite">${verdict(monitor.reports, overview)}</h2>
         <p class="muted">
           ${up} of ${counted(nodes.length, "node")} up · ${counted(replication, "replica")} of each channel ·
           ${hasLeader ? `node ${directory.leader}` : "no node"} leads the directory
         </p>
-        ${session.site.settings.dev ? trafficButton : nothing}
+        ${session.site.settings.dev ? buttons : nothing}
       </div>
       ${mapView(monitor)}
     </div>`;
@@ -69,12 +81,14 @@ function health({ monitor, session, traffic }, overview) {
 /**
  * @param {Report[]} reports
  * @param {Report} overview
- * @param {number} up
  */
-function verdict(reports, { node, nodes, replication, replicas_missing }, up) {
-  if (2 * up <= nodes.length) return `Node ${node} reaches no majority`;
-  if (2 * (nodes.length - up) >= replication) return "Some channels may lack a majority";
-  if (up < nodes.length || replicas_missing > 0) return "Serving, with less redundancy";
+function verdict(reports, { node, nodes, replication, replicas_missing, moves_pending }) {
+  const down = voters(nodes).filter(({ up }) => !up).length;
+  if (!hasMajority(nodes)) return `Node ${node} reaches no majority`;
+  if (2 * down >= replication) return "Some channels may lack a majority";
+  if (down > 0 || replicas_missing > 0) return "Serving, with less redundancy";
+  if (moves_pending) return "Moving replicas";
+  if (voters(nodes).length < nodes.length) return "A node is joining";
   return reports.some(({ problems }) => problems.length > 0) ? "Something needs attention" : "All is well";
 }
 

@@ -27,7 +27,7 @@ pub async fn kill(
     node: NodeInPath,
     request: HeaderMap,
 ) -> HandlerResult {
-    let (supervisor, node) = admit(&app, node, &request)?;
+    let (supervisor, node) = (admit(&app, &request)?, member(&app, node)?);
     let members = app.node.status().members;
     let others = members
         .iter()
@@ -36,7 +36,7 @@ pub async fn kill(
         let detail = format!("Node {node} stays up: the page needs it to restart the other nodes.");
         return Err(Problem::new(Kind::FORBIDDEN, detail));
     }
-    send(supervisor, SupervisorCommand::Kill(node))
+    send(supervisor, &SupervisorCommand::Kill(node))
 }
 
 pub async fn start(
@@ -44,8 +44,8 @@ pub async fn start(
     node: NodeInPath,
     request: HeaderMap,
 ) -> HandlerResult {
-    let (supervisor, node) = admit(&app, node, &request)?;
-    send(supervisor, SupervisorCommand::Start(node))
+    let (supervisor, node) = (admit(&app, &request)?, member(&app, node)?);
+    send(supervisor, &SupervisorCommand::Start(node))
 }
 
 /// Whether the request comes from this cluster's own page or from a client that is not a browser. Ignores
@@ -60,7 +60,7 @@ pub fn is_own_page(app: &App, request: &HeaderMap) -> bool {
             || app.siblings.is_sibling_page(request))
 }
 
-fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor, u64), Problem> {
+pub fn admit(app: &App, request: &HeaderMap) -> Result<Supervisor, Problem> {
     let Some(supervisor) = app.supervisor else {
         return Err(Problem::new(
             Kind::UNKNOWN_PATH,
@@ -70,18 +70,22 @@ fn admit(app: &App, node: NodeInPath, request: &HeaderMap) -> Result<(Supervisor
     if !is_own_page(app, request) {
         return Err(Problem::new(
             Kind::FORBIDDEN,
-            "Only the cluster's own page may kill and start nodes.",
+            "Only the cluster's own page may control its nodes.",
         ));
     }
+    Ok(supervisor)
+}
+
+fn member(app: &App, node: NodeInPath) -> Result<u64, Problem> {
     match node {
-        Ok(Path(id)) if app.roster().members.contains_key(&id) => Ok((supervisor, id)),
+        Ok(Path(id)) if app.roster().members.contains_key(&id) => Ok(id),
         _ => Err(Problem::bad_request(
             "The cluster has no node with this id.",
         )),
     }
 }
 
-fn send(supervisor: Supervisor, order: SupervisorCommand) -> HandlerResult {
+pub fn send(supervisor: Supervisor, order: &SupervisorCommand) -> HandlerResult {
     // The pipe breaks only when the supervisor exits, which also stops this node.
     supervisor.send(order).map_err(|_| Problem::stopping())?;
     Ok(StatusCode::ACCEPTED.into_response())

@@ -3,9 +3,11 @@
 //! These routes need no token and expose no user data.
 
 pub mod dev;
+pub mod dev_nodes;
 mod files;
 pub mod site;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -32,12 +34,16 @@ type HandlerResult = Result<Response, Problem>;
 pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     let mut response = file(&app, app.web.page, "web/index.html", &request).await?;
     let mut policy = POLICY.to_owned();
-    for origin in app
-        .siblings
-        .visible_to(&request)
-        .iter()
-        .flat_map(|node| &node.origins)
-    {
+    let siblings = app.siblings.visible_to(&request);
+    let origins = siblings.into_iter().flat_map(|node| node.origins);
+    // A loaded page keeps its policy, so under `accord dev` it allows the ports of the nodes that it may add.
+    let origins = origins.map(|origin| match origin.rsplit_once(':') {
+        Some((host, port)) if app.supervisor.is_some() && !port.starts_with('/') => {
+            format!("{host}:*")
+        }
+        _ => origin,
+    });
+    for origin in &origins.collect::<BTreeSet<_>>() {
         policy.extend([" ", origin, " ", &origin.replacen("http", "ws", 1)]);
     }
     let policy = HeaderValue::try_from(policy).expect("origins are visible ASCII");

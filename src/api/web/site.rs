@@ -22,7 +22,7 @@ use crate::ops::app::App;
 struct Site<'a> {
     cluster: &'a str,
     node: u64,
-    nodes: &'a [Sibling],
+    nodes: Vec<Sibling>,
     /// The access level of this caller without a token.
     anonymous: Level,
     /// Whether tokens or API keys are configured. `cookie` is true if the request carries a credential, which
@@ -30,7 +30,7 @@ struct Site<'a> {
     tokens: bool,
     cookie: bool,
     docs: bool,
-    /// Whether the page can kill and start nodes.
+    /// Whether the page can kill, start, add and remove nodes.
     dev: bool,
 }
 

@@ -27,6 +27,9 @@ pub enum Error {
     Protocol(String),
     #[error("the cluster is available but degraded")]
     Degraded,
+    /// Another change has undone the one that the command waits for.
+    #[error("stopped waiting, because {0}")]
+    Overtaken(String),
     #[error("interrupted")]
     Interrupted,
     /// The reader closed the pipe, as `head` does.
@@ -88,7 +91,7 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::OutputClosed => 0,
-            Error::Io(_) | Error::Protocol(_) | Error::Interrupted => 1,
+            Error::Io(_) | Error::Protocol(_) | Error::Overtaken(_) | Error::Interrupted => 1,
             Error::Input(_) => 2,
             Error::Unreachable(_) | Error::Unavailable(_) => 3,
             Error::NotFound(_) => 5,

@@ -100,6 +100,14 @@ impl Node {
         }
     }
 
+    /// Returns the node at another `host:port`, with the same scheme. Returns `None` if requests carry a token.
+    pub fn anonymous_at(&self, address: &str) -> Option<Node> {
+        let scheme = if self.url.tls { "https" } else { "http" };
+        let url = Endpoint::parse(&format!("{scheme}://{address}")).ok()?;
+        let is_anonymous = self.authorization.is_none();
+        is_anonymous.then(|| Node::new(url, self.tls.clone(), None))
+    }
+
     /// Sends the request and parses the JSON body of a 2xx response. A 204 parses as `null`.
     pub async fn fetch<T: DeserializeOwned>(
         &self,

@@ -6,6 +6,7 @@
 
 mod change;
 mod channel;
+mod cluster;
 mod directory;
 mod error;
 mod http;
@@ -18,7 +19,6 @@ mod progress;
 mod search;
 mod send;
 mod settings;
-mod status;
 mod stream;
 mod tail;
 
@@ -32,6 +32,9 @@ use output::Output;
 pub enum Command {
     /// Show a cluster's nodes and problems.
     Status(Common),
+    /// Add, drain and remove nodes, change the number of replicas, and follow the moves.
+    #[command(subcommand)]
+    Cluster(cluster::Command),
     /// List the servers, or create or delete one.
     Servers(Arguments<directory::ServersOptions>),
     /// List the channels of a server, or create or delete one.
@@ -84,7 +87,8 @@ pub struct Common {
 
 pub fn run(command: Command) -> ExitCode {
     let result = match command {
-        Command::Status(common) => execute(common, status::run),
+        Command::Status(common) => execute(common, cluster::status::run),
+        Command::Cluster(command) => cluster::run(command),
         Command::Servers(arguments) => arguments.execute(directory::servers),
         Command::Channels(arguments) => arguments.execute(directory::channels),
         Command::Settings(arguments) => arguments.execute(settings::run),

@@ -1,7 +1,6 @@
 //! Chooses the node for each request, and handles retries and failover.
 //!
-//! Invariant: requests, and therefore the token, go only to the URLs that the user gave, never to an address
-//! from a response.
+//! Invariant: the token goes only to the URLs that the user gave, never to an address from a response.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -90,6 +89,15 @@ impl Nodes {
 
     pub fn current(&self) -> &Node {
         &self.all[self.current.get()]
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Whether one of the URLs is exactly this `host:port`.
+    pub fn names(&self, address: &str) -> bool {
+        self.all.iter().any(|node| node.url.authority == address)
     }
 
     /// Sends the request, with retries and failover, and returns the first successful response.

@@ -64,6 +64,35 @@ impl Drop for Progress {
     }
 }
 
+/// A description of the current state. Without a terminal, each change is printed as its own line.
+pub struct StatusLine {
+    shown: String,
+    redraws: bool,
+}
+
+impl StatusLine {
+    pub fn new() -> StatusLine {
+        StatusLine {
+            shown: String::new(),
+            redraws: can_redraw(),
+        }
+    }
+
+    /// Shows `state`, which must be printable, and the time left.
+    pub fn show(&mut self, state: String, left: Option<Duration>) {
+        let line = match left.map(humantime::format_duration) {
+            Some(left) => format!("{state}, about {left} left"),
+            None => state.clone(),
+        };
+        if self.redraws {
+            redraw(&line);
+        } else if state != self.shown {
+            note(&line);
+        }
+        self.shown = state;
+    }
+}
+
 fn redraw(line: &str) {
     // A closed terminal must not stop the command.
     let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");

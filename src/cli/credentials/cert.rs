@@ -26,6 +26,7 @@ use super::PRIVATE;
 use super::PUBLIC;
 use super::write;
 use crate::cli::target::ConfigFile;
+use crate::config::Config;
 use crate::config::node::NodeConfig;
 use crate::config::node::host_of;
 use crate::config::node::is_wildcard;
@@ -53,6 +54,9 @@ pub enum Command {
 pub struct Options {
     #[command(flatten)]
     file: ConfigFile,
+    /// Issue a certificate only for this node of the file, from the existing CA in --out
+    #[arg(long, value_name = "ID")]
+    node: Option<u64>,
     /// Directory to write the files to
     #[arg(long, value_name = "DIR", default_value = "tls", value_parser = path::parser())]
     out: PathBuf,
@@ -67,8 +71,12 @@ pub struct Options {
 pub fn run(Command::New(options): Command) -> Result<(), Box<dyn Error>> {
     let config = options.file.load()?;
     let out = std::path::absolute(&options.out)?;
+    if let Some(id) = options.node {
+        check_single(&config, id, &out)?;
+    }
     let authority = authority(&out)?;
-    for node in &config.nodes {
+    let is_selected = |node: &&NodeConfig| options.node.is_none_or(|id| id == node.id);
+    for node in config.nodes.iter().filter(is_selected) {
         let mut params = params(
             hosts(node, &options.host),
             &format!("Accord node {}", node.id),
@@ -101,10 +109,24 @@ pub fn run(Command::New(options): Command) -> Result<(), Box<dyn Error>> {
     .map(|name| toml::Value::from(out.join(name).display().to_string()));
     Ok(writeln!(
         std::io::stdout(),
-        "\n# Each node needs ca.pem and its own two files. Keep ca.key off the nodes: only renewal needs it.\n\
+        "\n# Each node needs ca.pem and its own two files. Keep ca.key off the nodes: only this command needs it.\n\
          [tls]\ncert_file = {cert}\nkey_file = {key}\n\n\
          [tls.peer]\ncert_file = {cert}\nkey_file = {key}\nca_file = {ca}"
     )?)
+}
+
+/// Checks that a certificate can be issued for one node. The other nodes would not trust a new CA.
+fn check_single(config: &Config, id: u64, out: &Path) -> Result<(), Box<dyn Error>> {
+    if config.node(id).is_none() {
+        return Err(format!("the file has no node {id}: add its [[node]] section first").into());
+    }
+    if !out.join("ca.key").try_exists()? {
+        let out = out.display();
+        return Err(
+            format!("{out} has no ca.key: set --out to the directory of the cluster's CA").into(),
+        );
+    }
+    Ok(())
 }
 
 /// Loads the CA in `out`, or creates one. Its name is derived from its key, so that nodes can trust two CAs

@@ -20,13 +20,14 @@ use crate::config::supervisor::SupervisorCommand;
 use crate::server::READY;
 
 /// Per-node overrides. Children do not inherit them, because every node would get the same value.
-const NOT_INHERITED: [&str; 6] = [
+const NOT_INHERITED: [&str; 7] = [
     "ACCORD_API",
     "ACCORD_API_LISTEN",
     "ACCORD_PEER",
     "ACCORD_PEER_LISTEN",
     "ACCORD_DATA_DIR",
     "ACCORD_ZONE",
+    "ACCORD_JOIN",
 ];
 
 /// A handle to a node's process. The process may already have exited.
@@ -43,13 +44,14 @@ impl Child {
         node: &NodeConfig,
         events: mpsc::Sender<Event>,
     ) -> io::Result<Child> {
-        Child::start_with_orders(config_path, node, events, None)
+        Child::start_with_orders(config_path, node, false, events, None)
     }
 
-    /// Like `start`. With `orders`, the node's web page can also kill and start nodes.
+    /// Like `start`. With `orders`, the node's web page can also control nodes. `join` passes `--join`.
     pub fn start_with_orders(
         config_path: &Path,
         node: &NodeConfig,
+        join: bool,
         events: mpsc::Sender<Event>,
         orders: Option<mpsc::Sender<SupervisorCommand>>,
     ) -> io::Result<Child> {
@@ -60,6 +62,7 @@ impl Child {
             .arg(config_path)
             .args(["--node", &node.id.to_string()])
             .arg("--exit-with-parent")
+            .args(join.then_some("--join"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -1,11 +1,10 @@
 //! The local cluster's configuration file. It is generated once and then reused, so that a restart gets the
 //! same nodes, ports and data.
 //!
-//! Users may edit the file, so only individual values are ever replaced: ports given on the command line, and
+//! Users may edit the file, so only individual values are replaced here: ports given on the command line, and
 //! paths that became stale when the directory was moved. If the file has no absolute paths, the directory can
 //! be moved or copied with its data.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -23,11 +22,12 @@ use crate::config::Config;
 use crate::config::Overrides;
 use crate::config::error::ConfigError;
 use crate::config::path::CONFIG_DIR;
+use crate::config::supervisor::NODES_MAX;
 
 const FILE_NAME: &str = "cluster.toml";
 const NODES_DEFAULT: u16 = 3;
-/// Each node is controlled by one digit key.
-const NODES_MAX: u16 = 9;
+/// The highest id that determines a port. Nodes that are added and removed stay far below it.
+const PORT_ID_MAX: u64 = 255;
 const API_PORT_DEFAULT: u16 = 8081;
 const PEER_PORT_DEFAULT: u16 = 9081;
 
@@ -74,6 +74,10 @@ pub enum LayoutError {
         node: u64,
         data_dir: PathBuf,
     },
+    #[error(
+        "cannot find a [[node]] section for node {node} in {path}: remove the node from the file by hand"
+    )]
+    Section { path: PathBuf, node: u64 },
     #[error("{0}")]
     Config(#[from] ConfigError),
 }
@@ -158,6 +162,18 @@ pub fn plan(options: &Options) -> Result<Layout, LayoutError> {
 }
 
 impl Layout {
+    /// Validates and saves new contents of the file.
+    pub fn replace(&mut self, text: String) -> Result<(), LayoutError> {
+        let changed = Layout {
+            config: parse(&text, &self.path)?,
+            text,
+            ..self.clone()
+        };
+        changed.save()?;
+        *self = changed;
+        Ok(())
+    }
+
     /// Writes the file atomically.
     pub fn save(&self) -> Result<(), LayoutError> {
         let temporary = self.path.with_extension("toml.new");
@@ -172,7 +188,10 @@ impl Layout {
 }
 
 fn parse(text: &str, path: &Path) -> Result<Config, ConfigError> {
-    Config::parse(text, path, 1, &Overrides::default())
+    // Node 1 may have been removed. A malformed file gets its error from `Config::parse`.
+    let values = toml::from_str::<Values>(text).ok();
+    let first = values.and_then(|values| values.node.iter().map(|node| node.id).min());
+    Config::parse(text, path, first.unwrap_or(1), &Overrides::default())
 }
 
 fn new_text(options: &Options) -> Result<String, LayoutError> {
@@ -184,17 +203,8 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
     for index in 0..options.nodes.unwrap_or(NODES_DEFAULT) {
         let api = port(options.api_port.unwrap_or(API_PORT_DEFAULT), index)?;
         let peer = port(options.peer_port.unwrap_or(PEER_PORT_DEFAULT), index)?;
-        let id = index + 1;
-        write!(
-            text,
-            "\n[[node]]\n\
-             id = {id}\n\
-             api = \"127.0.0.1:{api}\"\n\
-             peer = \"127.0.0.1:{peer}\"\n\
-             data_dir = \"{}\"\n",
-            default_data_dir(id.into())
-        )
-        .expect("writing to a String cannot fail");
+        let (api, peer) = (format!("127.0.0.1:{api}"), format!("127.0.0.1:{peer}"));
+        text += &node_section(u64::from(index) + 1, &api, &peer);
     }
     text.push_str(
         "\n[auth]\n\
@@ -207,6 +217,11 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
     // Include the built-in agent, so that `/help` works without setup.
     text.push_str("\n[[agent]]\nname = \"accord\"\nkind = \"builtin\"\n");
     Ok(text)
+}
+
+pub fn node_section(id: u64, api: &str, peer: &str) -> String {
+    let [api, peer, data_dir] = [api, peer, &default_data_dir(id)].map(toml::Value::from);
+    format!("\n[[node]]\nid = {id}\napi = {api}\npeer = {peer}\ndata_dir = {data_dir}\n")
 }
 
 fn port(first: u16, index: u16) -> Result<u16, LayoutError> {
@@ -229,7 +244,16 @@ fn apply_overrides(
         message: error.message().to_owned(),
     })?;
     let mut replaced: Vec<(Range<usize>, String)> = Vec::new();
-    for (index, node) in (0..).zip(&values.node) {
+    let has_small_ids = values
+        .node
+        .iter()
+        .all(|node| (1..=PORT_ID_MAX).contains(&node.id));
+    for (position, node) in (0..).zip(&values.node) {
+        // A node keeps its port when one before it is removed.
+        let index = match u16::try_from(node.id) {
+            Ok(id) if has_small_ids => id - 1,
+            _ => position,
+        };
         for (address, first) in [
             (&node.api, options.api_port),
             (&node.peer, options.peer_port),

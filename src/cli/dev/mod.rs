@@ -2,7 +2,7 @@
 //!
 //! The supervisor spawns one `accord serve` per node, forwards their logs, and reports when they become ready
 //! or exit. It never restarts a node automatically, so that a crash gets noticed. The user can kill and start
-//! nodes with keys in the terminal or with buttons on the web page.
+//! nodes with keys in the terminal or with buttons on the web page, which can also add and remove nodes.
 //!
 //! Invariant: no child outlives the supervisor. Each child's standard input is a pipe from the supervisor,
 //! and the child stops at EOF, even if the supervisor was killed. In a graceful shutdown the supervisor sends
@@ -15,8 +15,11 @@ mod hangup;
 mod keys;
 pub mod layout;
 mod ports;
+mod rebalance;
+mod resize;
 mod show;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitStatus;
@@ -32,7 +35,9 @@ use keys::Keys;
 use layout::Layout;
 use show::print_line;
 
+use super::serve::EXIT_CODE_REMOVED;
 use crate::config::path;
+use crate::config::supervisor::NODES_MAX;
 use crate::config::supervisor::SupervisorCommand;
 use crate::config::supervisor::running_min;
 
@@ -136,7 +141,7 @@ pub async fn run(options: Options) -> Result<(), DevError> {
 
 struct Supervisor {
     layout: Layout,
-    nodes: Vec<Node>,
+    nodes: BTreeMap<u64, Node>,
     events: mpsc::Sender<Event>,
     orders: mpsc::Sender<SupervisorCommand>,
     has_keys: bool,
@@ -144,11 +149,14 @@ struct Supervisor {
 }
 
 /// The supervisor's state for one node.
+#[derive(Default)]
 struct Node {
     child: Option<Child>,
     ready: bool,
     /// Whether the supervisor has sent the node SIGTERM or SIGKILL.
     exit_expected: bool,
+    /// Whether another node has reported that the cluster removed this one.
+    is_removed: bool,
 }
 
 impl Supervisor {
@@ -158,13 +166,8 @@ impl Supervisor {
         orders: mpsc::Sender<SupervisorCommand>,
         has_keys: bool,
     ) -> Supervisor {
-        let nodes = layout.config.nodes.iter().map(|_| Node {
-            child: None,
-            ready: false,
-            exit_expected: false,
-        });
         Supervisor {
-            nodes: nodes.collect(),
+            nodes: BTreeMap::new(),
             layout,
             events,
             orders,
@@ -175,22 +178,25 @@ impl Supervisor {
 
     fn start_all(&mut self) -> Result<(), DevError> {
         print_line(&show::starting(&self.layout));
-        for index in 0..self.nodes.len() {
-            let node = self.layout.config.nodes[index].id;
-            self.start(index)
+        let ids: Vec<_> = self.layout.config.nodes.iter().map(|it| it.id).collect();
+        for node in ids {
+            self.start(node)
                 .map_err(|source| DevError::Start { node, source })?;
         }
         Ok(())
     }
 
-    fn start(&mut self, index: usize) -> std::io::Result<()> {
-        let config = &self.layout.config.nodes[index];
-        let (events, orders) = (self.events.clone(), self.orders.clone());
-        let child = Child::start_with_orders(&self.layout.path, config, events, Some(orders))?;
-        self.nodes[index] = Node {
+    fn start(&mut self, node: u64) -> std::io::Result<()> {
+        let layout = &self.layout;
+        let config = layout.config.node(node);
+        let config = config.ok_or_else(|| std::io::Error::other("it is no longer in the file"))?;
+        let state = self.nodes.entry(node).or_default();
+        let (events, orders) = (self.events.clone(), Some(self.orders.clone()));
+        let child =
+            Child::start_with_orders(&layout.path, config, layout.is_new(node), events, orders)?;
+        *state = Node {
             child: Some(child),
-            ready: false,
-            exit_expected: false,
+            ..Node::default()
         };
         Ok(())
     }
@@ -205,27 +211,41 @@ impl Supervisor {
     }
 
     fn ready(&mut self, node: u64) {
-        let Some(index) = self.index(node) else {
+        let Some((state, config)) = self.nodes.get_mut(&node).zip(self.layout.config.node(node))
+        else {
             return;
         };
-        self.nodes[index].ready = true;
-        let url = show::url(&self.layout, &self.layout.config.nodes[index]);
+        state.ready = true;
+        let url = show::url(&self.layout, config);
         print_line(&format!("accord | node {node} is ready at {url}"));
-        if !self.welcomed && self.nodes.iter().all(|node| node.ready) {
+        if self.layout.is_new(node) {
+            tokio::spawn(rebalance::after_join(
+                self.layout.clone(),
+                node,
+                config.api.clone(),
+            ));
+        }
+        self.welcome_once();
+    }
+
+    fn welcome_once(&mut self) {
+        if !self.welcomed && self.nodes.values().all(|node| node.ready) {
             self.welcomed = true;
             print_line(&show::welcome(&self.layout, self.has_keys));
         }
     }
 
     fn handle_exit(&mut self, node: u64, status: Option<ExitStatus>) {
-        let Some(index) = self.index(node) else {
+        let Some(was) = self.nodes.get_mut(&node) else {
             return;
         };
-        let was = &mut self.nodes[index];
+        if was.is_removed || status.and_then(|it| it.code()) == Some(EXIT_CODE_REMOVED.into()) {
+            return self.forget(node);
+        }
         was.child = None;
         was.ready = false;
         let how = status.map_or_else(|| "exit status unknown".to_owned(), |s| s.to_string());
-        let again = match self.has_keys {
+        let again = match self.has_keys && node <= NODES_MAX.into() {
             true => format!("; press {node} to start it again"),
             false => String::new(),
         };
@@ -239,49 +259,50 @@ impl Supervisor {
 
     fn key(&mut self, key: char) {
         if matches!(key, 's' | 'S') {
-            let pids = self.nodes.iter().map(|n| n.child.as_ref().map(Child::pid));
+            let pid = |id| self.nodes.get(&id)?.child.as_ref().map(Child::pid);
+            let pids = self.layout.config.nodes.iter().map(|node| pid(node.id));
             tokio::spawn(show::state(self.layout.clone(), pids.collect()));
-            return;
+        } else if let Some(node) = key.to_digit(10) {
+            self.kill_or_start(node.into());
         }
-        let node = key.to_digit(10).map(u64::from);
-        let Some(index) = node.and_then(|node| self.index(node)) else {
-            return;
-        };
-        self.kill_or_start(index);
     }
 
     fn handle_order(&mut self, order: SupervisorCommand) {
-        let (SupervisorCommand::Kill(node) | SupervisorCommand::Start(node)) = order;
-        let Some(index) = self.index(node) else {
-            return;
-        };
         // The node checks this too, but two browser windows can kill the last two nodes concurrently.
         let running = self
             .nodes
-            .iter()
+            .values()
             .filter(|node| node.child.is_some() && !node.exit_expected);
         let has_spare =
             running.count() > running_min(self.nodes.len(), self.layout.config.access.is_open());
-        match (order, self.nodes[index].child.is_some()) {
-            (SupervisorCommand::Kill(_), true) if !has_spare => print_line(&format!(
+        let runs = |node| self.nodes.get(&node).is_some_and(|it| it.child.is_some());
+        match order {
+            SupervisorCommand::Kill(node) if runs(node) && !has_spare => print_line(&format!(
                 "accord | node {node} stays up: the web page needs it"
             )),
-            (SupervisorCommand::Kill(_), true) | (SupervisorCommand::Start(_), false) => {
-                self.kill_or_start(index)
+            SupervisorCommand::Kill(node) if runs(node) => self.kill_or_start(node),
+            SupervisorCommand::Start(node) if !runs(node) => self.kill_or_start(node),
+            SupervisorCommand::Kill(_) | SupervisorCommand::Start(_) => {}
+            SupervisorCommand::Join { node, api, peer } => self.join(node, &api, &peer),
+            // A running node exits by itself.
+            SupervisorCommand::Removed(node) if runs(node) => {
+                self.nodes.entry(node).and_modify(|it| it.is_removed = true);
             }
-            (SupervisorCommand::Kill(_), false) | (SupervisorCommand::Start(_), true) => {}
+            SupervisorCommand::Removed(node) => self.forget(node),
         }
     }
 
-    fn kill_or_start(&mut self, index: usize) {
-        let node = self.layout.config.nodes[index].id;
-        if let Some(child) = &self.nodes[index].child {
+    fn kill_or_start(&mut self, node: u64) {
+        let Some(state) = self.nodes.get_mut(&node) else {
+            return;
+        };
+        if let Some(child) = &state.child {
             print_line(&format!("accord | killing node {node} (SIGKILL)"));
             child.kill();
-            self.nodes[index].exit_expected = true;
+            state.exit_expected = true;
         } else {
             print_line(&format!("accord | starting node {node}"));
-            if let Err(error) = self.start(index) {
+            if let Err(error) = self.start(node) {
                 print_line(&format!(
                     "accord | node {node} could not be started: {error}"
                 ));
@@ -289,14 +310,40 @@ impl Supervisor {
         }
     }
 
+    fn join(&mut self, node: u64, api: &str, peer: &str) {
+        match self.layout.add(node, api, peer) {
+            Ok(()) => {
+                self.nodes.entry(node).or_default();
+                self.kill_or_start(node);
+            }
+            Err(error) => print_line(&format!("accord | node {node} could not be added: {error}")),
+        }
+    }
+
+    /// Drops a removed node that is not running, and its data.
+    fn forget(&mut self, node: u64) {
+        if self.nodes.remove(&node).is_none() {
+            return;
+        }
+        let outcome = match self.layout.remove(node) {
+            Ok(None) => "its data is deleted".to_owned(),
+            Ok(Some(kept)) => format!("you can delete its data in {}", kept.display()),
+            Err(error) => format!("its files remain: {error}"),
+        };
+        print_line(&format!("accord | node {node} was removed; {outcome}"));
+        if !self.nodes.is_empty() {
+            self.welcome_once();
+        }
+    }
+
     /// Whether all nodes have exited and there is no terminal to restart them from.
     fn is_finished(&self) -> bool {
-        !self.has_keys && self.nodes.iter().all(|node| node.child.is_none())
+        !self.has_keys && self.nodes.values().all(|node| node.child.is_none())
     }
 
     async fn stop(&mut self, event_queue: &mut mpsc::Receiver<Event>) {
         print_line("accord | stopping");
-        for node in &mut self.nodes {
+        for node in self.nodes.values_mut() {
             if let Some(child) = &node.child {
                 child.terminate();
                 node.exit_expected = true;
@@ -312,22 +359,11 @@ impl Supervisor {
                 Ok(None) | Err(_) => break,
             }
         }
-        for (node, config) in self.nodes.iter().zip(&self.layout.config.nodes) {
+        for (id, node) in &self.nodes {
             if let Some(child) = &node.child {
-                print_line(&format!(
-                    "accord | node {} did not stop; killing it",
-                    config.id
-                ));
+                print_line(&format!("accord | node {id} did not stop; killing it"));
                 child.kill();
             }
         }
-    }
-
-    fn index(&self, node: u64) -> Option<usize> {
-        self.layout
-            .config
-            .nodes
-            .iter()
-            .position(|known| known.id == node)
     }
 }

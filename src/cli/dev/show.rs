@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::layout::Layout;
 use crate::cli::probe::Probe;
 use crate::config::node::NodeConfig;
+use crate::config::supervisor::NODES_MAX;
 
 /// Prints a line to standard output, ignoring write errors.
 pub fn print_line(text: &str) {
@@ -51,11 +52,12 @@ pub fn welcome(layout: &Layout, has_keys: bool) -> String {
         .expect("writing to a String cannot fail");
     }
     if has_keys {
-        let count = layout.config.nodes.len();
-        let range = if count == 1 {
-            "1".to_owned()
-        } else {
-            format!("1 to {count}")
+        let nodes = &layout.config.nodes;
+        let is_sequence = nodes.iter().zip(1..).all(|(node, id)| node.id == id);
+        let range = match nodes.len() {
+            1 if is_sequence => "1".to_owned(),
+            count if is_sequence => format!("1 to {count}"),
+            _ => format!("an id up to {NODES_MAX}"),
         };
         writeln!(
             text,
@@ -131,11 +133,11 @@ pub async fn state(layout: Layout, pids: Vec<Option<u32>>) {
 }
 
 async fn node_status(probe: &Probe, node: &NodeConfig) -> String {
-    let ready = match probe.get(node, "/readyz").await {
+    let ready = match probe.get(&node.api, "/readyz").await {
         Ok((200, _)) => "ready",
         _ => "not ready",
     };
-    let Ok((200, body)) = probe.get(node, "/api/cluster").await else {
+    let Ok((200, body)) = probe.get(&node.api, "/api/cluster").await else {
         return ready.to_owned();
     };
     let Ok(Overview { groups, directory }) = serde_json::from_slice(&body) else {

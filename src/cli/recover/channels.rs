@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use super::confirm::confirm;
 use crate::cli::data_owner;
+use crate::cli::members;
 use crate::cli::probe::Probe;
 use crate::cli::rejoin::consult;
 use crate::cli::target::Target;
@@ -56,7 +57,7 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
         .enable_all()
         .build()?;
     let result = runtime.block_on(async {
-        let others: Vec<_> = config.nodes.iter().filter(|it| it.id != own.id).collect();
+        let others = members::in_file(&config, own.id);
         if let Some(witness) = consult::connected_to(&probe, &others, &config.cluster, own.id).await {
             let id = own.id;
             return Err(format!("node {witness} is connected to node {id}. Stop node {id}, and only this node, first").into());

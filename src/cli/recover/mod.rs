@@ -10,12 +10,14 @@ use std::time::UNIX_EPOCH;
 use accord_raft::Inventory;
 use accord_raft::RecoverOptions;
 use accord_raft::Recoverable;
+use accord_raft::Roster;
 
 use super::data_owner;
+use super::members;
+use super::members::Contact;
 use super::probe::Probe;
 use super::probe::is_tls_mismatch;
 use super::target::Target;
-use crate::config::node::NodeConfig;
 use confirm::confirm;
 
 #[derive(Debug, clap::Args)]
@@ -41,26 +43,35 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     }
     let node = options.target.node;
     let (config, own) = options.target.load()?;
-    let others: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
-    let others: Vec<u64> = others.into_iter().filter(|other| *other != node).collect();
+    let listed = members::in_file(&config, node);
     let probe = Probe::new(&config);
     data_owner::switch_to_owner(&own.data_dir)?;
-    ensure_cluster_is_down(&probe, &config.nodes, node)?;
+    let ensure_down =
+        |nodes: &[Contact]| ensure_cluster_is_down(&probe, &config.cluster, nodes, node);
+    // Check before opening the store as well: a running node locks it, which would hide the more useful error.
+    ensure_down(&listed)?;
     let copy = Recoverable::open(RecoverOptions {
         cluster: config.cluster.clone(),
         node,
-        others: others.clone(),
+        others: listed.iter().map(|other| other.id).collect(),
         data_dir: own.data_dir.clone(),
     })?;
+    let stored = copy.roster()?;
+    let contacts = members::with_stored(listed.clone(), &stored, node);
+    if contacts != listed {
+        ensure_down(&contacts)?;
+    }
+    let others: Vec<u64> = contacts.iter().map(|other| other.id).collect();
     let dir = own.data_dir.display();
     println!(
         "{}",
         describe_copy(copy.inventory(), node, &dir.to_string())
     );
     println!("\n{}", describe_consequences(&others));
+    print!("{}", describe_unchecked(&contacts, &stored));
     if !options.yes {
         confirm()?;
-        ensure_cluster_is_down(&probe, &config.nodes, node)?;
+        ensure_down(&contacts)?;
     }
     copy.begin()?;
     let config = options.target.file.config.display();
@@ -88,34 +99,60 @@ fn describe_consequences(others: &[u64]) -> String {
     )
 }
 
-/// Fails if another node is ready, because a ready node sees a majority and a directory leader.
+/// Warns of each node that has another address in the stored roster than in the file.
+fn describe_unchecked(contacts: &[Contact], stored: &Roster) -> String {
+    let warnings = contacts.iter().filter_map(|Contact { id, api }| {
+        let recorded = &stored.members.get(id).filter(|it| it.api != *api)?.api;
+        Some(format!(
+            "Node {id} was checked at {api}, as in the file, but this copy last knew it at {recorded:?}. Unless this \
+             is a drill, make sure that it does not run there.\n"
+        ))
+    });
+    warnings.collect()
+}
+
+/// Fails if one of the nodes serves requests, or a member that they know of.
 fn ensure_cluster_is_down(
     probe: &Probe,
-    nodes: &[NodeConfig],
+    cluster: &str,
+    nodes: &[Contact],
     own: u64,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let others = nodes.iter().filter(|node| node.id != own);
-    let requests = others.map(|node| check_not_serving(probe, node));
-    runtime.block_on(futures_util::future::try_join_all(requests))?;
+    runtime.block_on(async {
+        let nodes = match members::newest_overview(probe, nodes, cluster).await {
+            Some(overview) => overview.update(nodes.to_vec(), own),
+            None => nodes.to_vec(),
+        };
+        let requests = nodes.iter().map(|node| check_not_serving(probe, node));
+        futures_util::future::try_join_all(requests).await
+    })?;
     Ok(())
 }
 
-/// Fails if the node is ready, or if it runs and its readiness cannot be determined.
-async fn check_not_serving(probe: &Probe, node: &NodeConfig) -> Result<(), String> {
-    let NodeConfig { id, api, .. } = node;
-    let reason = match probe.get(node, "/readyz").await {
-        Ok((200, _)) => {
-            return Err(format!(
-                "the cluster still serves requests: node {id} at {api} is ready. Nothing was changed. For a lost disk use `accord \
-                 rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, use \
-                 a configuration with different addresses. To replace the cluster's data, stop all nodes first"
-            ));
+/// Fails if the node sees a majority and a directory leader, or if it runs and that cannot be determined.
+async fn check_not_serving(probe: &Probe, node: &Contact) -> Result<(), String> {
+    let Contact { id, api } = node;
+    let serves = |evidence: &str| {
+        Err(format!(
+            "the cluster still serves requests: node {id} at {api} {evidence}. Nothing was changed. For a lost disk use \
+             `accord rejoin`, and for channels that lost their majority `accord recover --channels`. To test a backup, \
+             use a configuration with different addresses for all nodes. To replace the cluster's data, stop all nodes first"
+        ))
+    };
+    let reason = match probe.get(api, "/readyz").await {
+        Ok((200, _)) => return serves("is ready"),
+        // A node that is not ready, or a proxy whose node is down. A draining node is never ready.
+        Ok((500.., _)) => {
+            let overview = members::overview(probe, node).await;
+            let draining = overview.filter(|it| it.node(*id).is_some_and(|own| own.drains()));
+            return match draining.is_some_and(|it| it.has_quorum()) {
+                true => serves("reaches a majority"),
+                false => Ok(()),
+            };
         }
-        // A node that is not ready, or a proxy whose node is down.
-        Ok((500.., _)) => return Ok(()),
         Ok((status, _)) => format!("/readyz returned {status}"),
         Err(error) if is_tls_mismatch(&error) => error.to_string(),
         Err(_) => return Ok(()),

@@ -7,8 +7,9 @@ use accord_raft::StoredChannel;
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use crate::cli::members::Contact;
+use crate::cli::members::overview;
 use crate::cli::probe::Probe;
-use crate::config::node::NodeConfig;
 
 /// The number of channels sampled, newest first, with one request each. Any of them reveals data from another
 /// cluster, or data that has not been replicated yet.
@@ -32,26 +33,6 @@ pub enum Coverage {
     Unknown(Vec<u64>),
 }
 
-/// The relevant fields of `/api/cluster`.
-#[derive(Deserialize)]
-struct Overview {
-    cluster: String,
-    node: u64,
-    nodes: Vec<NodeView>,
-    directory: Directory,
-}
-
-#[derive(Deserialize)]
-struct NodeView {
-    id: u64,
-    up: bool,
-}
-
-#[derive(Deserialize)]
-struct Directory {
-    applied: u64,
-}
-
 /// The relevant fields of `/api/cluster/channels/{id}`.
 #[derive(Deserialize)]
 struct ChannelView {
@@ -61,7 +42,7 @@ struct ChannelView {
 /// Returns a node that still reports a live link to `node` after the failure detection time, if there is one.
 pub async fn connected_to(
     probe: &Probe,
-    others: &[&NodeConfig],
+    others: &[Contact],
     cluster: &str,
     node: u64,
 ) -> Option<u64> {
@@ -79,15 +60,10 @@ pub async fn connected_to(
     }
 }
 
-async fn overview(probe: &Probe, node: &NodeConfig) -> Option<Overview> {
-    let (_, body) = probe.get(node, "/api/cluster").await.ok()?;
-    serde_json::from_slice(&body).ok()
-}
-
 /// Checks each of `others` in turn for `holdings`, the readable part of this node's data.
 pub async fn check_coverage(
     probe: &Probe,
-    others: &[&NodeConfig],
+    others: &[Contact],
     cluster: &str,
     holdings: Vec<StoredChannel>,
 ) -> Coverage {
@@ -121,7 +97,7 @@ pub async fn check_coverage(
     clippy::disallowed_methods,
     reason = "no event signals that another node has opened its store"
 )]
-async fn has_data(probe: &Probe, node: &NodeConfig, cluster: &str) -> Option<bool> {
+async fn has_data(probe: &Probe, node: &Contact, cluster: &str) -> Option<bool> {
     for _ in 0..STARTUP_POLLS {
         let overview = overview(probe, node).await?;
         if overview.directory.applied > 0 {
@@ -135,7 +111,7 @@ async fn has_data(probe: &Probe, node: &NodeConfig, cluster: &str) -> Option<boo
 /// Returns the holdings in `wanted` that the node lacks, or `None` if it does not respond.
 async fn find_missing(
     probe: &Probe,
-    node: &NodeConfig,
+    node: &Contact,
     wanted: &[StoredChannel],
 ) -> Option<Vec<StoredChannel>> {
     let mut lacking = Vec::new();
@@ -144,7 +120,7 @@ async fn find_missing(
             "/api/cluster/channels/{}?server={}",
             holding.channel, holding.server
         );
-        let (status, body) = probe.get(node, &path).await.ok()?;
+        let (status, body) = probe.get(&node.api, &path).await.ok()?;
         let has_all = match status {
             200 => serde_json::from_slice::<ChannelView>(&body).ok()?.head >= holding.head,
             404 => false,
@@ -197,7 +173,10 @@ mod tests {
             );
             stream.write_all(response.as_bytes()).await.unwrap();
         };
-        let (probe, others) = (Probe::new(&config), [&config.nodes[0]]);
+        let (probe, others) = (
+            Probe::new(&config),
+            crate::cli::members::in_file(&config, 2),
+        );
         tokio::join!(serve, check_coverage(&probe, &others, "ours", Vec::new())).1
     }
 

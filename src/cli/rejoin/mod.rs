@@ -4,6 +4,8 @@ pub mod consult;
 
 use accord_raft::OldData;
 use accord_raft::OpenError;
+use accord_raft::RecoverOptions;
+use accord_raft::Recoverable;
 use accord_raft::RejoinOptions;
 use accord_raft::StartError;
 use accord_raft::StoredChannel;
@@ -11,6 +13,8 @@ use accord_raft::holdings;
 use accord_raft::rejoin;
 
 use super::data_owner;
+use super::members;
+use super::members::Contact;
 use super::probe::Probe;
 use super::probe::TOKEN_VARIABLE;
 use super::target::Target;
@@ -35,6 +39,17 @@ enum RejoinError {
          Restore the directory from a backup and run `accord recover`, or remove it to start empty"
     )]
     Alone { node: u64 },
+    #[error(
+        "the file lists only node {node}, so an empty disk could not find its peers. Nothing was changed. Add the \
+         [[node]] section of a running member to the file. If this is the only node of its cluster, restore the \
+         directory from a backup and run `accord recover`, or remove it to start empty"
+    )]
+    NoneListed { node: u64 },
+    #[error(
+        "node {node} is not a member of the cluster, according to node {witness}. Nothing was changed. The id of a \
+         removed node is never used again: register this machine as a new node with `accord cluster add`"
+    )]
+    NotMember { node: u64, witness: u64 },
     #[error(
         "the other nodes do not have {what} in {dir}. This may be the only copy, so nothing was changed. If the \
          other nodes have just started, try again. If this is the cluster's last copy, see `accord recover`. To \
@@ -84,6 +99,35 @@ fn read_holdings(
     }
 }
 
+/// Lists the other nodes: from a running node if one responds, and otherwise from the store if it is readable.
+async fn find_others(
+    config: &Config,
+    own: &NodeConfig,
+    probe: &Probe,
+) -> Result<Vec<Contact>, RejoinError> {
+    let node = own.id;
+    let listed = members::in_file(config, node);
+    if let Some(overview) = members::newest_overview(probe, &listed, &config.cluster).await {
+        if overview.has_quorum() && overview.node(node).is_none() {
+            let witness = overview.node;
+            return Err(RejoinError::NotMember { node, witness });
+        }
+        return Ok(overview.update(listed, node));
+    }
+    let copy = Recoverable::open(RecoverOptions {
+        cluster: config.cluster.clone(),
+        node,
+        others: Vec::new(),
+        data_dir: own.data_dir.clone(),
+    });
+    let stored = copy.and_then(|copy| copy.roster()).unwrap_or_default();
+    let others = members::with_stored(listed, &stored, node);
+    match others.is_empty() {
+        true => Err(RejoinError::Alone { node }),
+        false => Ok(others),
+    }
+}
+
 /// Checks with the other nodes that this node is down and that they have its data.
 #[expect(
     clippy::print_stdout,
@@ -96,11 +140,11 @@ fn consult(
     probe: &Probe,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let (node, dir) = (own.id, own.data_dir.display().to_string());
-    let others: Vec<_> = config.nodes.iter().filter(|it| it.id != node).collect();
     let holdings = read_holdings(options, config, own)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+    let others = runtime.block_on(find_others(config, own, probe))?;
     let connected = consult::connected_to(probe, &others, &config.cluster, node);
     if let Some(witness) = runtime.block_on(connected) {
         return Err(RejoinError::Running { node, witness }.into());
@@ -137,7 +181,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let node = options.target.node;
     let (config, own) = options.target.load()?;
     if config.nodes.len() == 1 {
-        return Err(RejoinError::Alone { node }.into());
+        return Err(RejoinError::NoneListed { node }.into());
     }
     let probe = Probe::new(&config);
     data_owner::switch_to_owner(&own.data_dir)?;

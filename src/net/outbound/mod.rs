@@ -61,8 +61,20 @@ impl Client {
         token: Option<&str>,
         timeout: Duration,
     ) -> io::Result<(u16, Bytes)> {
+        self.send(reqwest::Method::GET, endpoint, token, timeout)
+            .await
+    }
+
+    /// Works like [`Client::get`] with any method. The request has no body.
+    pub async fn send(
+        &self,
+        method: reqwest::Method,
+        endpoint: &Endpoint,
+        token: Option<&str>,
+        timeout: Duration,
+    ) -> io::Result<(u16, Bytes)> {
         let exchange = Box::pin(async {
-            let mut request = request(&self.0, reqwest::Method::GET, endpoint);
+            let mut request = request(&self.0, method, endpoint);
             if let Some(token) = token {
                 request = request.bearer_auth(token);
             }

@@ -1,6 +1,7 @@
 //! `accord status`, `servers`, `channels`, `tail`, `send` and `import` against real clusters.
 
 mod changes;
+mod cluster;
 
 use std::process::{Output, Stdio};
 

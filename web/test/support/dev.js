@@ -16,6 +16,7 @@ export const BUILTIN_AGENT = "[[agent]]\nname = 'accord'\nkind = 'builtin'\n";
 export async function startDev() {
   const folder = mkdtempSync(join(tmpdir(), "accord-web-"));
   const lines = ["[cluster]", "name = 'dev'", "[auth]", "anonymous = 'write'", "anonymous_from = 'loopback'"];
+  lines.push("anonymous_manage = true");
   for (const id of [1, 2, 3]) {
     lines.push("[[node]]", `id = ${id}`, `data_dir = '${folder}/${id}'`);
     lines.push(`api = '127.0.0.1:${await freePort()}'`, `peer = '127.0.0.1:${await freePort()}'`);

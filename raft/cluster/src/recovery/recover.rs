@@ -99,6 +99,15 @@ impl Recoverable {
         &self.inventory
     }
 
+    /// Returns the stored roster. It is empty before the feature level that introduced it.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn roster(&self) -> Result<roster::Roster, RecoverError> {
+        let rows = GroupRows::new(self.store.group(DIRECTORY).map_err(unreadable)?);
+        Ok(roster::of(&rows).map_err(unreadable)?.unwrap_or_default())
+    }
+
     /// Makes this store authoritative by starting a new era.
     ///
     /// # Errors

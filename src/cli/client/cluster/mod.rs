@@ -1,0 +1,71 @@
+//! `accord cluster`: shows and changes a cluster's nodes and its replication factor.
+
+mod add;
+mod change;
+mod goal;
+mod moves;
+mod pace;
+pub mod status;
+mod upgrade;
+mod view;
+mod wait;
+
+use super::Arguments;
+use super::Common;
+use super::error::Error;
+use super::execute;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Show the nodes with their states and replicas, and the cluster's problems.
+    Status(Common),
+    /// Register a new node, and print how to start it.
+    ///
+    /// The node counts toward no quorum until it has joined, so `remove` undoes a mistake. With --wait, the command
+    /// ends when the node is active.
+    Add(Arguments<add::Options>),
+    /// Move a node's replicas to the other nodes, and remove it permanently.
+    ///
+    /// The node may be down. With --wait, the command ends when the node is gone.
+    Remove(Arguments<change::NodeOptions>),
+    /// Move a node's clients and leadership to the other nodes. It keeps its replicas.
+    ///
+    /// With --wait, the command ends when the node has no sockets and leads nothing.
+    Drain(Arguments<change::NodeOptions>),
+    /// Return a drained node to service.
+    Undrain(Arguments<change::NodeOptions>),
+    /// Set the number of replicas of each channel.
+    Replication(Arguments<change::ReplicationOptions>),
+    /// Spread the replicas evenly over the nodes and zones.
+    Rebalance(Arguments<change::Mode>),
+    /// List the replica moves in progress, with the reason if one is stuck.
+    Moves(Arguments<moves::Options>),
+    /// Finalize an upgrade. Afterwards no node can return to the previous version.
+    Upgrade(Arguments<change::Mode>),
+}
+
+pub fn run(command: Command) -> Result<(), Error> {
+    match command {
+        Command::Status(common) => execute(common, status::with_membership),
+        Command::Add(arguments) => arguments.execute(add::run),
+        Command::Remove(arguments) => arguments.execute(change::remove),
+        Command::Drain(arguments) => arguments.execute(change::drain),
+        Command::Undrain(arguments) => arguments.execute(change::undrain),
+        Command::Replication(arguments) => arguments.execute(change::replication),
+        Command::Rebalance(arguments) => arguments.execute(change::rebalance),
+        Command::Moves(arguments) => arguments.execute(moves::run),
+        Command::Upgrade(arguments) => arguments.execute(upgrade::run),
+    }
+}
+
+/// Formats a count with a regular noun.
+fn counted(count: u64, noun: &str) -> String {
+    match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

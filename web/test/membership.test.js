@@ -1,0 +1,59 @@
+// The buttons that add and remove nodes under `accord dev`.
+
+import { after, before, test } from "node:test";
+import { launchBrowser } from "../../clients/js/test/support/browser.js";
+import { startDev } from "./support/dev.js";
+import { browse, click, follow, gone, inspect, say, see } from "./support/page.js";
+
+let browser;
+let dev;
+before(async () => {
+  browser = await launchBrowser();
+  dev = await startDev();
+});
+after(() => Promise.all([browser?.close(), dev?.stop()]));
+
+test("a new node replaces the one that served the page", () =>
+  browse(browser, dev.link, async (page) => {
+    const region = (name) => page.getByRole("region", { name, exact: true });
+    await click(page, "Start chatting");
+    await say(page, "Before the change.");
+    await follow(page, "Cluster");
+
+    await click(page, "Remove node 1");
+    await click(page.getByRole("dialog"), "Remove");
+    await see(page.getByRole("dialog"), "3 replicas need 3 nodes; 2 would be left");
+    await click(page, "Cancel");
+
+    await click(page, "Add node");
+    await see(region("Node 4"), /^Up$/);
+    await see(region("Node 4"), "Disk free");
+
+    await click(page, "Remove node 1");
+    await click(page.getByRole("dialog"), "Remove");
+    await page.waitForURL((url) => !url.href.startsWith(dev.link));
+    await see(page, "3 of 3 nodes up");
+    await gone(page, /^Node 1$/);
+    await see(page, "All is well");
+    await follow(page, "general");
+    await see(page, "Before the change.");
+
+    // A real move ends too soon to be looked at.
+    await page.route("**/api/cluster", async (route) => {
+      const response = await route.fetch();
+      const report = { ...(await response.json()), moves_pending: 12 };
+      report.nodes[0].state = "leaving";
+      await route.fulfill({
+        response,
+        json: { ...report, nodes: report.nodes.with(0, { ...report.nodes[0], id: 7 }) },
+      });
+    });
+    const move = { name: "<b>news</b>", from: [7, 3, 4], to: [2, 3, 4], bytes_left: 2048, stuck: "node 2 is down" };
+    await page.route("**/api/cluster/moves", (route) => route.fulfill({ json: { waiting: null, moves: [move] } }));
+    await follow(page, "Cluster");
+    await see(region("Node 7"), "Leaving");
+    await see(region("Moves"), "12 pending");
+    await see(region("Moves"), /#<b>news<\/b> from 3, 4, 7 to 2, 3, 4\s+Stuck node 2 is down/);
+    await inspect(page, "moves");
+    await page.unrouteAll({ behavior: "ignoreErrors" });
+  }));
