@@ -6,7 +6,7 @@
 //! 3. Respond to the frames already received, and close the sockets with code 1001.
 //! 4. Close the store.
 //!
-//! A node that the cluster removes stops in the same way.
+//! A node that the cluster removes stops in the same way, but takes step 4 before step 3.
 //!
 //! A second signal exits the process immediately. SIGHUP never stops a node: it reopens the log file and
 //! reloads the certificates.
@@ -191,9 +191,9 @@ pub async fn serve(
         presence,
     );
     let options = NodeOptions {
- join,
- ..config.node_options(&own, peer_listen, &memory, tls.peer_encryption())
-};
+        join,
+        ..config.node_options(&own, peer_listen, &memory, tls.peer_encryption())
+    };
     let executor = Executor::new(agents.clone(), own.id, config.limits.message_bytes_max);
     let (phase, phase_seen) = watch::channel(Phase::Running);
     let node = tokio::select! {
@@ -262,14 +262,14 @@ pub async fn serve(
     });
     readiness.abort();
     tidying.abort();
-    stop(&app, &phase).await;
+    stop(&app, &phase, result.is_err()).await;
     accepting.abort();
     guarding.abort();
     presence.abort();
     result
 }
 
-async fn stop(app: &App, phase: &watch::Sender<Phase>) {
+async fn stop(app: &App, phase: &watch::Sender<Phase>, is_removed: bool) {
     let began = Instant::now();
     let end = began + SHUTDOWN_TIMEOUT;
     tracing::info!(connections = app.open.count(), "stopping");
@@ -282,22 +282,34 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>) {
     }
     phase.send_replace(Phase::Closing);
     app.close_signals.close_all();
-    let connections_end = end - STORE_CLOSE_MIN;
-    if tokio::time::timeout_at(connections_end, app.open.wait_until_closed())
-        .await
-        .is_err()
-    {
+    if is_removed {
+        // Peers refuse this node, so no request in flight can succeed. Stopping first fails them at once.
+        stop_node(app, end - STORE_CLOSE_MIN).await;
+        wait_for_connections(app, end).await;
+    } else {
+        wait_for_connections(app, end - STORE_CLOSE_MIN).await;
+        stop_node(app, end).await;
+    }
+    let took_ms = began.elapsed().as_millis() as u64;
+    tracing::info!(took_ms, "stopped");
+}
+
+async fn wait_for_connections(app: &App, deadline: Instant) {
+    let closed = tokio::time::timeout_at(deadline, app.open.wait_until_closed());
+    if closed.await.is_err() {
         tracing::warn!(
             connections = app.open.count(),
             "timed out waiting for connections to close"
         );
     }
-    if tokio::time::timeout_at(end, app.node.stop()).await.is_err() {
+}
+
+async fn stop_node(app: &App, deadline: Instant) {
+    let stopped = tokio::time::timeout_at(deadline, app.node.stop());
+    if stopped.await.is_err() {
         // This is safe: acknowledged writes are fsynced, and the next start replays the journal.
         tracing::warn!("the store could not be closed in time");
     }
-    let took_ms = began.elapsed().as_millis() as u64;
-    tracing::info!(took_ms, "stopped");
 }
 
 /// Handles SIGHUP. The audit log needs no reopening, because its file is opened for each batch.

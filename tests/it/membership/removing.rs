@@ -21,6 +21,14 @@ fn a_replaced_node_exits_and_cannot_restart() {
         let mut socket = api.connect(&channels[0], "bea").await.unwrap();
         join(&cluster, 4).await;
         assert_eq!(remove(&api, 1).await["moves"], 5);
+        // Posts go through the leaving node to its end. Each retry must find out whether the first attempt was written.
+        let (both, mut posted) = (cluster.apis(&[1, 2]), 1);
+        while cluster.is_running(1) {
+            let key = posted.to_string();
+            let post = post_until_acknowledged(&both, &channels[4], "ann", &key, &key, SOON);
+            posted += 1;
+            assert_eq!(post.await.unwrap().seq, posted);
+        }
         assert_eq!(exit_code(&cluster, 1).await, Some(EXIT_CODE_REMOVED));
         let view = settled(&api, &[2, 3, 4]).await;
         assert_eq!(column(&view, "replicas"), json!([5, 5, 5]));
@@ -35,7 +43,7 @@ fn a_replaced_node_exits_and_cannot_restart() {
         cluster.restart(4).await.unwrap();
         cluster.kill(3).unwrap();
         let new = [cluster.api(4)];
-        for channel in &channels {
+        for channel in &channels[..4] {
             let post = post_until_acknowledged(&new, channel, "ann", "after", "after", SOON);
             assert_eq!(post.await.unwrap().seq, 2);
         }
