@@ -4,7 +4,7 @@ import json
 import re
 from functools import cache
 from pathlib import Path
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs, parse_qsl, urlencode, urlsplit
 
 import schemathesis
 from schemathesis.openapi.checks import EnsureResourceAvailability, RejectedPositiveData, UseAfterFree
@@ -71,6 +71,11 @@ RULES_BEYOND_SCHEMAS = [
     "must not contain control characters",
     # For JSON Schema 1.0 is an integer; a node takes digits only.
     "invalid type: floating point",
+    # Addresses are judged as in the configuration file.
+    "must be host:port",
+    "must name the machine",
+    "must differ from api",
+    "An address may have",
     # Python sends headers in Latin-1.
     "Idempotency-Key is not valid UTF-8",
     # Exact patterns, for a list of tags and for 64 bits in digits, would be unreadable.
@@ -106,12 +111,21 @@ def before_call(context, case, kwargs):
         url = urlsplit(request.url)
         path = SEQ_IN_PATH.sub(real_seq, ID_IN_PATH.sub(real, url.path))
         query = ERA_IN_QUERY.sub(real_era, url.query)
+        if "Membership" in case.operation.definition.raw["tags"]:
+            query = as_dry_run(query)
         request.url = url._replace(path=with_spare(case, url, path), query=query).geturl()
         return request
 
     # `auth` is how requests lets a caller edit a finished request. If the case were edited instead,
     # schemathesis would validate it again, and count the percent signs of a user name as characters.
     kwargs["auth"] = rewrite
+
+
+def as_dry_run(query):
+    """Keeps the cluster from losing a node, and from dialing an invented address. A malformed flag stays."""
+    pairs = parse_qsl(query, keep_blank_values=True)
+    pairs = [(name, "true" if (name, value) == ("dry_run", "false") else value) for name, value in pairs]
+    return urlencode(pairs if "dry_run" in dict(pairs) else [*pairs, ("dry_run", "true")])
 
 
 def with_spare(case, url, path):

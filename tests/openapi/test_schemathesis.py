@@ -13,8 +13,16 @@ from description import FILE, OPERATIONS
 HERE = Path(__file__).parent
 RUN_S_MAX = 900
 DAY_MS = 86_400_000
-# Only their refusals are tried: the sockets need an upgrade, the others `accord dev`.
-NEVER_SUCCEED = {"connect", "connectChannel", "killNode", "startNode"}
+# Only their refusals are tried: sockets need an upgrade, a removal a fourth node, the others `accord dev`.
+NEVER_SUCCEED = {
+    "removeNode",
+    "connect",
+    "connectChannel",
+    "killNode",
+    "startNode",
+    "addDevNode",
+    "removeDevNode",
+}
 
 
 def test_schemathesis_finds_nothing(tmp_path):
