@@ -174,6 +174,15 @@ fn membership_changes_during_other_faults() {
 fn a_cluster_grows_from_one_node_and_is_replaced() {
     let settings = Settings {
         nodes: 1,
+        // Not `listing`, whose new channels would make each step longer than the one before.
+        workloads: vec![
+            Workload::Append,
+            Workload::Sockets,
+            Workload::Stale,
+            Workload::Streams,
+            Workload::Linearizable,
+        ],
+        channels_asked: Some(5),
         rate: MEMBERSHIP_RATE,
         reshape: Some(Reshape {
             old: None,

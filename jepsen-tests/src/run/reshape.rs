@@ -176,8 +176,6 @@ impl Script<'_> {
             }
             Step::Remove(node) => {
                 let moves = operator.remove(node).await?;
-                operator.wait_settled().await?;
-                operator.wait_exited(node).await?;
                 (
                     FaultKind::RemoveNode,
                     vec![node],
