@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use accord_jepsen::{
-    ChannelRef, Cluster, ClusterOptions, NodePlace, Oddity, post_until_acknowledged, wait_until,
+    ChannelRef, Cluster, ClusterOptions, NodePlace, Oddity, free_port, post_until_acknowledged,
+    wait_until,
 };
 
 use crate::rejoin::rejoin;
@@ -54,6 +55,12 @@ fn restore(cluster: &Cluster, node: u64) {
     fs::rename(data.with_extension("copy"), data).unwrap();
 }
 
+/// Returns the `[[node]]` section of a node that never starts.
+pub fn unused_node(id: u64) -> String {
+    let [api, peer] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port().unwrap()));
+    format!("\n[[node]]\nid = {id}\napi = '{api}'\npeer = '{peer}'\ndata_dir = 'unused'\n")
+}
+
 async fn logged(cluster: &Cluster, node: u64, text: &str) {
     let said = wait_until(text, SOON, || async {
         let log = cluster.log(node);
@@ -62,7 +69,7 @@ async fn logged(cluster: &Cluster, node: u64, text: &str) {
     said.await.unwrap();
 }
 
-async fn ended(cluster: &Cluster, node: u64) -> Option<i32> {
+pub async fn ended(cluster: &Cluster, node: u64) -> Option<i32> {
     let ended = cluster.wait_ended(node, Instant::now(), SOON).await;
     ended.unwrap().status.code()
 }
@@ -98,7 +105,7 @@ fn an_old_copy_of_a_node_is_refused_and_loses_nothing() {
 }
 
 #[test]
-fn a_configuration_with_other_nodes_is_refused_before_anything_is_written() {
+fn a_node_in_the_configuration_does_not_become_a_member() {
     run(120, async {
         let cluster = started(options(1)).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
@@ -106,18 +113,10 @@ fn a_configuration_with_other_nodes_is_refused_before_anything_is_written() {
         cluster.stop(1, SOON).await.unwrap();
         let config = cluster.config_path(1);
         let before = fs::read_to_string(config).unwrap();
-        let more = "\n[[node]]\nid = 2\napi = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\ndata_dir = \"unused\"\n";
-        fs::write(config, format!("{before}{more}")).unwrap();
-        cluster.start_node(1).unwrap();
-        assert_ne!(ended(&cluster, 1).await, Some(0));
-        let said = cluster.log(1);
-        assert!(
-            said.contains("belongs to a cluster of the nodes 1"),
-            "{said}"
-        );
-        fs::write(config, before).unwrap();
+        fs::write(config, before + &unused_node(2)).unwrap();
         cluster.start_node(1).unwrap();
         cluster.wait_ready(1).await.unwrap();
+        assert_eq!(cluster.api(1).cluster().await.unwrap().nodes.len(), 1);
         assert_eq!(read_whole(&cluster.api(1), &channel).await.len(), 5);
     });
 }

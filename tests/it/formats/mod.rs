@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
-use accord_jepsen::{ChannelRef, Cluster, post_until_acknowledged};
+use accord_jepsen::{ChannelRef, Cluster, post_until_acknowledged, wait_until};
 use serde_json::{Value, json};
 
 use crate::changes::{call, column, connect, get, ok, until};
+use crate::copies::{ended, unused_node};
 use crate::erasure::files::Files;
 use crate::erasure::{request_erasure, wait_erased};
 use crate::support::{SOON, assert_problem, options, run};
@@ -86,14 +87,31 @@ fn format_5_opens_whole() {
 fn the_nodes_of_level_5_change_only_after_the_upgrade() {
     run(120, async {
         let cluster = start_from(LEVEL_5).await;
+        cluster.kill(3).unwrap();
+        let config = cluster.config_path(3);
+        let before = std::fs::read_to_string(config).unwrap();
+        std::fs::write(config, before.clone() + &unused_node(4)).unwrap();
+        cluster.start_node(3).unwrap();
+        assert_eq!(ended(&cluster, 3).await, Some(1));
+        assert!(cluster.log(3).contains("a cluster of the nodes 1, 2, 3"));
+        std::fs::write(config, before).unwrap();
+        cluster.start_node(3).unwrap();
+        cluster.wait_all_ready().await.unwrap();
+
         let api = cluster.api(1);
         let drain = "/api/cluster/nodes/3/drain";
         for target in [drain, "/api/cluster/nodes/3/drain?dry_run=true"] {
             assert_problem(&api.send("PUT", target, &[], "").await.unwrap(), 501);
         }
         assert_eq!(api.get("/api/cluster/moves").await.unwrap().status, 200);
-        let finalized = api.send("POST", "/api/cluster/upgrade", &[], "").await;
-        assert_eq!(finalized.unwrap().status, 200);
+        let finalized = wait_until("the upgrade", SOON, || async {
+            let answer = api
+                .send("POST", "/api/cluster/upgrade", &[], "")
+                .await
+                .unwrap();
+            (answer.status == 200).then_some(()).ok_or(answer.text())
+        });
+        finalized.await.unwrap();
         assert_eq!(api.send("PUT", drain, &[], "").await.unwrap().status, 202);
     });
 }
