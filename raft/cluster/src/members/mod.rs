@@ -220,7 +220,8 @@ impl Members {
         self.addresses(&self.view(), &BTreeMap::new())
     }
 
-    /// Lists each peer's addresses in order of preference: the roster's, the announced one, and the file's.
+    /// Lists each peer's addresses in order of preference: the roster's, the announced one, and the file's. Until the
+    /// roster is managed, the file's comes first, because it may name a tunnel that only this node uses.
     fn addresses(
         &self,
         view: &Roster,
@@ -236,7 +237,8 @@ impl Members {
             .members
             .keys()
             .filter_map(|node| Some((*node, self.file.of(*node)?)));
-        let all = recorded.chain(announced).chain(in_file);
+        let first = in_file.clone().filter(|_| !view.is_managed);
+        let all = first.chain(recorded).chain(announced).chain(in_file);
         all.map(|(node, addr)| PeerAddress {
             node,
             addr: addr.to_owned(),

@@ -9,6 +9,7 @@ use accord_raft::NodeId;
 use accord_raft::sim::Bug;
 use accord_storage::sim::Loss;
 
+use crate::clients;
 use crate::operator;
 use crate::run;
 use crate::world::Shape;
@@ -203,6 +204,18 @@ fn read_in_joint_configuration(seed: u64, bug: Option<Bug>) -> Result<(), String
     })?;
     let length = |world: &World| world.common.checker.borrow().lengths()[&group];
     let committed = length(&world) + 15;
+    let (common, node) = (
+        Rc::clone(&world.common),
+        world.common.nodes.borrow()[&old[0]].clone(),
+    );
+    let posts = async move {
+        let channel = common.channels.borrow()[0].clone();
+        for _ in 0..30 {
+            // The checker has recorded the outcome.
+            let _ = clients::send(&common, &node, &channel, clients::draft(None)).await;
+        }
+    };
+    world.common.orders.borrow_mut().on_node(old[0], posts);
     world.until("they commit", WAIT_MS_MAX, |world| {
         length(world) >= committed
     })?;
