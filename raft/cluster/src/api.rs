@@ -359,6 +359,10 @@ pub enum ReadError {
     Trimmed { oldest: u64 },
 }
 
+pub(crate) fn storage_error(error: impl std::fmt::Display) -> ReadError {
+    ReadError::Storage(error.to_string())
+}
+
 /// Receives committed messages and changes on this node. The group's apply task calls it in commit order, so it must be
 /// fast and must not block. Channels are identified by group id, which a replica knows without a directory
 /// lookup.

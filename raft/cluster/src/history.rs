@@ -16,8 +16,8 @@ use crate::api::Messages;
 use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::Replica;
-use crate::group::storage_error;
 
 /// The maximum number of messages per read.
 pub(crate) const MESSAGES_MAX: usize = 1_000;

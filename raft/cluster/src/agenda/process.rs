@@ -34,11 +34,11 @@ use super::waits;
 use crate::api::Consistency;
 use crate::api::ExecuteError;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::Group;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::group::outbox::CommandOutcome;
-use crate::group::storage_error;
 use crate::groups::Groups;
 
 /// The maximum number of scheduled messages in one delivery batch. Their bodies are held in memory.

@@ -16,8 +16,8 @@ use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Scheduled;
 use crate::api::ScheduledCursor;
+use crate::api::storage_error;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::history;
 
 /// The maximum number of items in a page.

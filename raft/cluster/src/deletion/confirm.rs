@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 
 use super::blocking;
 use crate::api::ReadError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::kind;
 

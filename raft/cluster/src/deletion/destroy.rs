@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use super::RETRY_DELAY;
 use super::persist;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
-use crate::group::storage_error;
 use crate::groups::Groups;
 use crate::kind;
 

@@ -25,8 +25,8 @@ use std::time::Duration;
 use accord_runtime::pause;
 
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
-use crate::group::storage_error;
 use crate::groups::Groups;
 
 pub(crate) use destroy::pending;

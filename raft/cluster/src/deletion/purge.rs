@@ -9,9 +9,9 @@ use accord_runtime::pause;
 use super::RETRY_DELAY;
 use crate::api::Consistency;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::Replica;
 use crate::group::outbox::CommandOutcome;
-use crate::group::storage_error;
 use crate::groups::Groups;
 
 pub(super) async fn run(groups: &Groups, directory: &Replica) -> Result<(), ReadError> {

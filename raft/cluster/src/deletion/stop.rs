@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 use super::blocking;
 use super::persist;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::groups::Groups;
 
 /// The number of deletions whose groups have stopped. It is written only for its fsync.

@@ -27,7 +27,7 @@ use super::replica::Pacer;
 use super::wire::Cursor;
 use crate::api::Consistency;
 use crate::api::ReadError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 use crate::hibernation::positions;
 
 /// The number of groups whose positions are compared at a time.

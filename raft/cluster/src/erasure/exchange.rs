@@ -19,7 +19,7 @@ use super::wire::Cursor;
 use super::wire::Report;
 use super::wire::Request;
 use crate::api::ReadError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 use crate::kind;
 
 /// The timeout for a peer's response.

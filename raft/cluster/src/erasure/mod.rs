@@ -30,8 +30,8 @@ use accord_transport::PING_EVERY;
 use tokio::sync::Notify;
 
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
-use crate::group::storage_error;
 use crate::groups::Groups;
 use crate::recovery::state::Recovery;
 use crate::witness::Witness;

@@ -24,9 +24,9 @@ use tokio::time::Instant;
 use super::Erasure;
 use super::blocking;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::GroupHandle;
 use crate::group::Replica;
-use crate::group::storage_error;
 
 /// The number of a group's queued reviews that are in memory at a time.
 const PAGE_REVIEWS: usize = 32_768;

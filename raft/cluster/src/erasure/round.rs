@@ -24,8 +24,8 @@ use super::replica::Pacer;
 use super::wire;
 use super::wire::Requests;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::deletion;
-use crate::group::storage_error;
 
 const PROGRESS_FACT: &str = "erasure progress";
 /// Bounds of the exponential backoff after an incomplete round.

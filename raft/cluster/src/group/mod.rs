@@ -42,7 +42,6 @@ use tokio::sync::Notify;
 
 use crate::api::Channel;
 use crate::api::GroupStatus;
-use crate::api::ReadError;
 use crate::api::WriteError;
 use crate::context::Context;
 use crate::disk_space;
@@ -556,8 +555,4 @@ impl Drop for Candidacy {
     fn drop(&mut self) {
         self.withdraw();
     }
-}
-
-pub(crate) fn storage_error(error: impl std::fmt::Display) -> ReadError {
-    ReadError::Storage(error.to_string())
 }

@@ -24,9 +24,9 @@ use crate::api::Consistency;
 use crate::api::Page;
 use crate::api::ReadError;
 use crate::api::Server;
+use crate::api::storage_error;
 use crate::group::GroupHandle;
 use crate::group::Replica;
-use crate::group::storage_error;
 
 /// The maximum number of items in one page of a list.
 const PAGE_MAX: usize = 1_000;

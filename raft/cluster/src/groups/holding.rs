@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 
 use super::Groups;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::GroupHandle;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::kind;
 
 /// The delay before another attempt to release a replica that a request still holds.

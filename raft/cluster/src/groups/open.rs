@@ -18,10 +18,10 @@ use accord_transport::NodeId;
 use super::Groups;
 use super::holding;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 use crate::group::has_reached;
-use crate::group::storage_error;
 use crate::group::tap::DeliveryBuffer;
 #[cfg(feature = "sim")]
 use crate::planted_membership;

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use super::wire;
 use super::wire::PositionReport;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
-use crate::group::storage_error;
 use crate::kind;
 use crate::recovery::state::Recovery;
 

@@ -26,7 +26,7 @@ use super::positions;
 use super::wire;
 use crate::api::Consistency;
 use crate::api::ReadError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 
 /// The maximum number of groups woken concurrently. It is low because they compete with client requests.
 const CONCURRENCY_MAX: usize = 8;

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 
 use crate::api::NodeOptions;
 use crate::api::StartError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 use addresses::FileAddresses;
 use fingerprint::Fingerprint;
 

@@ -33,10 +33,10 @@ use super::wire::Progress;
 use super::wire::Report;
 use super::wire::Step;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::disk_space;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::groups::Groups;
 use crate::kind;
 

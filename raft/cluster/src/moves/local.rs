@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use tokio::sync::watch;
 
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::feed;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::groups::Groups;
 use crate::groups::holding;
 use crate::kind;

@@ -60,9 +60,9 @@ use crate::api::Scheduled;
 use crate::api::ScheduledCursor;
 use crate::api::ScheduledReceipt;
 use crate::api::WriteError;
+use crate::api::storage_error;
 use crate::group::Group;
 use crate::group::GroupHandle;
-use crate::group::storage_error;
 use crate::kind;
 
 /// A claim or settlement treats a lost result like this rejection: in both cases the job's state decides.

@@ -14,8 +14,8 @@ use crate::api::ExecuteError;
 use crate::api::ExecuteResult;
 use crate::api::ReadError;
 use crate::api::WriteError;
+use crate::api::storage_error;
 use crate::deletion::confirm;
-use crate::group::storage_error;
 
 impl Node {
     /// Waits until this node's lookups of servers, channels and settings have the given consistency.

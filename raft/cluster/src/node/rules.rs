@@ -18,7 +18,7 @@ use crate::api::ExecuteError;
 use crate::api::ReadError;
 use crate::api::RuleError;
 use crate::api::WriteError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 
 /// The maximum number of attempts to copy a ban into its channel while concurrent requests change it.
 const COPIES_MAX: usize = 4;

@@ -22,8 +22,8 @@ use tokio::sync::Semaphore;
 
 use crate::api::ReadError;
 use crate::api::StateHash;
+use crate::api::storage_error;
 use crate::group::Replica;
-use crate::group::storage_error;
 
 /// The chunk size. Chunk headers are hashed too, so all replicas must use the same size.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -14,7 +14,7 @@ use accord_transport::NodeId;
 use uuid::Uuid;
 
 use crate::api::StartError;
-use crate::group::storage_error;
+use crate::api::storage_error;
 use crate::witness;
 
 /// A channel with a replica in the data directory.

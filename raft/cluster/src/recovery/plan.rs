@@ -14,9 +14,9 @@ use accord_transport::NodeId;
 use super::state::Recovery;
 use crate::api::Channel;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::hibernation::positions;
 
 /// The number of groups examined per page. A page must fit into one `POSITIONS` request.

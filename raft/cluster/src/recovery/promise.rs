@@ -15,8 +15,8 @@ use super::rules::NoTerm;
 use super::rules::Report;
 use super::state::Recovery;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::Group;
-use crate::group::storage_error;
 use crate::kind;
 use crate::witness::Witness;
 

@@ -14,9 +14,9 @@ use accord_storage::GroupId;
 use super::policy;
 use super::policy::Contents;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::group::Group;
-use crate::group::storage_error;
 use crate::groups::Groups;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

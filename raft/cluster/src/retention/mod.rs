@@ -28,9 +28,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::group::Replica;
-use crate::group::storage_error;
 use crate::groups::Groups;
 use awake::Awake;
 use inspect::Finding;

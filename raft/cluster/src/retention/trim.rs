@@ -15,9 +15,9 @@ use super::schedule::Outcome;
 use crate::agenda::process::is_responsible;
 use crate::api::Consistency;
 use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::group::GroupHandle;
 use crate::group::outbox::CommandOutcome;
-use crate::group::storage_error;
 use crate::groups::Groups;
 
 /// The maximum number of commands per attempt. Each deletes a bounded number of rows.
