@@ -16,7 +16,7 @@ use crate::store::completion;
 
 /// The term without an election.
 const FIRST_TERM: u64 = 1;
-const FIRST_ENTRY: storage::LogId = storage::LogId { term: 0, index: 0 };
+pub(crate) const FIRST_ENTRY: storage::LogId = storage::LogId { term: 0, index: 0 };
 
 /// Bootstraps a group that holds nothing. True on the node that leads it now.
 ///

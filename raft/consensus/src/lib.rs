@@ -15,6 +15,7 @@ mod core;
 mod driver;
 mod engine;
 mod engine_state;
+mod forced;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -43,6 +44,7 @@ pub use crate::copies::Throttle;
 pub use crate::core::FastAppend;
 pub use crate::core::FastVoteRequest;
 pub use crate::core::Leadership;
+pub use crate::forced::force_voters;
 pub use crate::leader_changes::LeaderChanges;
 pub use crate::membership::Membership;
 pub use crate::opening::ConsensusOptions;

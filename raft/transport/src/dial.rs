@@ -213,8 +213,8 @@ async fn introduce(
 }
 
 fn report_failure(shared: &Shared, peer: &PeerState, addr: &str, failure: &HandshakeError) {
-    if matches!(failure, HandshakeError::RefusedByPeer(it) if it.reason == Reason::Removed) {
-        shared.service.removed();
+    if let HandshakeError::RefusedByPeer(refusal) = failure {
+        shared.service.refused_by(peer.node, refusal.reason);
     }
     let text = match failure {
         HandshakeError::Broken(error) => {

@@ -176,8 +176,8 @@ pub trait Service: Send + Sync + 'static {
         Ok(Settings::MustBeEqual)
     }
 
-    /// Reports that a peer refused a connection with [`Reason::Removed`]. Must not block.
-    fn removed(&self) {}
+    /// Reports that a peer refused this node's connection. Must not block.
+    fn refused_by(&self, _node: NodeId, _reason: Reason) {}
 
     /// Checks that `disk` is the one on record for `node`, trusting it on first use. An error rejects the
     /// connection, and both nodes log its text.

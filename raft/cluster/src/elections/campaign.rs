@@ -47,6 +47,7 @@ pub(super) async fn campaign_in_turn(
     let Some(replica) = group.open_replica() else {
         return;
     };
+    request_missed_move(&group, &replica);
     let Some(earlier_candidates) = earlier_candidates(&group, dead) else {
         return;
     };
@@ -151,8 +152,29 @@ pub(super) async fn campaign_in_turn(
             }
         }
         drop(permit);
+        request_missed_move(&group, &replica);
         // Each candidate waits for a different time, so that two of them do not keep colliding.
         pause(RETRY_DELAY + stagger).await;
+    }
+}
+
+/// Asks the other voters to catch this replica up, if it has missed a move. Its own log names none of them, or not
+/// enough for an election.
+fn request_missed_move(group: &Group, replica: &Replica) {
+    let node = group.ctx.node();
+    let Some(placement) = group.placement().filter(|it| it.moving.is_none()) else {
+        return;
+    };
+    let voters = &placement.voters;
+    if placement.has_moved
+        && voters.contains(&node)
+        && !group.is_recovering()
+        && replica.consensus.membership() != Membership::single(voters).into()
+    {
+        for other in voters.iter().filter(|other| **other != node) {
+            // The request itself wakes the group, so the response is ignored.
+            drop(group.ask(*other, kind::FALL_BACK, STATUS_DEADLINE));
+        }
     }
 }
 

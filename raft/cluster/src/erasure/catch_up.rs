@@ -28,6 +28,7 @@ use super::wire::Cursor;
 use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::groups::holding;
 use crate::hibernation::positions;
 
 /// The number of groups whose positions are compared at a time.
@@ -53,7 +54,6 @@ impl Backlog {
 }
 
 /// The local replicas that are not known to be up to date.
-#[derive(Default)]
 struct Comparison {
     behind: Vec<GroupId>,
     /// Most replicas of these groups are down, and may hold a deletion that the others lack.
@@ -133,17 +133,25 @@ impl Erasure {
         let (rows, node) = (self.ctx.directory_rows(), self.ctx.node());
         let store = self.ctx.store.clone();
         let held = blocking(move || {
-            let mut held = Vec::new();
+            let (mut held, mut moving) = (Vec::new(), Vec::new());
             for id in groups.into_iter().filter(|id| *id != DIRECTORY) {
                 let found = moves::placed_channel(&rows, id.0).map_err(storage_error)?;
-                if let Some((_, placement)) = found.filter(|(_, it)| it.voters.contains(&node)) {
+                let Some((_, placement)) = found else {
+                    continue;
+                };
+                if placement.voters.contains(&node) {
                     let has_staged = store.has_staged(id).map_err(storage_error)?;
                     held.push((id, placement.voters, has_staged));
+                } else if placement.epoch > 0
+                    && holding::has_replica(&store, id).map_err(storage_error)?
+                {
+                    // The replica is being copied, or awaits its release.
+                    moving.push(id);
                 }
             }
-            Ok(held)
+            Ok((held, moving))
         });
-        let held = held.await?;
+        let (held, moving) = held.await?;
         let ids: Vec<GroupId> = held.iter().map(|(id, ..)| *id).collect();
         let mut reports = BTreeMap::new();
         for peer in self.ctx.peers().iter().filter(|peer| peer.is_up()) {
@@ -152,7 +160,10 @@ impl Erasure {
         }
         let (_, own) = positions::own(&self.ctx, &self.recovery, ids).await?;
         reports.insert(node, own.clone());
-        let mut found = Comparison::default();
+        let mut found = Comparison {
+            behind: moving,
+            without_majority: Vec::new(),
+        };
         for (at, (id, replicas, has_staged)) in held.into_iter().enumerate() {
             let report_of = |node: &NodeId| reports.get(node)?.get(at);
             let up: Vec<_> = replicas.iter().filter_map(report_of).collect();
@@ -177,8 +188,10 @@ impl Erasure {
             Ok(replica) => replica.consensus.discard_incoming_snapshot(),
             // The channel has been deleted.
             Err(ReadError::NotFound) => {}
-            // Its release erases the replica.
-            Err(_) if self.groups.has_moved_away(id)? => {}
+            // Its release has erased the replica.
+            Err(_)
+                if self.groups.has_moved_away(id)?
+                    && !holding::has_replica(&self.ctx.store, id).map_err(storage_error)? => {}
             Err(error) => return Err(error),
         }
         Ok(())

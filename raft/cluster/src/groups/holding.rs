@@ -77,6 +77,23 @@ impl Groups {
         Ok(found.is_some_and(|placement| !placement.is_held_by(self.ctx.node())))
     }
 
+    /// Releases the replicas of these groups that an unfinished move has added to this node. A repair continues from
+    /// a voter's log, which may lack entries that they have applied.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub(crate) async fn release_added(&self, ids: Vec<GroupId>) -> Result<(), ReadError> {
+        for id in ids {
+            let is_added = || {
+                let found = moves::changed_placement(&self.ctx.directory_rows(), id.0);
+                let found = found.map_err(storage_error)?;
+                Ok(found.is_some_and(|it| !it.voters.contains(&self.ctx.node())))
+            };
+            self.release(id, is_added).await?;
+        }
+        Ok(())
+    }
+
     /// Stops the local replica and deletes its data, for as long as `is_due` returns true. The group and its lane
     /// stay, so this node's pending commands continue in order on the other replicas.
     ///

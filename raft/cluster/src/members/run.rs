@@ -38,8 +38,16 @@ pub(crate) fn create_roster(ctx: &Context) -> Reconcile {
 
 async fn follow(ctx: &Context, directory: &Replica) {
     let mut progress = directory.consensus.progress();
+    let mut must_warn = ctx.options.members.len() == 1;
     loop {
         ctx.members.refresh();
+        if must_warn && ctx.nodes().len() > 1 {
+            must_warn = false;
+            tracing::warn!(
+                "this node's file lists no other node. Add a [[node]] section for one, so that this node finds \
+                 its cluster after the loss of its disk"
+            );
+        }
         pause(READ_INTERVAL).await;
         if progress.changed().await.is_err() {
             return;

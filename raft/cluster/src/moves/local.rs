@@ -1,6 +1,7 @@
 //! Follows the directory's log of placement changes on this node. It reroutes groups and sockets at once, and then
 //! releases the replicas that have moved away.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,12 +38,16 @@ const FEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a storage error, which is logged each time.
 const ERROR_DELAY: Duration = Duration::from_secs(10);
 
+/// The feeds that replace released replicas, at most one per group. Dropping a sender ends its feed.
+type Feeds = BTreeMap<GroupId, oneshot::Sender<()>>;
+
 pub(super) async fn run(groups: &Arc<Groups>, directory: &Replica) {
     // Groups may have loaded their placements already, so begin with no change rerouted.
     let rerouted = watch::Sender::new(0);
+    let mut feeds = Feeds::new();
     loop {
         let result = tokio::try_join!(
-            reroute(groups, directory, &rerouted),
+            reroute(groups, directory, &rerouted, &mut feeds),
             release(groups, &rerouted)
         );
         if let Err(error) = result
@@ -58,6 +63,7 @@ async fn reroute(
     groups: &Arc<Groups>,
     directory: &Replica,
     rerouted: &watch::Sender<u64>,
+    feeds: &mut Feeds,
 ) -> Result<(), ReadError> {
     let ctx = &groups.ctx;
     let mut progress = directory.consensus.progress();
@@ -76,8 +82,9 @@ async fn reroute(
                 false => None,
             };
             for id in listed.unwrap_or_else(in_use) {
-                reroute_group(groups, id)?;
+                reroute_group(groups, id, feeds)?;
             }
+            feeds.retain(|_, hold| !hold.is_closed());
             rerouted.send_replace(revision);
         }
         progress.changed().await.map_err(|_| ReadError::Stopping)?;
@@ -94,7 +101,7 @@ fn changed(ctx: &Context, seen: u64, last: u64) -> Result<Option<BTreeSet<GroupI
         .map_err(storage_error)
 }
 
-fn reroute_group(groups: &Arc<Groups>, id: GroupId) -> Result<(), ReadError> {
+fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result<(), ReadError> {
     let ctx = &groups.ctx;
     if groups.registry.look(id, |_| ()).is_some() {
         let group = groups.get(id);
@@ -122,8 +129,9 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId) -> Result<(), ReadError> {
             .map_err(storage_error)?
             .pos();
         let ctx = Arc::clone(ctx);
+        let (hold, held) = oneshot::channel();
+        feeds.insert(id, hold);
         let following = async move {
-            let (_hold, held) = oneshot::channel();
             let unsubscribed = async {
                 while ctx.delivery.follows(id) {
                     tokio::time::sleep_until(ctx.next_beat(FEED_CHECK_INTERVAL)).await;

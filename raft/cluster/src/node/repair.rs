@@ -81,6 +81,8 @@ impl Node {
             .iter()
             .map(|it| (it.channel.group, it.source))
             .collect();
+        let groups = sources.iter().map(|(group, _)| GroupId(*group));
+        self.groups().release_added(groups.collect()).await?;
         let witness = Arc::clone(&self.services().witness);
         let begun = accord_runtime::blocking(move || witness.begin_repair(&sources)).await;
         let begun = begun.map_err(|_| ReadError::Stopping)?;

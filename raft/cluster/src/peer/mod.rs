@@ -53,6 +53,7 @@ use accord_transport::Admitted;
 use accord_transport::CallError;
 use accord_transport::Disk;
 use accord_transport::NodeId;
+use accord_transport::Reason;
 use accord_transport::Refusal;
 use accord_transport::Rejection;
 use accord_transport::Reply;
@@ -208,8 +209,15 @@ impl Service for PeerService {
         self.services.ctx.members.check_peer(node, fingerprint)
     }
 
-    fn removed(&self) {
-        self.services.ctx.members.set_removed();
+    fn refused_by(&self, node: NodeId, reason: Reason) {
+        if reason == Reason::Removed {
+            self.services.ctx.members.set_removed();
+        } else if reason == Reason::OtherIdentity {
+            let witness = Arc::clone(&self.services.witness);
+            drop(accord_runtime::blocking(move || {
+                witness.handle_refused_disk(node);
+            }));
+        }
     }
 
     fn admit(&self, node: NodeId, disk: Disk) -> Result<(), Rejection> {

@@ -8,7 +8,7 @@ use accord_transport::Reply;
 use bytes::Bytes;
 
 use super::Request;
-use super::respond_blocking;
+use super::respond_async;
 use crate::kind;
 use crate::services::Services;
 
@@ -23,9 +23,13 @@ impl Request for Repair {
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
-        let witness = Arc::clone(&services.witness);
-        respond_blocking(reply, move || {
-            witness.receive_repair(from, &body).map(|()| Bytes::new())
+        let (groups, witness) = (Arc::clone(&services.groups), Arc::clone(&services.witness));
+        respond_async(reply, async move {
+            let released = groups.release_added(witness.newly_repaired(&body)).await;
+            released.map_err(Rejection::of)?;
+            let stored = accord_runtime::blocking(move || witness.receive_repair(from, &body));
+            stored.await.map_err(Rejection::of)??;
+            Ok(Bytes::new())
         });
         Ok(())
     }

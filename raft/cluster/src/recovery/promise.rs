@@ -121,13 +121,13 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
         .values()
         .filter(|it| **it == Report::DiskLost)
         .count();
-    let smallest = placement
+    let lacks_majority = placement
         .filter(|it| it.moving.is_some())
-        .map(|it| it.voters_min());
-    match lost > 0
-        && inquiry.source.is_none()
-        && smallest.is_some_and(|voters| lost + 1 + quorum(voters) > voters)
-    {
+        .is_some_and(|it| {
+            let smallest = it.voters_min();
+            it.voters == [group.ctx.node()] || (lost > 0 && lost + 1 + quorum(smallest) > smallest)
+        });
+    match lacks_majority && inquiry.source.is_none() {
         true => Err(NoTerm::MajorityLost),
         false => Ok(term),
     }
@@ -155,8 +155,7 @@ fn log_blocked(recovery: &Recovery, group: &Group, why: &NoTerm) -> ReadError {
 }
 
 /// Returns the other replicas whose state matters. That is all of them, including those that a move adds, or only
-/// the source node after `accord
-/// recover`.
+/// the source node after `accord recover`.
 pub(super) fn others(witness: &Witness, group: &Group) -> Vec<NodeId> {
     let source = witness.sole_source();
     let mut others = group.holders().unwrap_or_default();

@@ -6,10 +6,14 @@
 use std::path::PathBuf;
 
 use accord_consensus::GroupRows;
+use accord_consensus::Membership;
+use accord_consensus::force_voters;
+use accord_consensus::stored_membership;
 use accord_machine::DIRECTORY;
 use accord_machine::channel;
 use accord_machine::directory;
 use accord_machine::directory::moves;
+use accord_machine::directory::moves::Placement;
 use accord_machine::directory::roster;
 use accord_runtime::clock;
 use accord_storage as storage;
@@ -21,6 +25,7 @@ use super::state::COMPLETE_FACT;
 use super::state::Recovery;
 use super::state::recovered_fact;
 use crate::api::StartError;
+use crate::groups::holding;
 use crate::witness;
 
 /// The maximum number of missing channels listed by name. The rest are only counted.
@@ -62,6 +67,8 @@ pub enum RecoverError {
     Nothing(PathBuf),
     #[error("this node had not finished rejoining: its copy of {0} is incomplete")]
     Incomplete(String),
+    #[error("this node had not finished joining the cluster, or had left it: use another node")]
+    NoVote,
 }
 
 /// A node's store, locked so that no process can change it between inspection and recovery.
@@ -120,15 +127,10 @@ impl Recoverable {
             .unwrap_or_default()
             .members;
         let others: Vec<NodeId> = members.into_keys().chain(others.iter().copied()).collect();
-        // The voters of these channels start empty, so a partial copy would conflict with their log.
-        for (group, placement) in moves::in_progress(&rows).map_err(unreadable)? {
-            if !placement.voters.contains(node) {
-                let (sender, released) = std::sync::mpsc::sync_channel(1);
-                self.store.release(
-                    GroupId(group),
-                    Box::new(move |result| drop(sender.send(result))),
-                );
-                released.recv().map_err(unreadable)?.map_err(unreadable)?;
+        for group in 1..directory::next_group(&rows).map_err(unreadable)? {
+            let found = moves::placed_channel(&rows, group).map_err(unreadable)?;
+            if let Some((_, placement)) = found.filter(|(_, it)| it.is_held_by(*node)) {
+                follow_placement(&self.store, *node, GroupId(group), &placement)?;
             }
         }
         // End any unfinished rejoin: this node no longer waits for its peers.
@@ -136,6 +138,43 @@ impl Recoverable {
         whole.map_err(unreadable)?;
         witness::begin_era(&self.store, *node, &others, clock::now_ms()).map_err(unreadable)
     }
+}
+
+/// Makes the placement's voters and this node the voters in a channel's log. During a move, the log may be ahead of the
+/// directory or behind it, and the other nodes recover by the directory.
+fn follow_placement(
+    store: &Store,
+    node: NodeId,
+    id: GroupId,
+    placement: &Placement,
+) -> Result<(), RecoverError> {
+    let mut voters = placement.voters.clone();
+    voters.extend((!voters.contains(&node)).then_some(node));
+    let position = store.position(id).map_err(unreadable)?;
+    let is_settled = match position.last {
+        None => placement.epoch == 0,
+        last => {
+            let applied = stored_membership(store, id).map_err(unreadable)?;
+            last == position.applied && applied == Membership::single(&voters)
+        }
+    };
+    if store.is_destroyed(id).map_err(unreadable)? {
+        let (sender, admitted) = std::sync::mpsc::sync_channel(1);
+        let vote = storage::Vote {
+            term: 0,
+            node,
+            committed: false,
+        };
+        store.admit(id, vote, Box::new(move |result| drop(sender.send(result))));
+        admitted.recv().map_err(unreadable)?.map_err(unreadable)?;
+    } else if is_settled && placement.moving.is_none() {
+        return Ok(());
+    }
+    if placement.epoch > 0 {
+        // The rest of the log will never arrive.
+        holding::set_admission_index(store, id, 0);
+    }
+    force_voters(&store.group(id).map_err(unreadable)?, node, &voters).map_err(unreadable)
 }
 
 fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, RecoverError> {
@@ -146,6 +185,10 @@ fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, 
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(unreadable)?);
     if directory::nodes(&rows).map_err(unreadable)?.is_empty() {
         return Err(RecoverError::Nothing(options.data_dir.clone()));
+    }
+    let voters = stored_membership(store, DIRECTORY).map_err(unreadable)?;
+    if !voters.voters().contains(&options.node) {
+        return Err(RecoverError::NoVote);
     }
     let mut inventory = Inventory::default();
     let next = directory::next_group(&rows).map_err(unreadable)?;
@@ -160,7 +203,10 @@ fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, 
                 .fact(&recovered_fact(id))
                 .map_err(unreadable)?
                 .is_none();
-        if !placement.voters.contains(&options.node) || is_forgotten {
+        let is_here = placement.voters.contains(&options.node)
+            || (placement.is_held_by(options.node)
+                && store.position(id).map_err(unreadable)?.last.is_some());
+        if !is_here || is_forgotten {
             inventory.missing += 1;
             if inventory.missing_names.len() < LISTED_MAX {
                 inventory.missing_names.push(found.name);

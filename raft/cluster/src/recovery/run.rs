@@ -189,11 +189,11 @@ impl Rejoin {
         let group = &self.groups.get(id);
         group.load_record();
         group.reload_placement();
-        let voters = group.replicas().unwrap_or_default();
+        let holders = group.holders().unwrap_or_default();
         if self
             .witness
             .sole_source()
-            .is_some_and(|source| !voters.contains(&source))
+            .is_some_and(|source| !holders.contains(&source))
         {
             // The group's data is lost, and all of its replicas start empty.
             self.persist(move |recovery| recovery.mark(id)).await?;

@@ -428,6 +428,18 @@ impl Witness {
         self.stop_if_at_fault(judged)
     }
 
+    /// Handles a peer's refusal of this node's disk. May block on an fsync.
+    ///
+    /// The file of a cluster's first node may list only itself. With an empty disk, that node bootstraps a second
+    /// cluster, and stops here when a member of the first one connects.
+    pub(crate) fn handle_refused_disk(&self, by: NodeId) {
+        if self.is_new && self.ctx.members.view().members.len() == 1 {
+            let why = second_cluster(self.node, by);
+            // The result repeats the reason.
+            let _ = self.stop_if_at_fault(Err(Refusal::SelfOutOfDate(why)));
+        }
+    }
+
     fn validate_peer(
         &self,
         origin: Origin,
@@ -727,6 +739,14 @@ fn out_of_date(node: NodeId, how: &str) -> Rejection {
          The node is refused because it could lose acknowledged writes. If no other copy is running, stop \
          node {node} and run `accord rejoin --config FILE --node {node}`. It then copies its data from its \
          peers"
+    ))
+}
+
+fn second_cluster(node: NodeId, member: NodeId) -> Rejection {
+    Rejection::of(format_args!(
+        "node {node} started a new cluster on an empty data directory, but it belongs to the running cluster of \
+         node {member}. Add a [[node]] section for node {member} to its file, and run `accord rejoin --config FILE \
+         --node {node}`"
     ))
 }
 

@@ -84,6 +84,18 @@ impl Witness {
         Ok(())
     }
 
+    /// Returns the groups of a peer's record, if the record is new and was made for this node's disk.
+    pub(crate) fn newly_repaired(&self, bytes: &[u8]) -> Vec<GroupId> {
+        let is_new = |it: &Repair| {
+            it.era == self.era()
+                && it.disks.contains(&(self.node, self.disk))
+                && !self.repairs.ids().contains(&it.id)
+        };
+        let repair = Repair::decode(bytes).ok().filter(is_new);
+        let sources = repair.into_iter().flat_map(|it| it.sources);
+        sources.map(|(group, _)| GroupId(group)).collect()
+    }
+
     /// Stores a record received from a peer. Blocks until the fsync completes.
     ///
     /// # Errors

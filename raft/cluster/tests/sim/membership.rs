@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use accord_raft::ClusterChange;
+use accord_raft::Consistency;
 use accord_raft::NodeId;
 use accord_raft::sim::Bug;
 use accord_storage::sim::Loss;
@@ -96,6 +97,52 @@ fn a_node_that_was_down_finds_a_cluster_of_strangers() -> Result<(), String> {
     world.restart(3);
     operator::settle(&mut world)?;
     finish(&mut world)
+}
+
+#[test]
+fn a_voter_that_missed_a_move_finds_the_leader_of_a_sleeping_channel() -> Result<(), String> {
+    let mut world = calm(3, 3, 3, 3)?;
+    world.close_sockets();
+    world.quieten(&Vec::from_iter(1..=6));
+    world.crash(3, Loss::Unsynced);
+    (4..=6).for_each(|node| operator::add(&mut world, node));
+    world.until("all have joined", WAIT_MS_MAX, |world| {
+        world.common.checker.borrow().replicas(0).len() == 6
+    })?;
+    for node in [6, 1, 2] {
+        operator::order(&world, ClusterChange::Remove(node));
+        world.until("the node has exited", WAIT_MS_MAX, |world| {
+            world.common.orders.borrow().exited.contains(&node)
+        })?;
+        world.switch_off(node);
+    }
+    // The restarts erase the leaders' memory of what node 3 has missed.
+    [4, 5].map(|node| world.crash(node, Loss::Unsynced));
+    [3, 4, 5].map(|node| world.restart(node));
+    world.until("node 3 runs", WAIT_MS_MAX, |world| {
+        let nodes = world.common.nodes.borrow();
+        nodes.get(&3).is_some_and(|node| node.ready().is_ok())
+    })?;
+    let (common, has_read) = (Rc::clone(&world.common), Rc::new(Cell::new(false)));
+    let done = Rc::clone(&has_read);
+    let reads = async move {
+        let (node, channels) = (
+            common.nodes.borrow()[&3].clone(),
+            common.channels.borrow().clone(),
+        );
+        for channel in channels {
+            while node
+                .head(&channel, Consistency::Linearizable)
+                .await
+                .is_err()
+            {
+                clients::pause(100).await;
+            }
+        }
+        done.set(true);
+    };
+    world.common.orders.borrow_mut().on_node(3, reads);
+    world.until("node 3 has read every channel", 15_000, |_| has_read.get())
 }
 
 /// Measures the cost of a large cluster. Run it with `make sim ARGS='--ignored fifty'`.

@@ -42,7 +42,21 @@ pub fn stored(
     ))
 }
 
-#[cfg(feature = "sim")]
+/// Returns the last membership in the log, whether or not it is committed.
+///
+/// # Errors
+/// If the log cannot be read.
+pub(crate) fn latest(group: &storage::Group) -> io::Result<crate::membership::Membership> {
+    let after = |id: Option<storage::LogId>| id.map_or(0, |id| id.index + 1);
+    for index in (after(group.applied())..after(group.log_state().last)).rev() {
+        let entries = group.entries(index..index + 1, 0);
+        if let Some(found) = entries.map_err(io::Error::other)?.pop().and_then(in_entry) {
+            return Ok(found);
+        }
+    }
+    applied(group)
+}
+
 pub(crate) fn in_entry(entry: storage::Entry) -> Option<crate::membership::Membership> {
     match types::entry(entry).ok()?.payload {
         EntryPayload::Membership(it) => {
