@@ -80,6 +80,29 @@ fn one_node_grows_to_five_and_every_original_is_replaced() -> Result<(), String>
 }
 
 #[test]
+fn changes_without_faults_wait_for_no_election_timeout() -> Result<(), String> {
+    for seed in crate::seeds().take(4) {
+        let mut world = World::new(Shape {
+            channels: 12,
+            election_timeout_ms: 60_000,
+            latency_ms_max: 1 + seed % 4 * 5,
+            ..calm_shape(seed, 3, 3, 3)
+        });
+        world.acknowledge(50, WAIT_MS_MAX)?;
+        for node in 4..=6 {
+            let began_ms = world.now_ms();
+            operator::add(&mut world, node);
+            operator::settle(&mut world)?;
+            let leader = world.leader(0).ok_or("the directory has no leader")?;
+            change(&mut world, [ClusterChange::Remove(leader)])?;
+            let took_ms = world.now_ms() - began_ms;
+            assert!(took_ms < 10_000, "seed {seed}, node {node}: {took_ms} ms");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_node_that_was_down_finds_a_cluster_of_strangers() -> Result<(), String> {
     let mut world = calm(2, 3, 3, 4)?;
     world.crash(3, Loss::Unsynced);
@@ -332,7 +355,13 @@ fn return_beside_stale_replica(seed: u64, bug: Option<Bug>) -> Result<(), String
 
 /// Starts a cluster without faults, and waits until it has acknowledged some messages.
 fn calm(seed: u64, nodes: u64, replication: usize, spares: u64) -> Result<World, String> {
-    let mut world = World::new(Shape {
+    let mut world = World::new(calm_shape(seed, nodes, replication, spares));
+    world.acknowledge(20, WAIT_MS_MAX)?;
+    Ok(world)
+}
+
+fn calm_shape(seed: u64, nodes: u64, replication: usize, spares: u64) -> Shape {
+    Shape {
         nodes,
         spares,
         replication,
@@ -342,9 +371,7 @@ fn calm(seed: u64, nodes: u64, replication: usize, spares: u64) -> Result<World,
         heartbeat_ms: 200,
         think_ms_max: 120,
         ..run::shape(seed)
-    });
-    world.acknowledge(20, WAIT_MS_MAX)?;
-    Ok(world)
+    }
 }
 
 fn change(
