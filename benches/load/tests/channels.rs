@@ -74,7 +74,10 @@ async fn channels_are_made_once_and_measured_often() {
     assert!(messages > 0 && messages < 2 * CHANNELS, "{messages}");
     assert_eq!((figures.started_on_them, figures.moments.len()), (false, 1));
 
-    let measure = settings(binary, &data, Mode::MeasureOnly);
+    let measure = Settings {
+        grows: true,
+        ..settings(binary, &data, Mode::MeasureOnly)
+    };
     let figures = run(&measure).await.unwrap();
     assert_eq!(
         (figures.channels, figures.started_on_them),
@@ -117,6 +120,11 @@ fn every_step_was_done(figures: &Figures) {
     assert!(kill.active_gap.count > 0, "it leads most of them");
     add_up(&kill.sleeping);
     assert!(kill.ready_ms > 0.0);
+
+    let growth = figures.growth.as_ref().unwrap();
+    assert_eq!((growth.pending, growth.replicas.len()), (0, 4));
+    assert!(growth.replicas[3] > 0, "{growth:?}");
+    add_up(&growth.beside.wakes);
 
     let after: Vec<&str> = figures
         .moments

@@ -26,7 +26,7 @@ const MADE_WHILE_AWAY: u64 = 10_000;
 /// Channels that are made each second beside the wakings.
 const CREATIONS_PER_S: f64 = 20.0;
 /// How long the load runs while the node is away, for comparison.
-const BEFORE: Duration = Duration::from_secs(15);
+pub const BEFORE: Duration = Duration::from_secs(15);
 /// Between two looks at how far the node is.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -175,13 +175,13 @@ async fn watch(
 }
 
 /// Wakes channels and makes new ones, on the nodes that stay.
-struct Clients {
+pub struct Clients {
     creations: Load,
     wakes: Load,
 }
 
 impl Clients {
-    fn start(
+    pub fn start(
         catalogue: &Catalogue,
         stay: &[Arc<Client>],
         settings: &Settings,
@@ -226,7 +226,7 @@ impl Clients {
         })
     }
 
-    async fn stop(self) -> Beside {
+    pub async fn stop(self) -> Beside {
         Beside {
             creations: outcomes(&self.creations.stop().await),
             wakes: outcomes(&self.wakes.stop().await),

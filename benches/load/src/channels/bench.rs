@@ -167,7 +167,8 @@ impl Bench {
 }
 
 fn options(settings: &Settings, data: &Path) -> ClusterOptions {
-    let places = (1..=settings.nodes).map(|node| NodePlace {
+    let spares = u64::from(settings.grows);
+    let places = (1..=settings.nodes + spares).map(|node| NodePlace {
         data_dir: Some(data_dir(data, node)),
         ..NodePlace::default()
     });
@@ -175,6 +176,7 @@ fn options(settings: &Settings, data: &Path) -> ClusterOptions {
         name: CLUSTER_NAME.to_owned(),
         binary: Some(settings.binary.clone()),
         environment: settings.environment.clone(),
+        spares,
         places: places.collect(),
         ready_within: READY_WITHIN,
         directory_prefix: format!("accord-run-{}-", std::process::id()),

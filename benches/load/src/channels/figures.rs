@@ -41,6 +41,7 @@ pub struct Figures {
     pub away: Option<Absence>,
     /// A node that comes back with an empty disk.
     pub rejoin: Option<Absence>,
+    pub growth: Option<Growth>,
     /// Memory at the end of each step, after the wait for sleep.
     pub moments: Vec<Moment>,
 }
@@ -189,6 +190,22 @@ pub struct Absence {
     pub recovered: u64,
     pub to_recover: u64,
     /// What the others' clients saw while it was away, and from its start on.
+    pub before: Beside,
+    pub beside: Beside,
+}
+
+/// The addition of a node, followed by a rebalance.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Growth {
+    /// From the new node's start until it was ready.
+    pub join_seconds: f64,
+    /// The time for which the moves were observed, and the number still pending then.
+    pub seconds: f64,
+    pub pending: u64,
+    /// Each node's replicas at the end. The last node is the new one.
+    pub replicas: Vec<u64>,
+    pub resident_bytes_max: u64,
+    /// The clients' results before the addition, and from then on.
     pub before: Beside,
     pub beside: Beside,
 }
@@ -348,6 +365,7 @@ pub fn example(channels: u64) -> Figures {
         }),
         away: Some(absence(5_000, 0)),
         rejoin: Some(absence(0, channels)),
+        growth: None,
         moments: vec![Moment {
             after: "wake".to_owned(),
             asleep: true,

@@ -8,6 +8,7 @@ mod absence;
 mod bench;
 mod catalogue;
 pub mod figures;
+mod grow;
 mod idle;
 mod kill;
 mod lists;
@@ -125,6 +126,8 @@ pub struct Settings {
     pub active: u64,
     /// How long a node that comes back to much that it lacks is watched.
     pub return_within: Duration,
+    /// Whether to add a node at the end. The data cannot be measured again afterwards.
+    pub grows: bool,
 }
 
 impl Settings {
@@ -152,6 +155,7 @@ impl Settings {
             sockets: 10_000,
             active: 1_000,
             return_within: Duration::from_secs(300),
+            grows: false,
         }
     }
 
@@ -280,6 +284,7 @@ async fn measure(
         lists: None,
         away: None,
         rejoin: None,
+        growth: None,
         moments: Vec::new(),
     };
     for step in Stage::ALL.into_iter().filter(|step| settings.does(*step)) {
@@ -321,6 +326,11 @@ async fn measure(
             }
         }
         figures.moments.push(moment(bench, step).await?);
+    }
+    if settings.grows {
+        bench.sleep(0, say).await?;
+        let growing = grow::grow(bench, catalogue, settings, &mut picks, &mut rng, say);
+        figures.growth = Some(Box::pin(growing).await?);
     }
     figures.measured_at_s = now_s();
     Ok(figures)

@@ -154,6 +154,31 @@ const ROWS: &[(&str, Cell)] = &[
     ("empty disk: new channels, before → beside", |run| {
         Some(noticed(|beside| &beside.creations, run.rejoin.as_ref()?))
     }),
+    ("new node: ready after / moves", |run| {
+        let growth = run.growth.as_ref()?;
+        let moves = *growth.replicas.last()? as f64;
+        Some(format!(
+            "{} s / {} in {} s, {}/s, {} pending",
+            number(growth.join_seconds),
+            number(moves),
+            number(growth.seconds),
+            number(moves / growth.seconds),
+            number(growth.pending as f64)
+        ))
+    }),
+    ("new node: replicas / peak memory of a node", |run| {
+        let growth = run.growth.as_ref()?;
+        let resident = number(growth.resident_bytes_max as f64 / MIB);
+        Some(format!("{:?} / {resident} MiB", growth.replicas))
+    }),
+    ("new node: wakings, before → beside", |run| {
+        let growth = run.growth.as_ref()?;
+        Some(compared(&growth.before.wakes, &growth.beside.wakes))
+    }),
+    ("new node: new channels, before → beside", |run| {
+        let growth = run.growth.as_ref()?;
+        Some(compared(&growth.before.creations, &growth.beside.creations))
+    }),
     ("memory of a node after each step, MiB", |run| {
         let after = run.moments.iter().map(|moment| {
             let resident = resident_mib(moment.resident_bytes.iter().copied());
@@ -270,21 +295,17 @@ fn came_back(absence: &Absence) -> String {
 }
 
 fn noticed(of: fn(&Beside) -> &Outcomes, absence: &Absence) -> String {
-    let errors = |beside: &Beside| of(beside).asked - of(beside).acknowledged;
-    let latency = |beside: &Beside| spread(of(beside).latency);
-    let failed = match errors(&absence.before) + errors(&absence.beside) {
+    compared(of(&absence.before), of(&absence.beside))
+}
+
+fn compared(before: &Outcomes, beside: &Outcomes) -> String {
+    let errors = |outcomes: &Outcomes| outcomes.asked - outcomes.acknowledged;
+    let failed = match errors(before) + errors(beside) {
         0 => String::new(),
-        _ => format!(
-            " ({} and {} failed)",
-            errors(&absence.before),
-            errors(&absence.beside)
-        ),
+        _ => format!(" ({} and {} failed)", errors(before), errors(beside)),
     };
-    format!(
-        "{} → {}{failed}",
-        latency(&absence.before),
-        latency(&absence.beside)
-    )
+    let (before, beside) = (spread(before.latency), spread(beside.latency));
+    format!("{before} → {beside}{failed}")
 }
 
 fn rate(wake: &Wake) -> String {

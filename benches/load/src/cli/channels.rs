@@ -81,6 +81,9 @@ pub struct Channels {
     /// How long to observe a node that returns after a long outage (away) or with an empty disk (rejoin)
     #[arg(long, default_value = "300s", value_parser = names::duration)]
     return_within: Duration,
+    /// At the end, add a node and rebalance, for at most --return-within. With --data, this needs --remove
+    #[arg(long, conflicts_with_all = ["keep", "prepare_only"])]
+    grow: bool,
     /// Append the results to this file as one JSON line
     #[arg(long)]
     json: Option<PathBuf>,
@@ -139,6 +142,11 @@ impl Channels {
             (false, false) => Mode::Both,
         };
         let data = match self.data {
+            Some(_) if self.grow && !self.remove => {
+                return Err(
+                    "--grow changes the cluster in --data for good: add --remove".to_owned(),
+                );
+            }
             Some(directory) => Data::Given {
                 directory,
                 remove: self.remove,
@@ -168,6 +176,7 @@ impl Channels {
             sockets: self.sockets,
             active: self.active,
             return_within: self.return_within,
+            grows: self.grow,
         })
     }
 }
