@@ -2,6 +2,7 @@
 
 mod draining;
 mod joining;
+mod recovering;
 mod removing;
 mod requests;
 
