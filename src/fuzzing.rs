@@ -103,7 +103,8 @@ pub fn cluster_toml(bytes: &[u8]) {
     match Config::parse(text, "fuzz", 1, &Overrides::default()) {
         Ok(config) => {
             assert!(config.node(1).is_some());
-            assert!((1..=crate::config::REPLICATION_MAX).contains(&config.replication));
+            let valid = 1..=crate::config::REPLICATION_MAX;
+            assert!(config.replication.is_none_or(|it| valid.contains(&it)));
             assert!(config.heartbeat < config.election_timeout);
         }
         Err(error) => assert!(!error.to_string().is_empty()),

@@ -351,12 +351,11 @@ impl File {
     /// Validates ranges, names and addresses.
     pub fn check(self) -> Result<Config, ConfigError> {
         let nodes = check_nodes(self.node)?;
-        let replication = match self.cluster.replication {
-            Some(replication) => replication,
-            None => nodes.len().min(3),
-        };
+        let replication = self.cluster.replication;
         // The file of a node in a running cluster need not list all nodes, so startup checks that there are enough.
-        within("cluster.replication", replication, 1..=REPLICATION_MAX)?;
+        if let Some(replication) = replication {
+            within("cluster.replication", replication, 1..=REPLICATION_MAX)?;
+        }
         let moves = check_moves(&self.cluster)?;
         check_name("cluster.name", &self.cluster.name)?;
         let limits = check_limits(&self.limits)?;

@@ -66,7 +66,7 @@ pub struct Config {
     /// The cluster name. It must be equal on all nodes.
     pub cluster: String,
     /// The number of replicas of each channel. It must be equal on all nodes, until an operator changes the roster.
-    pub replication: usize,
+    pub replication: Option<usize>,
     pub moves: MoveOptions,
     /// The nodes of a new cluster. In a running cluster, the roster lists the nodes, and these are addresses to try.
     pub nodes: Vec<NodeConfig>,
@@ -321,7 +321,7 @@ data_dir = "data/node-3"
     fn the_design_s_example_is_enough() {
         let config = parse(THREE).unwrap();
         assert_eq!(config.cluster, "test");
-        assert_eq!(config.replication, 3);
+        assert_eq!(config.replication, None);
         assert_eq!(config.limits, Limits::default());
         assert_eq!(config.node(1).unwrap().zone.as_deref(), Some("a"));
         assert_eq!(config.node(3).unwrap().api, "[::1]:8083");
@@ -341,7 +341,10 @@ data_dir = "data/node-3"
     fn a_single_node_replicates_to_itself() {
         let one = "[[node]]\nid = 1\napi = \"h:1\"\npeer = \"h:2\"\ndata_dir = \"d\"\n";
         let config = parse(one).unwrap();
-        assert_eq!((config.replication, config.cluster.as_str()), (1, "accord"));
+        assert_eq!(
+            (config.replication, config.cluster.as_str()),
+            (None, "accord")
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! This node's place in the roster: the checks of its configuration at startup, and draining.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use accord_raft::NodeId;
@@ -19,21 +20,22 @@ pub fn check_start(config: &Config, own: &NodeConfig, join: bool) -> Result<(), 
         return Err(ServeError::NoMemberToJoin(own.id));
     }
     let has_data = || accord_raft::check_data_dir(&own.data_dir, &config.cluster, own.id);
-    let (replication, nodes) = (config.replication, config.nodes.len());
+    let (replication, nodes) = (config.replication.unwrap_or(1), config.nodes.len());
     if replication > nodes && !join && !has_data().map_err(StartError::from)? {
         return Err(ServeError::TooFewNodes { replication, nodes });
     }
     Ok(())
 }
 
-/// Logs how the configuration differs from the roster, once this node has seen a managed one.
+/// Logs how the configuration differs from the roster, as soon as it does.
 pub async fn report_differences(app: &App, config: &Config) {
     let mut changes = app.node.roster();
     // The roster on disk may be outdated until the node is ready.
     while app.node.ready().is_err() {
         tokio::time::sleep_until(app.node.next_beat()).await;
     }
-    let Ok(roster) = changes.wait_for(|roster| roster.is_managed).await else {
+    let differs = |roster: &Arc<Roster>| !differences(config, roster).is_empty();
+    let Ok(roster) = changes.wait_for(differs).await else {
         return;
     };
     for difference in differences(config, &roster) {
@@ -74,11 +76,14 @@ fn differences(config: &Config, roster: &Roster) -> Vec<String> {
             accord_raft::nodes_named(&members),
         ));
     }
-    if u32::try_from(config.replication) != Ok(roster.replication) {
+    if let Some(replication) = config.replication
+        && u32::try_from(replication) != Ok(roster.replication)
+        && roster.is_managed
+    {
         differences.push(format!(
-            "cluster.replication is {} in the configuration, but {} in the cluster; change it with `accord cluster \
-             replication`",
-            config.replication, roster.replication,
+            "cluster.replication is {replication} in the configuration, but {} in the cluster; change it with \
+             `accord cluster replication`",
+            roster.replication,
         ));
     }
     differences

@@ -48,8 +48,8 @@ pub struct NodeOptions {
     /// addresses to try.
     pub members: Vec<Member>,
     /// The number of replicas of each channel. Must agree, and is ignored once an operator has changed the nodes
-    /// or the replication factor.
-    pub replication: usize,
+    /// or the replication factor. `None` means one for each node of the cluster, up to three.
+    pub replication: Option<usize>,
     /// Whether an empty data directory joins a running cluster, instead of bootstrapping one.
     pub join: bool,
     pub moves: MoveOptions,

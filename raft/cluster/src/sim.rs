@@ -66,6 +66,13 @@ impl Node {
         self.groups().get(GroupId(group)).confirm().await.ok()
     }
 
+    /// Campaigns without a pre-vote, as a candidate does that passed its pre-vote just before another one won.
+    pub async fn campaign(&self, group: u64) {
+        if let Ok(replica) = self.groups().get(GroupId(group)).replica().await {
+            replica.consensus.campaign(false).await;
+        }
+    }
+
     /// Drops all groups, as a process exit would. A node's components form reference cycles, which would leak
     /// with every simulated crash.
     pub fn abandon(&self) {

@@ -397,6 +397,16 @@ impl Consensus {
         self.engine.parts.copies.begin(node, last, throttle)
     }
 
+    /// Makes a leader step down, because `node` has reported the later term `term`. This is for a leader that is
+    /// removing itself, which its successor does not contact.
+    pub async fn step_down(&self, term: u64, node: NodeId) {
+        if let Some(raft) = self.engine.full_raft() {
+            // The vote is never reported, so it only prevents other votes in that term.
+            raft.vote_unasked(term, node, self.group().log_state().last)
+                .await;
+        }
+    }
+
     pub async fn transfer_leader(&self, to: NodeId) {
         if let Ok(raft) = self
             .engine

@@ -29,7 +29,9 @@ use lines::Lines;
 
 /// openraft logs each step at `info`, and each failed connection at `warn`. `accord_raft` logs the important
 /// events itself, once.
-const FILTER_DEFAULT: &str = "info,openraft=error";
+/// Two of its modules log the normal course of a replica's move as errors.
+const FILTER_DEFAULT: &str =
+    "info,openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off";
 /// The crates that make up `accord_raft`, each with its log target in earlier releases.
 const PARTS: [(&str, &str); 4] = [
     ("accord_consensus", "accord_raft::consensus"),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use accord_consensus::Leadership;
 use accord_runtime::vital;
 
-use super::CampaignQueue;
 use super::Elections;
 use crate::api::LeaderChange;
 use crate::group::GroupHandle;
@@ -32,7 +31,7 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 && !group.is_candidate()
                 && let Some(elections) = elections.upgrade()
             {
-                elections.ensure_leader(&group, CampaignQueue::LeaderLost);
+                elections.watch_election(&group);
             }
             had_leader = has_leader;
             if let Some(leader) = leadership.confirmed()

@@ -115,6 +115,21 @@ impl Elections {
         });
     }
 
+    /// Like [`Elections::ensure_leader`], but first waits for the election that has deposed the leader. A campaign
+    /// could depose its winner.
+    fn watch_election(self: &Arc<Self>, group: &GroupHandle) {
+        let (elections, search) = (Arc::clone(self), group.search());
+        tokio::spawn(async move {
+            let group = search.group.clone();
+            if let Some(replica) = group.open_replica() {
+                wait_for_leader(RETRY_DELAY, &replica, &group, None).await;
+            }
+            let line = CampaignQueue::LeaderLost;
+            elections.find_or_elect(group, line).await;
+            drop(search);
+        });
+    }
+
     /// Discovers the group's leader, or campaigns if there is none.
     async fn find_or_elect(self: Arc<Self>, group: GroupHandle, line: CampaignQueue) {
         let Some(replica) = group.open_replica() else {

@@ -52,6 +52,12 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
             {
                 confirmed.push(node)
             }
+            Some((node, Ok(answer))) if !membership.voters().contains(&leader) => {
+                if let Some(later) = kind::number(&answer) {
+                    replica.consensus.step_down(later, node).await;
+                    return Err(ReadError::NoLeader);
+                }
+            }
             Some(_) => {}
             None => return Err(ReadError::NoLeader),
         }

@@ -199,7 +199,7 @@ impl Groups {
         if roster.as_ref().is_some_and(|roster| roster.is_managed) {
             return true;
         }
-        let wanted = u32::try_from(self.ctx.options.replication).ok();
+        let wanted = Some(self.ctx.members.configured_replication());
         let replication = directory::replication(&replica.rows).ok();
         let nodes = directory::nodes(&replica.rows).unwrap_or_default();
         let mut known: Vec<_> = nodes.into_iter().map(|node| (node.id, node.zone)).collect();
@@ -232,7 +232,7 @@ impl Groups {
     pub(crate) fn set_nodes(&self) -> EncodedCommand {
         let members = self.ctx.options.members.iter();
         directory::SetNodes {
-            replication: u32::try_from(self.ctx.options.replication).unwrap_or(u32::MAX),
+            replication: self.ctx.members.configured_replication(),
             nodes: members
                 .map(|member| (member.node, member.zone.as_deref()))
                 .collect(),

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use accord_runtime::pause;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
 use futures_util::StreamExt;
@@ -21,6 +22,8 @@ use crate::groups::Groups;
 
 /// The time to wait for one successor before trying the next, in milliseconds.
 const SUCCESSOR_TIMEOUT_MS: u64 = 1_000;
+/// The interval at which a leader that has left its group checks whether a successor was elected.
+const PROBE_INTERVAL: Duration = Duration::from_millis(25);
 /// The interval between scans of the groups that this node leads.
 const SCAN_INTERVAL: Duration = PING_EVERY.saturating_mul(3);
 /// The maximum number of concurrent transfers. Each starts openraft on all replicas of its group.
@@ -56,8 +59,8 @@ pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>)
         if is_due {
             transfer_all(&groups, handicap).await;
         }
-        let pause = if is_due { SCAN_INTERVAL } else { PING_EVERY };
-        tokio::time::sleep_until(ctx.next_beat(pause)).await;
+        let interval = if is_due { SCAN_INTERVAL } else { PING_EVERY };
+        tokio::time::sleep_until(ctx.next_beat(interval)).await;
     }
 }
 
@@ -122,8 +125,21 @@ async fn transfer(group: GroupHandle, successors: Vec<NodeId>) -> bool {
     }
     loop {
         let led = async { while leads(&group) && changes.changed().await {} };
+        let probing = async {
+            loop {
+                pause(PROBE_INTERVAL).await;
+                if !replica.consensus.voters().contains(&group.ctx.node()) {
+                    // The successor does not contact a removed leader. A read reveals the new term.
+                    let _ = group.confirm().await;
+                }
+            }
+        };
         // On timeout, try another successor.
-        let _ = tokio::time::timeout(Duration::from_millis(SUCCESSOR_TIMEOUT_MS), led).await;
+        tokio::select! {
+            () = led => {}
+            () = probing => {}
+            () = pause(Duration::from_millis(SUCCESSOR_TIMEOUT_MS)) => {}
+        }
         if !leads(&group) || group.ctx.is_draining() {
             return true;
         }

@@ -40,6 +40,7 @@ use fingerprint::Fingerprint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use fingerprint::fuzz as fuzz_fingerprint;
 
+const REPLICATION_DEFAULT: usize = 3;
 /// Set on a disk that was first started with `--join`. Such a node never bootstraps a cluster.
 const JOINED_FACT: &str = "joined";
 /// Set once this node has learned of its removal.
@@ -83,7 +84,7 @@ impl Members {
         }
         let has_joined = has_joined(store)?;
         let stored = stored.filter(|it| it.members.contains_key(&node));
-        let configured = configured(options, has_joined);
+        let configured = configured(options, stored.as_ref(), has_joined);
         Ok(Members {
             node,
             store: store.clone(),
@@ -117,6 +118,11 @@ impl Members {
     /// Whether this node was added to a running cluster.
     pub(crate) fn has_joined(&self) -> bool {
         self.has_joined
+    }
+
+    /// Returns the replication factor in the file, or its default.
+    pub(crate) fn configured_replication(&self) -> u32 {
+        self.configured.replication
     }
 
     pub(crate) fn transport(&self) -> Option<&Transport> {
@@ -255,7 +261,12 @@ pub(crate) fn has_joined(store: &Store) -> Result<bool, StartError> {
     Ok(store.fact(JOINED_FACT).map_err(storage_error)?.is_some())
 }
 
-fn configured(options: &NodeOptions, has_joined: bool) -> Roster {
+fn configured(options: &NodeOptions, stored: Option<&Roster>, has_joined: bool) -> Roster {
+    // Once there is a roster, the file may list more or fewer nodes than the cluster has.
+    let nodes = stored.map_or(options.members.len(), |it| it.members.len());
+    let replication = options
+        .replication
+        .unwrap_or(nodes.min(REPLICATION_DEFAULT));
     let members = options.members.iter().map(|member| {
         let described = roster::Member {
             api: member.api.clone(),
@@ -269,7 +280,7 @@ fn configured(options: &NodeOptions, has_joined: bool) -> Roster {
         (member.node, described)
     });
     Roster {
-        replication: u32::try_from(options.replication).unwrap_or(u32::MAX),
+        replication: u32::try_from(replication).unwrap_or(u32::MAX),
         members: members.collect(),
         ..Roster::default()
     }

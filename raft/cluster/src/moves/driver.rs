@@ -288,7 +288,10 @@ async fn led_replica(group: &GroupHandle) -> Result<Arc<Replica>, Step> {
         ReadError::Storage(_) => Step::Failed(error.to_string()),
         _ => Step::NotLeader(None),
     })?;
-    if !replica.consensus.leadership().is_this_node() {
+    let voters = replica.consensus.voters();
+    // A node that the group has removed hears of no leader.
+    let is_member = voters.is_empty() || voters.contains(&group.ctx.node());
+    if is_member && !replica.consensus.leadership().is_this_node() {
         // On timeout, the coordinator tries another replica.
         let _ = timeout(LEADER_WAIT, group.caught_up(Consistency::Linearizable)).await;
     }

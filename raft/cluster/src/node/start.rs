@@ -277,7 +277,7 @@ mod tests {
                 peer: "127.0.0.1:0".into(),
                 zone: None,
             }],
-            replication: 1,
+            replication: None,
             data_dir: dir.into(),
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             timing: Timing::default(),

@@ -96,7 +96,7 @@ mod tests {
                 peer: "127.0.0.1:1".into(),
                 zone: None,
             }],
-            replication: 1,
+            replication: None,
             data_dir: dir.path().into(),
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             timing: Timing::default(),

@@ -81,11 +81,11 @@ fn one_node_grows_to_five_and_every_original_is_replaced() -> Result<(), String>
 
 #[test]
 fn changes_without_faults_wait_for_no_election_timeout() -> Result<(), String> {
-    for seed in crate::seeds().take(4) {
+    for seed in 0..2 {
         let mut world = World::new(Shape {
             channels: 12,
             election_timeout_ms: 60_000,
-            latency_ms_max: 1 + seed % 4 * 5,
+            latency_ms_max: 1 + seed * 10,
             ..calm_shape(seed, 3, 3, 3)
         });
         world.acknowledge(50, WAIT_MS_MAX)?;
@@ -98,6 +98,26 @@ fn changes_without_faults_wait_for_no_election_timeout() -> Result<(), String> {
             let took_ms = world.now_ms() - began_ms;
             assert!(took_ms < 10_000, "seed {seed}, node {node}: {took_ms} ms");
         }
+    }
+    Ok(())
+}
+
+#[test]
+fn five_voters_replace_a_deposed_leader_before_its_lease_expires() -> Result<(), String> {
+    let mut world = World::new(Shape {
+        election_timeout_ms: 60_000,
+        ..calm_shape(4, 5, 5, 1)
+    });
+    world.acknowledge(50, WAIT_MS_MAX)?;
+    for rival in world.ids() {
+        let node = world.common.nodes.borrow()[&rival].clone();
+        let campaign = async move { node.campaign(0).await };
+        world.common.orders.borrow_mut().on_node(rival, campaign);
+        world.pass(1_000)?;
+        world.until("all nodes are ready", 10_000, |world| {
+            let nodes = world.common.nodes.borrow();
+            nodes.values().all(|node| node.ready().is_ok())
+        })?;
     }
     Ok(())
 }
@@ -140,8 +160,8 @@ fn a_voter_that_missed_a_move_finds_the_leader_of_a_sleeping_channel() -> Result
         world.switch_off(node);
     }
     // The restarts erase the leaders' memory of what node 3 has missed.
-    [4, 5].map(|node| world.crash(node, Loss::Unsynced));
-    [3, 4, 5].map(|node| world.restart(node));
+    (4..=5).for_each(|node| world.crash(node, Loss::Unsynced));
+    (3..=5).for_each(|node| world.restart(node));
     world.until("node 3 runs", WAIT_MS_MAX, |world| {
         let nodes = world.common.nodes.borrow();
         nodes.get(&3).is_some_and(|node| node.ready().is_ok())

@@ -706,7 +706,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         node,
         // A spare machine knows only the machines with lower ids, of which some may be gone or never have joined.
         members: (1..=shape.nodes.max(node)).map(member).collect(),
-        replication: shape.replication,
+        replication: Some(shape.replication),
         join: node > shape.nodes,
         moves: MoveOptions {
             // In some runs so low that a copy takes seconds.

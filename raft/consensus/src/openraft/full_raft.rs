@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_storage as storage;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use bytes::Bytes;
@@ -176,6 +177,7 @@ impl FullRaft {
         mut request: VoteRequest<TypeConfig>,
         ignores_lease: bool,
     ) -> Result<Bytes, Rejection> {
+        self.end_lease_of_candidate(&request).await;
         request.leadership_transfer |= ignores_lease;
         let answer = self.raft.vote(request).await.map_err(Rejection::of)?;
         Ok(encode_vote_response(&answer))
@@ -193,12 +195,38 @@ impl FullRaft {
         }
     }
 
+    /// Votes for `node` in `term`, if that is later than the own term. `last` is the end of the own log.
+    pub(crate) async fn vote_unasked(&self, term: u64, node: NodeId, last: Option<storage::LogId>) {
+        let vote = types::vote(storage::Vote {
+            term,
+            node,
+            committed: false,
+        });
+        let mut request = VoteRequest::new(vote, last.map(types::log_id));
+        request.leadership_transfer = true;
+        // A stopped replica does not lead.
+        let _ = self.raft.vote(request).await;
+    }
+
     pub(crate) async fn on_pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<Bytes, Rejection> {
+        self.end_lease_of_candidate(&request).await;
         let answer = self.raft.pre_vote(request).await.map_err(Rejection::of)?;
         Ok(encode_vote_response(&answer))
+    }
+
+    /// Ends the leader's lease if that leader campaigns for a later term, and so has stepped down. With more than three
+    /// voters, the followers that still honour the lease could otherwise block every candidate until it expires.
+    async fn end_lease_of_candidate(&self, request: &VoteRequest<TypeConfig>) {
+        let own = self.raft.server_metrics().borrow_watched().vote;
+        let (held, asked) = (types::stored_vote(&own), types::stored_vote(&request.vote));
+        if held.committed && held.node == asked.node && held.term < asked.term {
+            // A transfer to another node only ends the lease. It fails only if the replica has stopped.
+            let transfer = TransferLeaderRequest::new(own, held.node, None);
+            let _ = self.raft.handle_transfer_leader(transfer).await;
+        }
     }
 
     pub(crate) async fn on_transfer_leader(

@@ -216,7 +216,7 @@ fn the_configuration_sets_the_replication_factor_until_an_operator_does() {
     );
     directory.change(ClusterChange::SetReplication(2)).unwrap();
     directory.ask(&[configured()]);
-    assert_eq!(replication(directory.rows()), Ok(2));
+    assert_eq!(replication(directory.rows()).unwrap(), 2);
 }
 
 #[test]
