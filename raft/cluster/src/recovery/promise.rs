@@ -59,10 +59,10 @@ pub(crate) async fn promise(
         known_lost: &[],
         source: witness.repair_source(group.id),
     };
-    let decided = match inquire(group, inquiry).await {
+    let decided = match inquire(witness, group, inquiry).await {
         Err(NoTerm::NeedsSecondRound(lost)) => {
             inquiry.known_lost = &lost;
-            inquire(group, inquiry).await
+            inquire(witness, group, inquiry).await
         }
         decided => decided,
     };
@@ -85,7 +85,7 @@ pub(crate) async fn promise(
 }
 
 /// Runs one round of inquiry, and returns the term to vote in.
-async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
+async fn inquire(witness: &Witness, group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
     let calls = inquiry.others.iter().filter_map(|node| {
         let call = group.ask(*node, kind::TERM, INQUIRY_DEADLINE)?;
         Some(async move { (*node, call.await) })
@@ -127,7 +127,7 @@ async fn inquire(group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
             let smallest = it.voters_min();
             it.voters == [group.ctx.node()] || (lost > 0 && lost + 1 + quorum(smallest) > smallest)
         });
-    match lacks_majority && inquiry.source.is_none() {
+    match lacks_majority && inquiry.source.or(witness.sole_source()).is_none() {
         true => Err(NoTerm::MajorityLost),
         false => Ok(term),
     }
