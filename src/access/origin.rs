@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use accord_raft::Node;
+use accord_raft::NodeState;
 use accord_raft::Roster;
 use axum::http::HeaderMap;
 use axum::http::Uri;
@@ -94,7 +95,10 @@ impl Siblings {
             return Vec::new();
         };
         let roster = Arc::clone(&roster.borrow());
-        let nodes = roster.members.iter().map(|(id, member)| Sibling {
+        // The address of a joining node may be mistyped.
+        let joined = roster.members.iter();
+        let joined = joined.filter(|(_, member)| member.state != NodeState::Joining);
+        let nodes = joined.map(|(id, member)| Sibling {
             id: *id,
             origins: origins_of(self.scheme, &member.api),
         });
@@ -147,8 +151,9 @@ fn is_member_host(node: &Node, host: &str) -> bool {
     let roster = roster.borrow();
     let mut apis = roster
         .members
-        .values()
-        .filter_map(|it| Host::parse(&it.api));
+        .iter()
+        .filter(|(id, it)| **id == node.id() || it.state != NodeState::Joining)
+        .filter_map(|(_, it)| Host::parse(&it.api));
     apis.any(|api| api.has_name_of(&host))
 }
 

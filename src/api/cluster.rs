@@ -221,7 +221,13 @@ struct UpgradeResponse {
 }
 
 /// Finalizes an upgrade. Afterwards no node can roll back to the previous version.
-pub async fn finalize_upgrade(State(app): State<Arc<App>>) -> Result<Response, Problem> {
+pub async fn finalize_upgrade(
+    State(app): State<Arc<App>>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    if Query::parse(query.as_deref()).is_ok_and(|it| it.flag("dry_run", false).unwrap_or(true)) {
+        return Err(Problem::bad_request("An upgrade has no dry run."));
+    }
     let feature_level = app.node.raise_feature_level().await?;
     Ok(json_of(&UpgradeResponse { feature_level }))
 }

@@ -99,10 +99,6 @@ impl Overview {
 }
 
 impl NodeView {
-    pub fn drains(&self) -> bool {
-        matches!(self.state.as_deref(), Some("draining" | "leaving"))
-    }
-
     /// A joining node has no data and no vote, and its address may be mistyped.
     fn is_joining(&self) -> bool {
         self.state.as_deref() == Some("joining")

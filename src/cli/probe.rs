@@ -41,6 +41,8 @@ pub struct Probe {
     client: outbound::Client,
     scheme: &'static str,
     token: Option<String>,
+    /// The addresses that must not receive the token.
+    untrusted: Vec<String>,
 }
 
 impl Probe {
@@ -66,7 +68,13 @@ impl Probe {
             client: outbound::Client::new(outbound::tls_config(authorities.unwrap_or_default())),
             scheme: config.tls.scheme(),
             token: token_from_environment().or_else(signed),
+            untrusted: Vec::new(),
         }
+    }
+
+    /// Sends later requests to `api` without the token.
+    pub fn distrust(&mut self, api: &str) {
+        self.untrusted.push(api.to_owned());
     }
 
     /// Requests `path` from the node at the address `api`. Returns the status and the body of the response.
@@ -88,10 +96,12 @@ impl Probe {
     ) -> io::Result<(u16, Bytes)> {
         let url =
             Endpoint::parse(&format!("{}://{api}{path}", self.scheme)).map_err(io::Error::other)?;
+        let is_trusted = self.untrusted.iter().all(|it| it != api);
+        let token = self.token.as_deref().filter(|_| is_trusted);
         for _ in 0..ATTEMPTS_MAX {
             match self
                 .client
-                .send(method.clone(), &url, self.token.as_deref(), timeout)
+                .send(method.clone(), &url, token, timeout)
                 .await?
             {
                 (429, _) => accord_raft::pause(REQUEST_TIMEOUT).await,

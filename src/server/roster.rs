@@ -16,10 +16,10 @@ use crate::ops::app::App;
 
 /// Checks that the configuration suffices to join a cluster, or to bootstrap one if the node has no data.
 pub fn check_start(config: &Config, own: &NodeConfig, join: bool) -> Result<(), ServeError> {
-    if join && config.nodes.len() == 1 {
+    let has_data = || accord_raft::check_data_dir(&own.data_dir, &config.cluster, own.id);
+    if join && config.nodes.len() == 1 && !has_data().map_err(StartError::from)? {
         return Err(ServeError::NoMemberToJoin(own.id));
     }
-    let has_data = || accord_raft::check_data_dir(&own.data_dir, &config.cluster, own.id);
     let (replication, nodes) = (config.replication.unwrap_or(1), config.nodes.len());
     if replication > nodes && !join && !has_data().map_err(StartError::from)? {
         return Err(ServeError::TooFewNodes { replication, nodes });

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::time::UNIX_EPOCH;
 
 use accord_raft::Inventory;
+use accord_raft::NotReady;
 use accord_raft::RecoverOptions;
 use accord_raft::Recoverable;
 use accord_raft::Roster;
@@ -18,6 +19,7 @@ use super::members::Contact;
 use super::probe::Probe;
 use super::probe::is_tls_mismatch;
 use super::target::Target;
+use crate::config::Config;
 use confirm::confirm;
 
 #[derive(Debug, clap::Args)]
@@ -44,12 +46,13 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     let node = options.target.node;
     let (config, own) = options.target.load()?;
     let listed = members::in_file(&config, node);
-    let probe = Probe::new(&config);
+    let mut probe = Probe::new(&config);
     data_owner::switch_to_owner(&own.data_dir)?;
-    let ensure_down =
-        |nodes: &[Contact]| ensure_cluster_is_down(&probe, &config.cluster, nodes, node);
+    let ensure_down = |probe: &Probe, nodes: &[Contact]| {
+        ensure_cluster_is_down(probe, &config.cluster, nodes, node)
+    };
     // Check before opening the store as well: a running node locks it, which would hide the more useful error.
-    ensure_down(&listed)?;
+    ensure_down(&probe, &listed)?;
     let copy = Recoverable::open(RecoverOptions {
         cluster: config.cluster.clone(),
         node,
@@ -58,8 +61,12 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     })?;
     let stored = copy.roster()?;
     let contacts = members::with_stored(listed.clone(), &stored, node);
+    // The addresses in an old copy may belong to other machines by now.
+    for contact in contacts.iter().filter(|it| !listed.contains(it)) {
+        probe.distrust(&contact.api);
+    }
     if contacts != listed {
-        ensure_down(&contacts)?;
+        ensure_down(&probe, &contacts)?;
     }
     let others: Vec<u64> = contacts.iter().map(|other| other.id).collect();
     let dir = own.data_dir.display();
@@ -69,9 +76,10 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     );
     println!("\n{}", describe_consequences(&others));
     print!("{}", describe_unchecked(&contacts, &stored));
+    print!("{}", describe_unlisted(&config, &stored));
     if !options.yes {
         confirm()?;
-        ensure_down(&contacts)?;
+        ensure_down(&probe, &contacts)?;
     }
     copy.begin()?;
     let config = options.target.file.config.display();
@@ -111,6 +119,20 @@ fn describe_unchecked(contacts: &[Contact], stored: &Roster) -> String {
     warnings.collect()
 }
 
+/// Warns of each node that only the stored roster lists.
+fn describe_unlisted(config: &Config, stored: &Roster) -> String {
+    let is_unlisted = |id: &u64| config.nodes.iter().all(|node| node.id != *id);
+    let unlisted = stored.members.iter().filter(|(id, _)| is_unlisted(id));
+    let warnings = unlisted.map(|(id, member)| {
+        format!(
+            "Node {id} is not in the file, so this node will connect to it at {:?}. If this is a drill, first list it \
+             with another address.\n",
+            member.peer
+        )
+    });
+    warnings.collect()
+}
+
 /// Fails if one of the nodes serves requests, or a member that they know of.
 fn ensure_cluster_is_down(
     probe: &Probe,
@@ -145,13 +167,17 @@ async fn check_not_serving(probe: &Probe, node: &Contact) -> Result<(), String> 
     let reason = match probe.get(api, "/readyz").await {
         Ok((200, _)) => return serves("is ready"),
         // A node that is not ready, or a proxy whose node is down. A draining node is never ready.
-        Ok((500.., _)) => {
-            let overview = members::overview(probe, node).await;
-            let draining = overview.filter(|it| it.node(*id).is_some_and(|own| own.drains()));
-            return match draining.is_some_and(|it| it.has_quorum()) {
-                true => serves("reaches a majority"),
-                false => Ok(()),
-            };
+        Ok((500.., body)) => {
+            let body = String::from_utf8_lossy(&body);
+            let drains = [NotReady::Draining, NotReady::Leaving];
+            if !drains.iter().any(|it| body.contains(&it.to_string())) {
+                return Ok(());
+            }
+            match members::overview(probe, node).await {
+                Some(overview) if overview.has_quorum() => return serves("reaches a majority"),
+                Some(_) => return Ok(()),
+                None => "it is draining, and /api/cluster cannot be read".to_owned(),
+            }
         }
         Ok((status, _)) => format!("/readyz returned {status}"),
         Err(error) if is_tls_mismatch(&error) => error.to_string(),

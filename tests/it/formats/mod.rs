@@ -99,6 +99,8 @@ fn the_nodes_of_level_5_change_only_after_the_upgrade() {
         cluster.wait_all_ready().await.unwrap();
 
         let api = cluster.api(1);
+        let dry_run = api.send("POST", "/api/cluster/upgrade?dry_run=true", &[], "");
+        assert_problem(&dry_run.await.unwrap(), 400);
         let drain = "/api/cluster/nodes/3/drain";
         for target in [drain, "/api/cluster/nodes/3/drain?dry_run=true"] {
             assert_problem(&api.send("PUT", target, &[], "").await.unwrap(), 501);

@@ -7,6 +7,7 @@ use super::{
     EXIT_CODE_REMOVED, bootstrap, change, column, exit_code, join, machines, remove, settled,
 };
 use crate::agents::{endpoint, openai, reply_to, with_replies};
+use crate::rejoin::said;
 use crate::support::{SOON, run};
 
 #[test]
@@ -70,6 +71,9 @@ fn a_dead_node_is_removed_and_learns_of_it_when_it_returns() {
         }
         cluster.start_node(4).unwrap();
         assert_eq!(exit_code(&cluster, 4).await, Some(EXIT_CODE_REMOVED));
+        (1..=3).for_each(|node| cluster.kill(node).unwrap());
+        let recovery = said(&cluster.run_command(4, "recover", &["--yes"]).unwrap());
+        assert!(recovery.contains("use another node"), "{recovery}");
     });
 }
 

@@ -70,7 +70,7 @@ impl Members {
         let stored = roster::of(&UnopenedRows::new(store.clone(), DIRECTORY));
         let stored = stored.map_err(storage_error)?;
         let is_removed = stored.as_ref().is_some_and(|it| it.removed.contains(&node));
-        if is_removed || store.fact(REMOVED_FACT).map_err(storage_error)?.is_some() {
+        if is_removed || was_removed(store)? {
             return Err(StartError::Removed(node));
         }
         if options.join
@@ -259,6 +259,14 @@ impl Members {
 /// If the store cannot be read.
 pub(crate) fn has_joined(store: &Store) -> Result<bool, StartError> {
     Ok(store.fact(JOINED_FACT).map_err(storage_error)?.is_some())
+}
+
+/// Whether this disk's node has learned of its removal.
+///
+/// # Errors
+/// If the store cannot be read.
+pub(crate) fn was_removed(store: &Store) -> Result<bool, StartError> {
+    Ok(store.fact(REMOVED_FACT).map_err(storage_error)?.is_some())
 }
 
 fn configured(options: &NodeOptions, stored: Option<&Roster>, has_joined: bool) -> Roster {

@@ -210,7 +210,7 @@ impl Service for PeerService {
     }
 
     fn refused_by(&self, node: NodeId, reason: Reason) {
-        if reason == Reason::Removed {
+        if reason == Reason::Removed && !self.services.witness.may_predate_recovery(node) {
             self.services.ctx.members.set_removed();
         } else if reason == Reason::OtherIdentity {
             let witness = Arc::clone(&self.services.witness);

@@ -26,6 +26,7 @@ use super::state::Recovery;
 use super::state::recovered_fact;
 use crate::api::StartError;
 use crate::groups::holding;
+use crate::members;
 use crate::witness;
 
 /// The maximum number of missing channels listed by name. The rest are only counted.
@@ -187,7 +188,7 @@ fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, 
         return Err(RecoverError::Nothing(options.data_dir.clone()));
     }
     let voters = stored_membership(store, DIRECTORY).map_err(unreadable)?;
-    if !voters.voters().contains(&options.node) {
+    if !voters.voters().contains(&options.node) || members::was_removed(store)? {
         return Err(RecoverError::NoVote);
     }
     let mut inventory = Inventory::default();

@@ -261,6 +261,11 @@ impl Witness {
         others.chain([(self.node, self.disk)]).collect()
     }
 
+    /// Whether this node is the source of `accord recover`, and has not seen `node` in the new era.
+    pub(crate) fn may_predate_recovery(&self, node: NodeId) -> bool {
+        self.era().source() == Some(self.node) && !lock(&self.seen).contains_key(&node)
+    }
+
     /// Returns the source node of `accord recover`, if this node must copy all data from it. That is the case
     /// if this node had no earlier disk in the current era, and so has no lost votes or acknowledgements.
     pub(crate) fn sole_source(&self) -> Option<NodeId> {

@@ -97,7 +97,7 @@ pub enum ClusterRejection {
     IdInUse(u64),
     #[error("node {0} was removed, and an id is never used again")]
     IdRemoved(u64),
-    #[error("a node id must be from 1 to {}", i64::MAX)]
+    #[error("a node id must be from 1 to {}", u32::MAX)]
     InvalidId,
     #[error("node {node} already has the address {address}")]
     AddressInUse { node: u64, address: String },
@@ -203,8 +203,8 @@ impl Roster {
     fn add(&mut self, id: Option<u64>, member: Member) -> Result<u64, ClusterRejection> {
         let highest = self.members.keys().chain(&self.removed).max();
         let id = id.unwrap_or_else(|| highest.map_or(1, |id| id.saturating_add(1)));
-        // A configuration file cannot hold a larger integer.
-        if id == 0 || i64::try_from(id).is_err() {
+        // A configuration file cannot hold a larger id.
+        if id == 0 || u32::try_from(id).is_err() {
             return Err(ClusterRejection::InvalidId);
         }
         if self.members.contains_key(&id) {
