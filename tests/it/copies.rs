@@ -110,12 +110,27 @@ fn a_node_in_the_configuration_does_not_become_a_member() {
         let cluster = started(options(1)).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
         post(&cluster, &channel, &[1], 5).await;
+        // The roster is stored just after the first start. A rebalance needs it, and changes nothing here.
+        let rebalanced = wait_until("the roster", SOON, || async {
+            let api = cluster.api(1);
+            let answer = api.send("POST", "/api/cluster/rebalance", &[], "").await;
+            let answer = answer.unwrap();
+            (answer.status == 202).then_some(()).ok_or(answer.text())
+        });
+        rebalanced.await.unwrap();
         cluster.stop(1, SOON).await.unwrap();
         let config = cluster.config_path(1);
         let before = fs::read_to_string(config).unwrap();
-        fs::write(config, before + &unused_node(2)).unwrap();
+        let by_default = before.replace("replication = 1\n", "");
+        fs::write(config, by_default + &unused_node(2)).unwrap();
         cluster.start_node(1).unwrap();
         cluster.wait_ready(1).await.unwrap();
+        logged(&cluster, 1, "but the cluster has node 1;").await;
+        let overview = cluster.api(1).get("/api/cluster").await.unwrap();
+        assert_eq!(
+            overview.json::<serde_json::Value>().unwrap()["replication"],
+            1
+        );
         assert_eq!(cluster.api(1).cluster().await.unwrap().nodes.len(), 1);
         assert_eq!(read_whole(&cluster.api(1), &channel).await.len(), 5);
     });
