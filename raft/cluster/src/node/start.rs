@@ -206,6 +206,7 @@ async fn introduce_nodes(services: Arc<Services>) {
                 groups.record_next_group(next);
             }
             if groups.knows_nodes() {
+                services.ctx.members.refresh();
                 if let Some(difference) = health::replication_mismatch(&services) {
                     tracing::warn!("{difference}");
                 }
