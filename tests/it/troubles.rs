@@ -227,10 +227,25 @@ async fn behind_a_door(misled: usize) -> (Door, Cluster) {
         ..NodePlace::default()
     };
     let mut options = options(3);
-    options.places = vec![place; misled];
-    let cluster = Cluster::launch(options).unwrap();
-    door.leads_to.send_replace(Some(cluster.peer_addr(3)));
+    options.places = vec![place; 3];
+    options.places[misled..2].fill(NodePlace::default());
+    let cluster = Cluster::prepare(options).unwrap();
+    // Node 3 announces the door's address too. Otherwise the others would fall back to its real one.
+    let mut addresses = cluster.addresses(3);
+    addresses.peer_listen = Some(addresses.peer);
+    cluster.set_addresses(3, addresses);
+    cluster.update_config(3).unwrap();
+    door.leads_to.send_replace(Some(addresses.peer));
+    (1..=3).for_each(|node| cluster.start_node(node).unwrap());
     cluster.wait_all_ready().await.unwrap();
+    let announced = wait_until("node 3's address in the roster", SOON, || async {
+        let overview = cluster.api(2).get("/api/cluster").await.unwrap();
+        let peer = &overview.json::<Value>().unwrap()["nodes"][2]["peer"];
+        (*peer == door.address.to_string())
+            .then_some(())
+            .ok_or(peer.to_string())
+    });
+    announced.await.unwrap();
     (door, cluster)
 }
 

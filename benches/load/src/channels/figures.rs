@@ -365,7 +365,15 @@ pub fn example(channels: u64) -> Figures {
         }),
         away: Some(absence(5_000, 0)),
         rejoin: Some(absence(0, channels)),
-        growth: None,
+        growth: Some(Growth {
+            join_seconds: 3.0,
+            seconds: 60.0,
+            pending: 0,
+            replicas: vec![channels * 3 / 4; 4],
+            resident_bytes_max: 200 << 20,
+            before: beside.clone(),
+            beside: beside.clone(),
+        }),
         moments: vec![Moment {
             after: "wake".to_owned(),
             asleep: true,
