@@ -3,7 +3,10 @@
 use accord_jepsen::ClusterOptions;
 use serde_json::{Value, json};
 
-use super::{addresses, bootstrap, change, column, machines, overview, send};
+use super::{
+    addresses, bootstrap, change, column, edit_file, machines, overview, send, settled,
+    start_joining,
+};
 use crate::support::{assert_problem, run};
 
 #[test]
@@ -125,7 +128,7 @@ fn a_change_is_refused_with_its_reason() {
 }
 
 #[test]
-fn a_repeated_add_has_one_effect_and_admits_its_host() {
+fn a_repeated_add_has_one_effect_and_admits_its_host_once_it_has_joined() {
     run(120, async {
         let extra = "\n[auth]\nanonymous = 'write'\nallowed_hosts = []\n".to_owned();
         let cluster = bootstrap(
@@ -156,6 +159,14 @@ fn a_repeated_add_has_one_effect_and_admits_its_host() {
             422,
         );
         assert_eq!(column(&overview(&api).await, "id"), json!([1, 2]));
+        assert_problem(&as_new().await, 403);
+        let listen = cluster.api_addr(2);
+        edit_file(&cluster, 2, |text| {
+            let named = format!("api = \"new.test:8081\"\napi_listen = \"{listen}\"");
+            text.replace(&format!("api = \"{listen}\""), &named)
+        });
+        start_joining(&cluster, 2);
+        settled(&api, &[1, 2]).await;
         assert_eq!(as_new().await.status, 200);
     });
 }
