@@ -203,7 +203,7 @@ fn fifty_nodes() -> Result<(), String> {
         world.pass(2_000)?;
         let sent = |world: &World| {
             let nodes = world.common.nodes.borrow();
-            ["peer_frames_out_total", "peer_bytes_out_total"]
+            ["peer_frames_out_total", "peer_sent_bytes_total"]
                 .map(|name| nodes.values().map(|node| metric(node, name)).sum::<u64>() / size)
         };
         let before = sent(&world);
