@@ -102,6 +102,14 @@ impl Members {
         Arc::clone(&self.view.borrow())
     }
 
+    /// Returns the view, or the roster in this node's directory if that is later. It changes no link.
+    pub(crate) fn latest(&self) -> Arc<Roster> {
+        let view = self.view();
+        let stored = self.stored().filter(|it| it.revision > view.revision);
+        let stored = stored.filter(|it| it.members.contains_key(&self.node));
+        stored.map_or(view, Arc::new)
+    }
+
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Roster>> {
         self.view.subscribe()
     }
@@ -154,10 +162,15 @@ impl Members {
 
     /// Adopts the roster in this node's directory.
     pub(crate) fn refresh(&self) {
-        match roster::of(&UnopenedRows::new(self.store.clone(), DIRECTORY)) {
-            Ok(stored) => stored.into_iter().for_each(|roster| self.adopt(roster)),
-            Err(error) => tracing::debug!(%error, "the roster cannot be read"),
+        if let Some(roster) = self.stored() {
+            self.adopt(roster);
         }
+    }
+
+    fn stored(&self) -> Option<Roster> {
+        roster::of(&UnopenedRows::new(self.store.clone(), DIRECTORY))
+            .inspect_err(|error| tracing::debug!(%error, "the roster cannot be read"))
+            .ok()?
     }
 
     /// Returns to the configuration, because the rosters seen so far belong to an abandoned era.

@@ -17,6 +17,7 @@ use crate::api::MemberStatus;
 use crate::api::Metrics;
 use crate::api::NodeState;
 use crate::api::ReadError;
+use crate::api::Roster;
 use crate::api::StateHash;
 use crate::api::Status;
 use crate::api::WriteError;
@@ -31,36 +32,32 @@ impl Node {
         let leading = open
             .iter()
             .filter(|group| group.status().leader == Some(self.id()));
-        self.ctx().members.refresh();
-        let (roster, directory) = (
-            self.ctx().members.view(),
-            self.groups().directory().open_replica(),
-        );
+        // The roster is read second, so that it includes every change up to the reported index.
+        let directory_status = self.groups().directory().status();
+        let roster = self.ctx().members.latest();
+        let directory = self.groups().directory().open_replica();
         let pending = directory.and_then(|it| moves::status::pending(&it, &roster).ok());
         let not_ready = self.ready().err().map(|why| why.to_string());
         Status {
             cluster: self.ctx().options.cluster.clone(),
             node: self.id(),
-            members: self.members(),
+            members: self.members(&roster),
             replication: roster.replication as usize,
             moves_pending: pending.unwrap_or(u64::from(roster.plan.is_some())),
             groups_leading: leading.count(),
             groups_open: open.len(),
-            directory: self.groups().directory().status(),
+            directory: directory_status,
             problems: health::problems(self.services(), not_ready.as_deref()),
             not_ready,
         }
     }
 
-    fn members(&self) -> Vec<MemberStatus> {
+    fn members(&self, roster: &Roster) -> Vec<MemberStatus> {
         let directory = self.groups().directory().open_replica();
         let voters = directory
             .map(|it| it.consensus.voters())
             .unwrap_or_default();
-        let (roster, held) = (
-            self.ctx().members.view(),
-            health::channels_by_node(self.services()),
-        );
+        let held = health::channels_by_node(self.services());
         let members = roster.members.iter().map(|(&node, member)| MemberStatus {
             member: Member {
                 node,
