@@ -188,6 +188,19 @@ fn a_voter_that_missed_a_move_finds_the_leader_of_a_sleeping_channel() -> Result
     world.until("node 3 has read every channel", 15_000, |_| has_read.get())
 }
 
+/// Each throttled snapshot takes longer than the leader keeps its log, so another must follow it.
+#[test]
+fn a_throttled_copy_of_a_busy_channel_ends() -> Result<(), String> {
+    let mut world = World::new(Shape {
+        channels: 2,
+        clients_per_node: 3,
+        snapshot_after_entries: 40,
+        ..calm_shape(0, 4, 1, 0)
+    });
+    world.acknowledge(4_000, 4 * WAIT_MS_MAX)?;
+    change(&mut world, [ClusterChange::SetReplication(4)])
+}
+
 /// Measures the cost of a large cluster. Run it with `make sim ARGS='--ignored fifty'`.
 #[test]
 #[ignore = "a measurement that takes minutes"]

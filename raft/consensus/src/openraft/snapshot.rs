@@ -68,6 +68,9 @@ pub async fn send_snapshot(
         .await?;
     let have: wire::SnapshotHave = wire::decode(&answer)?;
     let transfer = have.transfer;
+    // A busy group purges its log during a slow transfer, so another snapshot follows. If that one were throttled
+    // too, the replica might never catch up.
+    let first_missing = have.applied_index.map_or(0, |index| index + 1);
     let mut chunks = read_chunks(
         view,
         storage::HeldData {
@@ -83,7 +86,7 @@ pub async fn send_snapshot(
             transfer,
             number,
         };
-        copies.pace(peer.node(), 0, chunk.len()).await;
+        copies.pace(peer.node(), first_missing, chunk.len()).await;
         let parts = wire::encode_parts(&header, chunk);
         let turn = peer.acquire_bulk_permit().await;
         let call = peer.call_parts(
