@@ -81,6 +81,11 @@ pub(crate) async fn hand_over(group: GroupHandle, successors: Vec<NodeId>) {
     .await;
 }
 
+/// Transfers leadership from a node that is no longer a voter to any available voter.
+pub(crate) async fn hand_over_to_voter(group: &GroupHandle) {
+    hand_over(group.clone(), available(group)).await;
+}
+
 /// Whether any peer is distant enough to justify a transfer. This lets a single-site cluster skip the scan of
 /// its groups.
 fn may_be_far(ctx: &Context) -> bool {

@@ -121,6 +121,10 @@ async fn attempt(groups: &Groups, directory: &Replica) -> Result<(), Rejection> 
     if directory.consensus.term() != change.vote().term {
         return Err("the term has ended".into());
     }
+    if let Err(error) = change.check_voter() {
+        transfer::hand_over_to_voter(&group).await;
+        return Err(Rejection::of(error));
+    }
     ctx.members.refresh();
     let goal = goal(ctx, directory, change.membership())?;
     let is_gone = |node: &&NodeId| !change.membership().voters().contains(node);

@@ -85,7 +85,9 @@ impl Drop for Running<'_> {
 impl From<ReconfigurationError> for Step {
     fn from(error: ReconfigurationError) -> Step {
         match error {
-            ReconfigurationError::NotLeader => Step::NotLeader(None),
+            ReconfigurationError::NotLeader | ReconfigurationError::Demoted => {
+                Step::NotLeader(None)
+            }
             ReconfigurationError::Failed(_) => Step::Failed(error.to_string()),
         }
     }
@@ -153,17 +155,26 @@ impl Driver {
         let placement =
             placement.ok_or_else(|| Step::Failed("the move has ended or changed".into()))?;
         let target = placement.target();
-        let mut current = target.to_vec();
-        if *change.membership() != Membership::single(target) {
-            current = self
+        let changed = async {
+            if *change.membership() == Membership::single(target) {
+                return Ok(target.to_vec());
+            }
+            change.check_voter()?;
+            let current = self
                 .catch_up(group, &replica, &mut change, &placement)
                 .await?;
             if *change.membership() != Membership::single(target) {
                 change.set_voters(target).await?;
             }
+            Ok::<_, Step>(current)
+        };
+        let changed = changed.await;
+        match &changed {
+            Ok(current) => hand_over(group, &placement, current).await,
+            Err(_) if change.check_voter().is_err() => transfer::hand_over_to_voter(group).await,
+            Err(_) => {}
         }
-        hand_over(group, &placement, &current).await;
-        Ok(())
+        changed.map(drop)
     }
 
     /// Makes the target's new nodes learners. Returns the nodes that are up to date, once those include the new nodes
@@ -303,10 +314,6 @@ async fn led_replica(group: &GroupHandle) -> Result<Arc<Replica>, Step> {
 
 /// Returns false if the node is recovering from the loss of its disk.
 async fn admit(group: &GroupHandle, node: NodeId, request: Admit) -> Result<bool, Step> {
-    if node == group.ctx.node() {
-        // An abandoned target has demoted this leader. It has the whole log.
-        return Ok(true);
-    }
     let answer = match group.ctx.peer(node) {
         Some(peer) => {
             peer.call(kind::ADMIT, wire::encode(&request), kind::CLIENT_DEADLINE)

@@ -23,6 +23,10 @@ use crate::membership::Membership;
 pub enum ReconfigurationError {
     #[error("this node does not lead the group")]
     NotLeader,
+    /// A change has made this leader a learner, or has removed it. openraft does not support a change by a leader
+    /// outside the membership, so the caller must transfer leadership to a voter.
+    #[error("the leader is no longer a voter")]
+    Demoted,
     /// The change was rejected, or its outcome is unknown.
     #[error("the membership change failed: {0}")]
     Failed(String),
@@ -64,6 +68,17 @@ impl Reconfiguration {
     /// Returns the last membership in the log. It may not be committed before the first change.
     pub fn membership(&self) -> &Membership {
         &self.membership
+    }
+
+    /// Checks that this leader may change the membership again.
+    ///
+    /// # Errors
+    /// `Demoted` if it is not a voter.
+    pub fn check_voter(&self) -> Result<(), ReconfigurationError> {
+        match self.membership.voters().contains(&self.vote.node) {
+            true => Ok(()),
+            false => Err(ReconfigurationError::Demoted),
+        }
     }
 
     /// Makes `nodes` the learners, except for those that are voters. It completes a joint configuration, and always
@@ -127,6 +142,7 @@ impl Reconfiguration {
         change: ChangeMembers<NodeId, EmptyNode>,
         retain: bool,
     ) -> Result<u64, ReconfigurationError> {
+        self.check_voter()?;
         let preconditions = [
             Precondition::CommittedLeaderId {
                 committed_leader_id: types::committed(self.vote.term),
