@@ -9,6 +9,7 @@ use accord_machine::Pos;
 use accord_machine::channel;
 use accord_machine::channel::History;
 use accord_machine::channel::PageLimit;
+use accord_runtime::TimeSlice;
 use accord_storage::Order;
 use tokio::sync::Semaphore;
 
@@ -152,8 +153,9 @@ fn run(
             before,
             limit: items,
         } => {
+            let (work, mut slice) = (channel::SEARCH_SCAN_MAX, TimeSlice::begin());
             let (matches, next) =
-                history.search(words, before, limit(items), channel::SEARCH_SCAN_MAX)?;
+                history.search(words, before, limit(items), work, || slice.yield_if_spent())?;
             (found.messages, found.next) = (matches, next.map(Pos::of));
         }
         Query::Replay(replay) => {

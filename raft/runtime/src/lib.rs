@@ -17,6 +17,7 @@ pub mod shaped;
 pub mod sim;
 #[cfg(feature = "sim")]
 mod simulated;
+mod time_slice;
 pub mod vital;
 
 pub use beat::Beat;
@@ -28,6 +29,7 @@ pub use pause::pause_until;
 pub use real::*;
 #[cfg(feature = "sim")]
 pub use simulated::*;
+pub use time_slice::TimeSlice;
 
 /// The exit code of a node that stopped because it can no longer serve safely (`EX_SOFTWARE`).
 pub const EXIT_CODE_FATAL: i32 = 70;

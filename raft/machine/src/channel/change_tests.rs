@@ -501,7 +501,7 @@ fn a_search_continues_until_it_has_seen_every_message() {
         let work = PageLimit { items: 2, ..ALL };
         let (page, next) = channel
             .history()
-            .search("fox  red", seq, ALL, work)
+            .search("fox  red", seq, ALL, work, || ())
             .unwrap();
         found.extend(page.iter().map(|message| message.seq));
         before = next;

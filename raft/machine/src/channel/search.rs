@@ -14,9 +14,16 @@ pub const SEARCH_SCAN_MAX: PageLimit = PageLimit {
     bytes: 16 << 20,
 };
 
+/// The work between two reports of progress.
+const PROGRESS_STEP: PageLimit = PageLimit {
+    items: 16,
+    bytes: 8 << 10,
+};
+
 impl History<'_> {
     /// Returns the messages below `before` whose text contains every word of `query`, in any letter case. Also
-    /// returns the `before` with which the search continues, unless it has reached the oldest message.
+    /// returns the `before` with which the search continues, unless it has reached the oldest message. Calls
+    /// `on_progress` after every few kilobytes.
     ///
     /// # Errors
     /// If the rows or the log cannot be read.
@@ -26,11 +33,13 @@ impl History<'_> {
         before: u64,
         mut limit: PageLimit,
         mut work: PageLimit,
+        mut on_progress: impl FnMut(),
     ) -> Result<(Vec<Message>, Option<u64>), MachineError> {
         let mut folded = String::new();
         fold_case(query, &mut folded);
         let words: Vec<String> = folded.split_whitespace().map(str::to_owned).collect();
         let (mut found, mut last) = (Vec::new(), 0);
+        let mut step = PROGRESS_STEP;
         self.visit(
             before.saturating_sub(1),
             Order::Descending,
@@ -38,6 +47,10 @@ impl History<'_> {
             |message| {
                 last = message.seq;
                 let worked = work.take(message.text_bytes());
+                if step.take(message.text_bytes()).is_break() {
+                    step = PROGRESS_STEP;
+                    on_progress();
+                }
                 fold_case(&message.body, &mut folded);
                 if words.iter().all(|word| folded.contains(word)) {
                     let flow = limit.take(message.text_bytes());
