@@ -54,6 +54,8 @@ struct ChangeView {
     id: Option<u64>,
     /// An estimate of the number of channels to move.
     moves: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    applied: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -150,6 +152,7 @@ impl ChangeRequest {
             dry_run,
             id: changed.node.filter(|_| is_add),
             moves: changed.moves,
+            applied: changed.applied,
         };
         Ok((status, details.map(Extension), json_of(&view)).into_response())
     }

@@ -42,6 +42,9 @@ pub struct ClusterChanged {
     pub node: Option<NodeId>,
     /// An estimate of the number of channels that have to move, including those of earlier changes.
     pub moves: u64,
+    /// The directory's applied index after the change. A node that reports a lower one may not show the change.
+    /// `None` for a preview.
+    pub applied: Option<u64>,
 }
 
 /// The reason why a [`ClusterChange`] was not made.

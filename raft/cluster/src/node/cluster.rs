@@ -61,7 +61,11 @@ impl Node {
         self.check_majority(&before, change)?;
         let moves =
             status::channels_to_move(&directory, &roster).map_err(|_| WriteError::NoLeader)?;
-        Ok(ClusterChanged { node, moves })
+        Ok(ClusterChanged {
+            node,
+            moves,
+            applied: None,
+        })
     }
 
     /// Commits a change. Every reachable node shows it afterwards. The moves that it needs follow in the background.
@@ -101,7 +105,12 @@ impl Node {
             peers.map(|peer| peer.call(kind::CONFIRM_DELETIONS, Bytes::new(), SPREAD_DEADLINE));
         let _ = tokio::join!(group.is_caught_up(), join_all(calls));
         self.ctx().members.refresh();
-        Ok(ClusterChanged { node, moves })
+        let applied = Some(group.status().applied);
+        Ok(ClusterChanged {
+            node,
+            moves,
+            applied,
+        })
     }
 
     /// Returns the moves, by a stale read.
@@ -115,9 +124,8 @@ impl Node {
             .open_replica()
             .ok_or(ReadError::NoLeader)?;
         let board = &self.services().moves.board;
-        self.ctx().members.refresh();
         Ok(Moves {
-            pending: status::pending(&directory, &self.ctx().members.view())
+            pending: status::pending(&directory, &self.ctx().members.latest())
                 .map_err(storage_error)?,
             in_progress: board.list(&directory).map_err(storage_error)?,
             waiting: board.report().waiting.clone(),

@@ -41,6 +41,8 @@ struct NewNode {
 #[derive(Deserialize)]
 struct Registered {
     id: u64,
+    #[serde(default)]
+    applied: u64,
 }
 
 #[derive(Serialize)]
@@ -56,7 +58,8 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     let Options { node, mode } = options;
     let watch = wait::Watch::begin_if(mode.wait, nodes).await?;
     let request = mode.request(Method::POST, "nodes").json(&node);
-    let Registered { id } = nodes.fetch(&request).await?.into_body();
+    let Registered { id, applied } = nodes.fetch(&request).await?.into_body();
+    let watch = watch.map(|watch| watch.after(applied));
     let report = Report {
         dry_run: mode.dry_run,
         id,

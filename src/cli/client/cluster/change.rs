@@ -54,6 +54,8 @@ struct Accepted {
     #[serde(skip_deserializing)]
     dry_run: bool,
     moves: u64,
+    #[serde(default, skip_serializing)]
+    applied: u64,
 }
 
 pub async fn remove(nodes: &Nodes, output: Output, options: NodeOptions) -> Result<(), Error> {
@@ -130,6 +132,7 @@ impl Change {
         let watch = wait::Watch::begin_if(mode.wait, nodes).await?;
         let mut accepted: Accepted = nodes.fetch(&self.request).await?.into_body();
         accepted.dry_run = mode.dry_run;
+        let watch = watch.map(|watch| watch.after(accepted.applied));
         let moves = match accepted.moves {
             0 => String::new(),
             moves => format!(", with about {} to move", counted(moves, "channel")),

@@ -52,6 +52,12 @@ pub async fn finish(watch: Option<Watch<'_>>, goal: Goal) -> Result<(), Error> {
 }
 
 impl<'a> Watch<'a> {
+    /// Ignores the views from before a change, given the directory's index in the response to it.
+    pub fn after(mut self, applied: u64) -> Watch<'a> {
+        self.applied = self.applied.max(applied);
+        self
+    }
+
     /// Finds the cluster's nodes, if the user asked to wait.
     pub async fn begin_if(waits: bool, nodes: &'a Nodes) -> Result<Option<Watch<'a>>, Error> {
         if !waits {
