@@ -15,7 +15,7 @@ use files::Files;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Returns a text that is unique to `name`. It repeats itself, so compression hides it.
-fn text(name: &str) -> String {
+pub fn text(name: &str) -> String {
     format!("[{name}]").repeat(12)
 }
 
@@ -36,13 +36,13 @@ async fn call(api: &Api, method: &str, target: &str, body: Value, status: u16) -
 }
 
 /// Posts a message, and returns its path.
-async fn post(api: &Api, channel: &ChannelRef, mut body: Value) -> String {
+pub async fn post(api: &Api, channel: &ChannelRef, mut body: Value) -> String {
     body["username"] = "ann".into();
     let message = call(api, "POST", &channel.messages(), body, 201).await;
     format!("{}/{}", channel.messages(), message["seq"])
 }
 
-async fn delete(api: &Api, target: &str) {
+pub async fn delete(api: &Api, target: &str) {
     call(api, "DELETE", target, Value::Null, 204).await;
 }
 
@@ -80,7 +80,7 @@ pub async fn request_erasure(api: &Api) {
 }
 
 /// Waits until each of the named texts is in a node's files, or else until none is.
-async fn wait_for_files(cluster: &Cluster, node: u64, names: &[&str], are_stored: bool) {
+pub async fn wait_for_files(cluster: &Cluster, node: u64, names: &[&str], are_stored: bool) {
     let reached = wait_until("the texts in the files", SOON * 2, || async {
         let files = Files::read(cluster.data_dir(node));
         let other = names

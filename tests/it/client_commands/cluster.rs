@@ -5,11 +5,12 @@ use std::process::Output;
 
 use accord_jepsen::{Cluster, wait_until};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 
 use super::{accord, assert_ends, finish, spawn, stdout};
-use crate::support::{SOON, options, own_cluster, run};
+use crate::support::{SOON, options, own_cluster, run, shared};
 use crate::writer::read_whole;
 
 /// Returns a command that runs in the cluster's directory.
@@ -144,6 +145,43 @@ async fn check_repairs(cluster: &Cluster) {
     stdout(cluster.run_command(2, "rejoin", &["--delete"]).unwrap());
     cluster.start_node(2).unwrap();
     cluster.wait_ready(2).await.unwrap();
+}
+
+/// Answers the next request, whose first line must begin with `expected`.
+async fn answer(listener: &TcpListener, expected: &str, body: Value) {
+    let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(stream.read_line(&mut head).await.unwrap(), 0, "{head}");
+    }
+    assert!(head.starts_with(expected), "{head}");
+    let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
+    stream.write_all(response.as_bytes()).await.unwrap();
+}
+
+#[test]
+fn a_wait_behind_a_load_balancer_ignores_a_node_that_lacks_the_change() {
+    run(120, async {
+        let balancer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = balancer.local_addr().unwrap();
+        let line = format!("cluster rebalance --wait --urls {address}");
+        let waiting = spawn(&mut command(shared().await, &line), "").await;
+        let show = async |applied: u64| {
+            let view = json!({
+                "cluster": "c", "node": 1, "nodes": [], "problems": [], "moves_pending": 0,
+                "groups": { "open": 1, "leading": 0 }, "directory": { "applied": applied },
+            });
+            answer(&balancer, "GET /api/cluster ", view).await;
+        };
+        show(5).await;
+        let accepted = json!({ "moves": 3, "applied": 9 });
+        answer(&balancer, "POST /api/cluster/rebalance", accepted).await;
+        show(5).await;
+        show(12).await;
+        let moves = json!({ "pending": 0, "waiting": null, "moves": [] });
+        answer(&balancer, "GET /api/cluster/moves", moves).await;
+        assert_ends(&waiting.wait_with_output().await.unwrap(), 0, "complete");
+    });
 }
 
 #[test]

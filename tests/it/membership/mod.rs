@@ -1,6 +1,7 @@
 //! Nodes join, drain and leave a running cluster.
 
 mod draining;
+mod erasing;
 mod joining;
 mod recovering;
 mod removing;

@@ -12,7 +12,7 @@ use crate::rejoin::{assert_rejoined, said, wait_equal};
 use crate::support::{SOON, run};
 
 /// Enough history that its copy takes some seconds at 1 MiB/s.
-const LONG_MESSAGES: usize = 400;
+pub(super) const LONG_MESSAGES: usize = 400;
 const LONG_BYTES: usize = 16_000;
 
 #[test]
@@ -72,7 +72,7 @@ fn a_channel_whose_only_voter_is_lost_during_a_copy_is_repaired() {
 }
 
 /// Grows a cluster from one node, which alone holds a channel with so many long messages.
-async fn one_replica_on_three_nodes(messages: usize) -> (Cluster, ChannelRef) {
+pub(super) async fn one_replica_on_three_nodes(messages: usize) -> (Cluster, ChannelRef) {
     let mut options = machines(3, 1, 200);
     let throttle = ("ACCORD_MOVE_MB_PER_SECOND".to_owned(), "1".to_owned());
     options.environment.push(throttle);
@@ -95,7 +95,7 @@ async fn replicate(cluster: &Cluster) {
 }
 
 /// Returns the channel's messages, once their copy to the other nodes is in progress.
-async fn begin_copy(cluster: &Cluster, channel: &ChannelRef) -> Vec<Message> {
+pub(super) async fn begin_copy(cluster: &Cluster, channel: &ChannelRef) -> Vec<Message> {
     let api = cluster.api(1);
     let before = api.read_all(channel, Consistency::Linearizable).await;
     replicate(cluster).await;

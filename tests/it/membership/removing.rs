@@ -86,6 +86,7 @@ fn a_rebalance_gives_a_new_node_its_part() {
         join(&cluster, 2).await;
         let changed = change(&api, "POST", "/rebalance", Value::Null, 202).await;
         assert_eq!(changed["moves"], 3);
+        assert!(changed["applied"].as_u64() > Some(0), "{changed}");
         assert_eq!(
             column(&settled(&api, &[1, 2]).await, "replicas"),
             json!([3, 3])
