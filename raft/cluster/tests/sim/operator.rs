@@ -27,6 +27,9 @@ use crate::world::name;
 const PAUSE_MS_MAX: u64 = 3_000;
 /// The time that a healed cluster may take to finish its changes.
 const SETTLE_MS_MAX: u64 = 180_000;
+/// The history that one leader may have to copy meanwhile. Bursts leave up to 6 MB in a channel, which can gain four
+/// replicas twice over.
+const COPY_BYTES_MAX: u64 = 48_000_000;
 /// The cluster keeps this many nodes, because the clock faults assume that most clocks are right.
 const NODES_MIN: usize = 3;
 
@@ -165,11 +168,13 @@ pub fn roster(world: &World) -> Arc<Roster> {
 /// # Errors
 /// The first violation, or what has not finished in time.
 pub fn settle(world: &mut World) -> Result<(), String> {
-    let end = world.now_ms() + SETTLE_MS_MAX;
+    let rate = world.common.shape.copy_bytes_per_second();
+    let limit_ms = SETTLE_MS_MAX + rate.map_or(0, |rate| 1_000 * COPY_BYTES_MAX / rate);
+    let end = world.now_ms() + limit_ms;
     while let Some(what) = unsettled(world) {
         if world.now_ms() >= end {
             return Err(format!(
-                "after {SETTLE_MS_MAX} ms the cluster has not settled: {what}"
+                "after {limit_ms} ms the cluster has not settled: {what}"
             ));
         }
         world.pass(50)?;

@@ -94,6 +94,13 @@ pub struct Shape {
 }
 
 impl Shape {
+    /// Returns the throttle of moves. In some runs it is so low that a copy takes from seconds to minutes.
+    pub fn copy_bytes_per_second(self) -> Option<u64> {
+        (self.seed % 5 < 2).then_some(100_000)
+    }
+}
+
+impl Shape {
     pub fn has_fast_path(&self, node: NodeId) -> bool {
         node > self.nodes || self.openraft_only & (1 << (node - 1)) == 0
     }
@@ -709,8 +716,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         replication: Some(shape.replication),
         join: node > shape.nodes,
         moves: MoveOptions {
-            // In some runs so low that a copy takes seconds.
-            bytes_per_second: (shape.seed % 5 < 2).then_some(100_000),
+            bytes_per_second: shape.copy_bytes_per_second(),
             drain_time: Duration::from_secs(1),
             ..MoveOptions::default()
         },
