@@ -73,6 +73,12 @@ impl Node {
         }
     }
 
+    /// Transfers a group's leadership, whether or not the successor is up.
+    pub async fn hand_over(&self, group: u64, successor: u64) {
+        let group = self.groups().get(GroupId(group));
+        crate::leadership::transfer::hand_over(group, vec![successor]).await;
+    }
+
     /// Drops all groups, as a process exit would. A node's components form reference cycles, which would leak
     /// with every simulated crash.
     pub fn abandon(&self) {

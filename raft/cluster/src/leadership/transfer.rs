@@ -121,15 +121,26 @@ async fn transfer_all(groups: &Groups, reason: Penalty) {
 /// Transfers the leadership of one group. Returns true once this node no longer leads it, or has started to
 /// drain.
 async fn transfer(group: GroupHandle, successors: Vec<NodeId>) -> bool {
-    let Some(replica) = group.open_replica() else {
-        return false;
-    };
-    let mut changes = replica.consensus.leader_changes();
     if !request_transfer(&group, successors).await {
         return false;
     }
+    let has_ended = complete_transfer(&group).await;
+    if !has_ended {
+        // openraft cannot cancel a transfer, and rejects writes until it ends. So it must outlast the other voters'
+        // absence. The group has no majority meanwhile.
+        tokio::spawn(async move { while !complete_transfer(&group).await {} });
+    }
+    has_ended
+}
+
+/// Waits for a requested transfer, and repeats the request. Returns false if no other voter is available.
+async fn complete_transfer(group: &GroupHandle) -> bool {
+    let Some(replica) = group.open_replica() else {
+        return true;
+    };
+    let mut changes = replica.consensus.leader_changes();
     loop {
-        let led = async { while leads(&group) && changes.changed().await {} };
+        let led = async { while leads(group) && changes.changed().await {} };
         let probing = async {
             loop {
                 pause(PROBE_INTERVAL).await;
@@ -145,17 +156,17 @@ async fn transfer(group: GroupHandle, successors: Vec<NodeId>) -> bool {
             () = probing => {}
             () = pause(Duration::from_millis(SUCCESSOR_TIMEOUT_MS)) => {}
         }
-        if !leads(&group) || group.ctx.is_draining() {
+        if !leads(group) || group.ctx.is_draining() || group.ctx.is_stopping() {
             return true;
         }
         // After the first transfer request, openraft rejects writes on this leader. So try every replica
         // that can take over immediately, in turn, regardless of the policy.
-        let (mut others, behind) = (available(&group), replica.consensus.behind());
+        let (mut others, behind) = (available(group), replica.consensus.behind());
         others.retain(|node| *node != group.ctx.node());
         if others.iter().any(|node| !behind.contains(node)) {
             others.retain(|node| !behind.contains(node));
         }
-        if !request_transfer(&group, others).await {
+        if !request_transfer(group, others).await {
             return false;
         }
     }

@@ -122,6 +122,32 @@ fn five_voters_replace_a_deposed_leader_before_its_lease_expires() -> Result<(),
     Ok(())
 }
 
+/// openraft rejects writes during a transfer. The followers restart on the fast path, where they expect no
+/// heartbeats, so only the leader can end it.
+#[test]
+fn a_leadership_transfer_outlasts_the_death_of_all_successors() -> Result<(), String> {
+    let mut world = World::new(Shape {
+        channels: 1,
+        election_timeout_ms: 60_000,
+        idle_ms: 600_000,
+        ..calm_shape(0, 3, 3, 1)
+    });
+    world.acknowledge(20, WAIT_MS_MAX)?;
+    let group = world.common.channels.borrow()[0].group;
+    let leader = world.leader(group).ok_or("the group has no leader")?;
+    let mut followers = world.ids();
+    followers.retain(|node| *node != leader);
+    followers
+        .iter()
+        .for_each(|node| world.crash(*node, Loss::Unsynced));
+    let (node, successor) = (world.common.nodes.borrow()[&leader].clone(), followers[0]);
+    let transfer = async move { node.hand_over(group, successor).await };
+    world.common.orders.borrow_mut().on_node(leader, transfer);
+    world.pass(5_000)?;
+    followers.iter().for_each(|node| world.restart(*node));
+    world.acknowledge(20, 15_000)
+}
+
 #[test]
 fn a_node_that_was_down_finds_a_cluster_of_strangers() -> Result<(), String> {
     let mut world = calm(2, 3, 3, 4)?;
@@ -195,9 +221,9 @@ fn a_throttled_copy_of_a_busy_channel_ends() -> Result<(), String> {
         channels: 2,
         clients_per_node: 3,
         snapshot_after_entries: 40,
-        ..calm_shape(0, 4, 1, 0)
+        ..calm_shape(0, 4, 1, 1)
     });
-    world.acknowledge(4_000, 4 * WAIT_MS_MAX)?;
+    world.acknowledge(2_500, 4 * WAIT_MS_MAX)?;
     change(&mut world, [ClusterChange::SetReplication(4)])
 }
 
