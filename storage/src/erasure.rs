@@ -13,7 +13,7 @@
 
 mod compact;
 mod ledger;
-mod shrink;
+pub(crate) mod shrink;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::chunk::{ChunkValidator, Item, SnapshotRange};
 use crate::due::{DUE_KEY, DueChange};
 use crate::engine::{Family, Step};
+use crate::erasure::shrink::mark_rewritten;
 use crate::error::Error;
 use crate::group::{Change, Group, QueuedState, Shared, load_hard_state};
 use crate::inline_rows::{self, InlineRows};
@@ -238,6 +239,8 @@ impl Install {
             index_hint: staged.index_after,
         };
         steps.push(tasks.review(id, &span));
+        // The sender may have rewritten any of them.
+        steps.push(mark_rewritten(id, end.index));
         Ok(Change {
             then: Completion::Switched(layout, mem.next_visible()),
             ..Change::synced(steps)

@@ -96,6 +96,12 @@ pub fn fact(name: &str) -> Vec<u8> {
     [FACT_PREFIX, name.as_bytes()].concat()
 }
 
+/// Returns the key of the fact that bounds a group's rewritten entries. Its value is the first index that is certainly
+/// as it was committed.
+pub fn intact_from(group: GroupId) -> Vec<u8> {
+    fact(&format!("intact from {group}"))
+}
+
 pub fn due(due_ms: u64, group: GroupId) -> [u8; DUE_BYTES] {
     let mut key = [0; DUE_BYTES];
     key[..4].copy_from_slice(DUE_PREFIX);

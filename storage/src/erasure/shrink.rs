@@ -35,6 +35,15 @@ pub struct Floor {
     pub deleted_rows: Vec<Range<Vec<u8>>>,
 }
 
+/// Returns the mutation which records that the entries up to `last` may have been rewritten.
+pub(crate) fn mark_rewritten(id: GroupId, last: u64) -> Step {
+    Step::Put {
+        family: Family::Facts,
+        key: keys::intact_from(id),
+        value: last.saturating_add(1).to_le_bytes().to_vec(),
+    }
+}
+
 impl Group {
     /// Replaces the payloads of `entries`, and queues the old payloads for erasure. Skips entries below the
     /// floor. Calls `done` once the change is visible to reads. Does not fsync.
@@ -48,7 +57,9 @@ impl Group {
             if let Some(last) = entries.iter().map(|entry| entry.log_id.index).max() {
                 mem.check_settled(id, last)?;
             }
-            let mut steps = Vec::new();
+            // The purge mark never falls, so the bound needs no read.
+            let purged = mem.hard.meta.purged.filter(|_| !entries.is_empty());
+            let mut steps = Vec::from_iter(purged.map(|last| mark_rewritten(id, last.index)));
             for entry in entries {
                 let index = entry.log_id.index;
                 let Some(generation) = mem.hard.meta.layout.log_generation(index) else {

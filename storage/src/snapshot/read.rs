@@ -45,6 +45,17 @@ impl Snapshot {
         read::collect_rows(inline, parts.collect(), order, limit)
     }
 
+    /// Returns the index from which all entries are stored as they were committed, so that they can be applied again.
+    pub fn intact_from(&self) -> Result<u64, Error> {
+        let fact = self
+            .inner
+            .get(Family::Facts, &keys::intact_from(self.inner.id))?;
+        let bound = fact.map_or(Ok([0; 8]), <[u8; 8]>::try_from);
+        let bound = bound
+            .map_err(|_| Error::Read("the bound of the rewritten entries is damaged".into()))?;
+        Ok(u64::from_le_bytes(bound).max(self.first_entry()))
+    }
+
     /// Returns the applied entry at `index`, even if it is purged. Returns `None` if it is not stored.
     pub fn entry(&self, index: u64) -> Result<Option<Entry>, Error> {
         let inner = &*self.inner;
