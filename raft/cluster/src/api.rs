@@ -311,6 +311,8 @@ pub enum StartError {
     Removed(NodeId),
     #[error("{0}")]
     OutOfDate(String),
+    #[error("{} holds a restore that has not finished. Run `accord restore` again, or empty the directory", .0.display())]
+    UnfinishedRestore(PathBuf),
     #[error(
         "the data is at feature level {found}, and this program supports levels up to {supported}. The upgrade of \
          its cluster was finalized: run the newer version. Nothing was changed"

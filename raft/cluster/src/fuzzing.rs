@@ -20,6 +20,7 @@ use accord_transport::fuzzing::assert_round_trip;
 
 use crate::agenda;
 use crate::api::*;
+use crate::backup;
 use crate::erasure;
 use crate::feed::wire::FeedRequest;
 use crate::feed::wire::FollowRequest;
@@ -91,6 +92,12 @@ fn move_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
     });
 }
 
+fn backup_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
+    assert_round_trip(body, backup::wire::decode::<T>, |it| {
+        backup::wire::encode(&it)
+    });
+}
+
 /// Decodes the body of a peer request or response. The first byte selects its kind.
 pub fn peer_body(bytes: &[u8]) {
     accord_consensus::fuzzing::peer_body(bytes);
@@ -103,6 +110,10 @@ pub fn peer_body(bytes: &[u8]) {
         34 => move_body::<moves::wire::Step>(body),
         35 => move_body::<moves::wire::Report>(body),
         36 => members::fuzz_fingerprint(body),
+        37 => backup_body::<backup::wire::Reports>(body),
+        38 => backup_body::<backup::wire::Read>(body),
+        39 => backup_body::<backup::wire::Piece>(body),
+        40 => backup::frame::fuzz(body),
         _ => {}
     }
     match kind % 32 {

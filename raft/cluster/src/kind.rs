@@ -73,6 +73,10 @@ pub(crate) const ADMIT: u8 = 36;
 pub(crate) const MOVE: u8 = 37;
 /// Requests the progress of all moves from the directory's leader.
 pub(crate) const MOVES: u8 = 38;
+/// Requests the state of several replicas for a backup. This and the next are sent from feature level 7.
+pub(crate) const BACKUP_SURVEY: u8 = 39;
+/// Requests the first or the next piece of some groups' backup.
+pub(crate) const BACKUP_READ: u8 = 40;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

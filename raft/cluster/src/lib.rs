@@ -16,6 +16,7 @@
 
 mod agenda;
 mod api;
+pub mod backup;
 mod budget;
 mod clocks;
 mod context;
@@ -47,6 +48,7 @@ mod planted_membership;
 mod query;
 mod readmission;
 mod recovery;
+pub mod restore;
 mod retention;
 mod sequence;
 mod services;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::agenda::timers::Timers;
 use crate::api::Executor;
+use crate::backup::holder::Holder;
 use crate::context::Context;
 use crate::erasure::Erasure;
 use crate::groups::Groups;
@@ -24,6 +25,7 @@ pub(crate) struct Services {
     pub(crate) hibernation: Arc<Hibernation>,
     pub(crate) erasure: Arc<Erasure>,
     pub(crate) moves: Arc<Moves>,
+    pub(crate) backup: Arc<Holder>,
 }
 
 impl Services {
@@ -40,6 +42,7 @@ impl Services {
             hibernation: Hibernation::new(&groups, &recovery),
             erasure: Erasure::new(&groups, &recovery, &witness),
             moves: Moves::new(&groups),
+            backup: Holder::new(&groups, &recovery),
             ctx,
             recovery,
             witness,

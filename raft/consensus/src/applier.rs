@@ -111,11 +111,9 @@ pub trait Commits: Send + Sync + 'static {
     fn has_listeners(&self) -> bool;
 }
 
-/// For tests.
-#[cfg(test)]
+/// For a replica that serves nobody.
 pub(crate) struct NoListeners;
 
-#[cfg(test)]
 impl Commits for NoListeners {
     fn committed(&self, _: &Arc<Committed>) {}
     fn announce(&self) {}
@@ -332,6 +330,7 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | ChangeRule(_)
                 | Cluster(_)
                 | Reconcile(_)
+                | RecordBackup(_)
         )
     };
     Batch::read(batch).is_ok_and(|batch| {

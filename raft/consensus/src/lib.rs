@@ -28,6 +28,7 @@ mod parts;
 mod payload;
 mod proposal;
 mod quorum;
+mod restored;
 mod rows;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -61,6 +62,9 @@ pub use crate::openraft::wire::last_payload_index;
 pub use crate::proposal::Proposal;
 pub use crate::proposal::ProposeError;
 pub use crate::quorum::quorum;
+pub use crate::restored::Replay;
+pub use crate::restored::Takeover;
+pub use crate::restored::entry_time_ms;
 pub use crate::rows::GroupRows;
 pub use crate::rows::SnapshotRows;
 pub use crate::rows::UnopenedRows;

@@ -70,6 +70,16 @@ enum Sequencing {
     Refused,
 }
 
+/// Deletes the sessions of a restored group. The new cluster's nodes have not sent those commands.
+pub(super) fn delete_all(rows: &mut Overlay<'_>) -> Result<(), MachineError> {
+    let (from, to) = ([SESSION_TAG], [SESSION_TAG + 1]);
+    let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+    for (key, _) in rows.scan(Table::State, from, to, Order::Ascending, NODES_MAX)? {
+        rows.delete(Table::State, key);
+    }
+    Ok(())
+}
+
 impl Sessions {
     /// Loads the sessions from the rows.
     pub(super) fn load(view: &dyn View) -> Result<Self, MachineError> {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_transport::PING_EVERY;
 use futures_util::StreamExt;
@@ -14,7 +13,6 @@ use super::process;
 use super::timers::Notification;
 use super::timetable::ProcessResult;
 use super::timetable::Timetable;
-use crate::api::Consistency;
 use crate::context::Context;
 use crate::groups::Groups;
 
@@ -23,8 +21,6 @@ use crate::groups::Groups;
 const CONCURRENCY_MAX: usize = 128;
 /// The number of index rows per read.
 const PAGE_ROWS: usize = 1_024;
-/// The interval between checks for a quorum at startup.
-const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum sleep. The wall clock may jump, and the next part of the index must be read in time.
 const SLEEP_MAX: Duration = PING_EVERY.saturating_mul(3);
 
@@ -34,7 +30,8 @@ pub(crate) async fn run(groups: Arc<Groups>) {
     let mut stopping = ctx.stopping.subscribe();
     tokio::select! {
         _ = stopping.wait_for(|stopping| *stopping) => return,
-        () = wait_for_quorum(&groups) => {}
+        // Without a majority, due work would fail and only raise terms.
+        () = groups.wait_until_resumed() => {}
     }
     let mut table = Timetable::default();
     let mut in_flight = FuturesUnordered::new();
@@ -77,19 +74,6 @@ pub(crate) async fn run(groups: Arc<Groups>) {
             () = timers.arrived() => {}
             () = tokio::time::sleep_until(next) => {}
         }
-    }
-}
-
-/// Waits until a majority of the nodes is available. Processing due work earlier would fail and only raise
-/// terms.
-async fn wait_for_quorum(groups: &Groups) {
-    let directory = groups.directory();
-    while directory
-        .caught_up(Consistency::Linearizable)
-        .await
-        .is_err()
-    {
-        pause(QUORUM_POLL_INTERVAL).await;
     }
 }
 

@@ -32,6 +32,8 @@ use crate::group::Replica;
 const PAGE_MAX: usize = 1_000;
 /// The interval at which background tasks check whether the directory has opened.
 const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between checks for a quorum at startup.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Groups {
     pub(crate) fn directory(&self) -> GroupHandle {
@@ -44,6 +46,25 @@ impl Groups {
             match self.directory().open_replica() {
                 Some(replica) => return replica,
                 None => pause(OPEN_POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Waits until a majority of the nodes is available, and the cluster is not paused after a restore. A pause never
+    /// begins in a running cluster, so one wait per process is enough.
+    pub(crate) async fn wait_until_resumed(&self) {
+        let directory = self.directory();
+        let replica = loop {
+            match directory.caught_up(Consistency::Linearizable).await {
+                Ok(replica) => break replica,
+                Err(_) => pause(QUORUM_POLL_INTERVAL).await,
+            }
+        };
+        let mut progress = replica.consensus.progress();
+        while !directory::Backups::of(&replica.rows).is_ok_and(|backups| !backups.is_paused) {
+            if progress.changed().await.is_err() {
+                // The node is stopping.
+                std::future::pending::<()>().await;
             }
         }
     }

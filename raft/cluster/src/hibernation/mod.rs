@@ -15,7 +15,7 @@ pub(crate) mod positions;
 mod returned;
 pub(crate) mod sweep;
 pub(crate) mod unopened_head;
-mod wire;
+pub(crate) mod wire;
 
 use std::sync::Arc;
 

@@ -282,12 +282,14 @@ pub(crate) fn was_removed(store: &Store) -> Result<bool, StartError> {
     Ok(store.fact(REMOVED_FACT).map_err(storage_error)?.is_some())
 }
 
+/// Returns the configured replication factor, or the default for so many nodes.
+pub(crate) fn replication_or_default(configured: Option<usize>, nodes: usize) -> u32 {
+    u32::try_from(configured.unwrap_or(nodes.min(REPLICATION_DEFAULT))).unwrap_or(u32::MAX)
+}
+
 fn configured(options: &NodeOptions, stored: Option<&Roster>, has_joined: bool) -> Roster {
     // Once there is a roster, the file may list more or fewer nodes than the cluster has.
     let nodes = stored.map_or(options.members.len(), |it| it.members.len());
-    let replication = options
-        .replication
-        .unwrap_or(nodes.min(REPLICATION_DEFAULT));
     let members = options.members.iter().map(|member| {
         let described = roster::Member {
             api: member.api.clone(),
@@ -301,7 +303,7 @@ fn configured(options: &NodeOptions, stored: Option<&Roster>, has_joined: bool) 
         (member.node, described)
     });
     Roster {
-        replication: u32::try_from(replication).unwrap_or(u32::MAX),
+        replication: replication_or_default(options.replication, nodes),
         members: members.collect(),
         ..Roster::default()
     }

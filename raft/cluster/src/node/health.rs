@@ -5,6 +5,7 @@
 
 use accord_consensus::quorum;
 use accord_machine::directory;
+use accord_machine::directory::Backups;
 use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -101,6 +102,10 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     problems.extend(replication_mismatch(services));
     problems.extend(absent_newcomers(ctx));
     problems.extend(services.moves.board.problems());
+    if Backups::of(&ctx.directory_rows()).is_ok_and(|backups| backups.is_paused) {
+        let paused = "the cluster was restored: jobs, schedules and retention are paused until `accord cluster resume`";
+        problems.push(paused.to_owned());
+    }
     problems
 }
 

@@ -1,6 +1,7 @@
 //! [`Node`], the handle through which the server uses the cluster.
 
 mod agenda;
+mod backup;
 pub(crate) mod change;
 mod cluster;
 mod create;

@@ -45,6 +45,7 @@ use crate::peer::PeerService;
 use crate::peer::links;
 use crate::recovery;
 use crate::recovery::state::Recovery;
+use crate::restore;
 use crate::retention;
 use crate::sequence::Sequences;
 use crate::services::Services;
@@ -71,6 +72,7 @@ impl Node {
         {
             return Err(StartError::NotAMember(options.node));
         }
+        restore::check_finished(&options.data_dir)?;
         let mut stored = storage::Options::new(&options.data_dir, &options.cluster, options.node);
         stored.block_cache_bytes = options.block_cache_bytes;
         stored.write_buffers_bytes = options.memory.write_buffers;

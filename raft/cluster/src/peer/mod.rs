@@ -14,6 +14,7 @@
 
 mod agenda;
 mod append;
+mod backup;
 mod caught_up;
 mod clock;
 mod confirm_deletions;
@@ -128,7 +129,9 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<confirm_deletions::ConfirmDeletions>()
     .with::<moves::Admit>()
     .with::<moves::Advance>()
-    .with::<moves::Report>();
+    .with::<moves::Report>()
+    .with::<backup::Survey>()
+    .with::<backup::Read>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -277,6 +280,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=38).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=40).collect::<Vec<_>>());
     }
 }

@@ -51,6 +51,7 @@ const CONCURRENCY_MAX: usize = 16;
 pub(crate) async fn run(groups: Arc<Groups>) {
     let mut stopping = groups.ctx.stopping.subscribe();
     let enforcing = async {
+        groups.wait_until_resumed().await;
         // A wrong clock would also delay the scheduled trims by its error.
         while !is_time_known(&groups.ctx) {
             tokio::time::sleep_until(groups.ctx.next_beat(TICK)).await;

@@ -15,14 +15,29 @@ use bincode::Encode;
 pub(crate) struct Era {
     /// The time of the recovery in Unix milliseconds, or 0 for the first era.
     pub(crate) since_ms: u64,
-    /// The node with the authoritative copy. Unused in the first era.
+    /// The node with the authoritative copy, or the identity of a restore. Unused in the first era.
     pub(crate) source: NodeId,
 }
 
+/// Set in the `source` of a restore. No node id has this bit.
+const RESTORED: u64 = 1 << 63;
+
 impl Era {
-    /// Returns the node from which all other nodes copy their data, or `None` in the first era.
+    /// Returns the era of a cluster that was restored to a moment. Equal restores have an equal `identity`.
+    pub(crate) fn of_restore(moment_ms: u64, identity: u64) -> Era {
+        Era {
+            since_ms: moment_ms,
+            source: identity | RESTORED,
+        }
+    }
+
+    pub(crate) fn is_restore(self) -> bool {
+        self.source & RESTORED != 0
+    }
+
+    /// Returns the node from which all other nodes copy their data. Only `accord recover` has one.
     pub(crate) fn source(self) -> Option<NodeId> {
-        (self.since_ms > 0).then_some(self.source)
+        (self.since_ms > 0 && !self.is_restore()).then_some(self.source)
     }
 }
 

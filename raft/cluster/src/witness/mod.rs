@@ -536,13 +536,17 @@ impl Witness {
         if received.era == ours {
             return Ok(());
         }
-        Err(Refusal::PeerAtFault(if received.era > ours {
-            of_later_era(node)
-        } else if received.has_directory {
-            of_earlier_era(node)
-        } else {
-            format!("node {node} has no data and has not yet learned of the recovery").into()
-        }))
+        Err(Refusal::PeerAtFault(
+            if received.era.max(ours).is_restore() {
+                restored_differently(self.node, node)
+            } else if received.era > ours {
+                of_later_era(node)
+            } else if received.has_directory {
+                of_earlier_era(node)
+            } else {
+                format!("node {node} has no data and has not yet learned of the recovery").into()
+            },
+        ))
     }
 
     /// Adopts the era that a peer claims, or counts the claim and decides whether this node must stop.
@@ -585,6 +589,9 @@ impl Witness {
         self.is_superseded.store(is_superseded, Ordering::Relaxed);
         match era::outvoted(ours, &claims, others.len() + 1) {
             None => Ok(()),
+            Some(_) if received.era.max(ours).is_restore() => {
+                Err(Refusal::EraConflict(restored_differently(self.node, node)))
+            }
             Some(EraConflict::ByLater) => Err(Refusal::EraConflict(of_earlier_era(self.node))),
             Some(EraConflict::ByEarlier) => Err(Refusal::EraConflict(needless_recovery(self.node))),
         }
@@ -728,6 +735,21 @@ pub(crate) fn begin_era(
     store.set_fact(ERA_FACT, &codec::encode(&era))
 }
 
+/// Sets the era of a restored store. No other process may be using it.
+///
+/// # Errors
+/// If the store cannot be written.
+pub(crate) fn begin_restored_era(
+    store: &Store,
+    moment_ms: u64,
+    identity: u64,
+) -> Result<(), storage::Error> {
+    store.set_fact(
+        ERA_FACT,
+        &codec::encode(&Era::of_restore(moment_ms, identity)),
+    )
+}
+
 fn storage_refusal(error: storage::Error) -> Refusal {
     Refusal::PeerAtFault(Rejection::of(error))
 }
@@ -759,6 +781,14 @@ fn of_earlier_era(node: NodeId) -> Rejection {
     Rejection::of(format_args!(
         "the cluster was recovered from another node's copy, and the data of node {node} predates the recovery: \
          it is refused. To restore the node, stop node {node} and run `accord rejoin --config FILE --node {node}`"
+    ))
+}
+
+fn restored_differently(one: NodeId, other: NodeId) -> Rejection {
+    Rejection::of(format_args!(
+        "nodes {one} and {other} were not restored from the same backup, to the same time, with the same nodes in \
+         their files. Empty the data directory of the node that differs and run `accord rejoin` for it, or \
+         restore all nodes again"
     ))
 }
 

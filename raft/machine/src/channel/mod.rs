@@ -27,6 +27,7 @@ mod message;
 mod message_row;
 mod ops;
 mod replay;
+mod restore;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -61,6 +62,7 @@ pub use logical_hash::LogicalHash;
 pub use message::{Change, ChangeKind, Committed, Details, Event, Message, Reaction, Replies};
 pub use ops::*;
 pub use replay::Included;
+pub use restore::adapt_restored;
 pub use search::SEARCH_SCAN_MAX;
 pub use window::{KEY_AGE_MS_MAX, KEY_MESSAGES_MAX, KeyedRequest, find_stored_response};
 

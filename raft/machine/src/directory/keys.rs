@@ -33,6 +33,7 @@
 //! | `2a` | the groups with a move in progress |
 //! | `2b` | the revision of the last placement change |
 //! | `2c` slot u64 BE | a revision, and the group whose placement changed in it |
+//! | `2d` | the state of backups, and of a restore |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -71,6 +72,7 @@ const PLACEMENT_TAG: u8 = 0x29;
 const MOVES_TAG: u8 = 0x2a;
 const PLACEMENT_REVISION_TAG: u8 = 0x2b;
 const PLACEMENT_CHANGE_TAG: u8 = 0x2c;
+const BACKUPS_TAG: u8 = 0x2d;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -257,6 +259,10 @@ pub(super) fn placement_revision() -> Vec<u8> {
 
 pub(super) fn placement_change(slot: u64) -> Vec<u8> {
     key(PLACEMENT_CHANGE_TAG, &[&slot.to_be_bytes()])
+}
+
+pub(super) fn backups() -> Vec<u8> {
+    vec![BACKUPS_TAG]
 }
 
 /// Parses the key of an [`ObjectRow`].

@@ -17,6 +17,7 @@ pub mod moves;
 mod ops;
 mod placement;
 pub mod planner;
+pub mod restore;
 pub mod roster;
 pub mod rules;
 pub mod settings;
@@ -67,6 +68,8 @@ pub const PLACEMENT_LEVEL: u32 = 4;
 pub const CHANGES_LEVEL: u32 = 5;
 /// The feature level that introduced the roster and replica moves.
 pub const MEMBERSHIP_LEVEL: u32 = 6;
+/// The feature level that introduced backups.
+pub const BACKUP_LEVEL: u32 = 7;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

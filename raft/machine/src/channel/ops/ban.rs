@@ -12,7 +12,7 @@ use crate::response::tag;
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
 
 /// The whole value of a ban row. The key holds the user name.
-const BAN_VERSION: u8 = 1;
+pub(in crate::channel) const BAN_VERSION: u8 = 1;
 
 /// Bans a user or lifts the ban.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]

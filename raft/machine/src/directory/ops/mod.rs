@@ -1,5 +1,6 @@
 //! The operations of the directory.
 
+mod backup;
 mod cluster;
 mod create;
 mod delete;
@@ -7,6 +8,7 @@ mod membership;
 mod rule;
 mod update;
 
+pub use backup::*;
 pub use cluster::*;
 pub use create::*;
 pub use delete::*;
@@ -33,6 +35,7 @@ commands! {
         Purge(Purge),
         Cluster(Cluster<'a>),
         Reconcile(Reconcile),
+        RecordBackup(RecordBackup),
     }
 }
 

@@ -1,0 +1,137 @@
+//! Turns replicas into segments, one piece at a time. Blocks on disk I/O.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use accord_storage::Chunks;
+use accord_storage::GroupId;
+use accord_storage::HeldData;
+use accord_storage::Snapshot;
+use accord_storage::Store;
+use accord_transport::Rejection;
+
+use super::Position;
+use super::frame;
+use super::frame::Frame;
+use super::frame::Header;
+use super::wire::Item;
+
+/// The size at which a piece ends. It is small enough not to delay a link's other responses for long.
+const PIECE_BYTES: usize = 256 << 10;
+
+pub(super) struct Reader {
+    store: Store,
+    items: VecDeque<Item>,
+    segment: Option<Segment>,
+}
+
+/// The rest of the segment in progress.
+struct Segment {
+    snapshot: Snapshot,
+    entries: Range<u64>,
+    chunks: Option<Chunks>,
+}
+
+impl Reader {
+    pub(super) fn new(store: Store, items: Vec<Item>) -> Reader {
+        Reader {
+            store,
+            items: items.into(),
+            segment: None,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.segment.is_none() && self.items.is_empty()
+    }
+
+    pub(super) fn next_piece(&mut self) -> Result<Vec<u8>, Rejection> {
+        let mut piece = Vec::new();
+        while piece.len() < PIECE_BYTES {
+            if let Some(segment) = &mut self.segment {
+                let frame = segment.next_frame()?;
+                frame.encode(&mut piece);
+                self.segment.take_if(|_| frame == Frame::End);
+            } else if let Some(item) = self.items.pop_front() {
+                if let Some((header, segment)) = begin(&self.store, item)? {
+                    Frame::Header(header).encode(&mut piece);
+                    self.segment = Some(segment);
+                }
+            } else {
+                break;
+            }
+        }
+        Ok(piece)
+    }
+}
+
+/// Returns `None` if the backup needs no segment, because the group has not changed.
+fn begin(store: &Store, item: Item) -> Result<Option<(Header, Segment)>, Rejection> {
+    let snapshot = store.snapshot(GroupId(item.group)).map_err(Rejection::of)?;
+    let position = Position::new(item.history, snapshot.applied());
+    if position.length < item.length_min.unwrap_or(1) {
+        return Err(format!(
+            "the replica of group {} has moved or was deleted",
+            item.group
+        )
+        .into());
+    }
+    if item.after == Some(position) && !item.needs_base {
+        return Ok(None);
+    }
+    let first = match item.after {
+        Some(after) if continues(&snapshot, position, after)? => Some(after.length),
+        Some(_) | None => None,
+    };
+    let header = Header {
+        group: item.group,
+        position,
+        has_entries: first.is_some(),
+        has_base: item.needs_base || first.is_none(),
+        is_deleted: false,
+    };
+    let segment = Segment {
+        entries: first.unwrap_or(position.length)..position.length,
+        chunks: header
+            .has_base
+            .then(|| snapshot.chunks(HeldData::default(), PIECE_BYTES)),
+        snapshot,
+    };
+    Ok(Some((header, segment)))
+}
+
+/// Whether the snapshot, which ends at `end`, has all entries after `after` as they were committed.
+fn continues(snapshot: &Snapshot, end: Position, after: Position) -> Result<bool, Rejection> {
+    if after == end {
+        return Ok(true);
+    }
+    let intact_from = snapshot.intact_from().map_err(Rejection::of)?;
+    if after.history != end.history || !(intact_from..end.length).contains(&after.length) {
+        return Ok(false);
+    }
+    // A cluster whose disks were all rolled back has the same era, but usually another term at this index.
+    let Some(last) = after.last() else {
+        return Ok(true);
+    };
+    let stored = snapshot.entry(last.index).map_err(Rejection::of)?;
+    Ok(stored.is_none_or(|entry| entry.log_id == last))
+}
+
+impl Segment {
+    fn next_frame(&mut self) -> Result<Frame, Rejection> {
+        let mut body = Vec::new();
+        while body.len() < PIECE_BYTES
+            && let Some(index) = self.entries.next()
+        {
+            let entry = self.snapshot.entry(index).map_err(Rejection::of)?;
+            frame::put_entry(&mut body, &entry.ok_or("a log entry is missing")?);
+        }
+        if !body.is_empty() {
+            return Ok(Frame::Entries(body.into()));
+        }
+        let chunk = self.chunks.as_mut().and_then(Iterator::next).transpose();
+        Ok(chunk
+            .map_err(Rejection::of)?
+            .map_or(Frame::End, Frame::Chunk))
+    }
+}
