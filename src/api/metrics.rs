@@ -38,6 +38,11 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
         "Estimated number of channels whose replicas have yet to move.",
         app.node.status().moves_pending as f64,
     );
+    text.gauge(
+        "backup_last_timestamp_seconds",
+        "Unix time at which the newest finished backup began, or 0 if there is none.",
+        app.node.backups().newest_ms.unwrap_or(0) as f64 / 1_000.0,
+    );
     let mut response = Response::new(Body::from(text.0));
     let value = HeaderValue::from_static(CONTENT_TYPE);
     response.headers_mut().insert(header::CONTENT_TYPE, value);

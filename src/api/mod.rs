@@ -4,6 +4,7 @@
 //! [`Problem`](crate::protocol::problem::Problem).
 
 pub mod agents;
+pub mod backups;
 pub mod changes;
 pub mod channels;
 pub mod cluster;

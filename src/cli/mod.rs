@@ -2,6 +2,7 @@
 
 mod bench;
 mod client;
+mod confirm;
 mod credentials;
 mod data_owner;
 mod dev;

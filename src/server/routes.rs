@@ -13,6 +13,7 @@ use super::guard;
 use super::guard::Need;
 use super::memory;
 use crate::api::agents;
+use crate::api::backups;
 use crate::api::changes;
 use crate::api::channels;
 use crate::api::cluster;
@@ -59,6 +60,10 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::PUT, "/api/cluster/replication", Need::Administer, membership::set_replication)
         .add(Method::POST, "/api/cluster/rebalance", Need::Administer, membership::rebalance)
         .add(Method::GET, "/api/cluster/moves", Need::Operate, membership::moves)
+        .add(Method::POST, "/api/cluster/backups/begin", Need::Administer, backups::begin)
+        .add(Method::POST, "/api/cluster/backups/read", Need::Administer, backups::read)
+        .add(Method::POST, "/api/cluster/backups/finish", Need::Administer, backups::finish)
+        .add(Method::POST, "/api/cluster/resume", Need::Administer, backups::resume)
         .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
         .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
         .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)

@@ -30,6 +30,9 @@ pub enum Error {
     /// Another change has undone the one that the command waits for.
     #[error("stopped waiting, because {0}")]
     Overtaken(String),
+    /// A backup is damaged, or cannot be written or restored.
+    #[error("{0}")]
+    Backup(String),
     #[error("interrupted")]
     Interrupted,
     /// The reader closed the pipe, as `head` does.
@@ -91,7 +94,11 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::OutputClosed => 0,
-            Error::Io(_) | Error::Protocol(_) | Error::Overtaken(_) | Error::Interrupted => 1,
+            Error::Io(_)
+            | Error::Protocol(_)
+            | Error::Overtaken(_)
+            | Error::Backup(_)
+            | Error::Interrupted => 1,
             Error::Input(_) => 2,
             Error::Unreachable(_) | Error::Unavailable(_) => 3,
             Error::NotFound(_) => 5,

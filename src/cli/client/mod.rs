@@ -4,6 +4,7 @@
 //! node or a file never reach the terminal; every write has an idempotency key, so it can be retried on
 //! another node.
 
+mod backup;
 mod change;
 mod channel;
 mod cluster;
@@ -35,6 +36,14 @@ pub enum Command {
     /// Add, drain and remove nodes, change the number of replicas, and follow the moves.
     #[command(subcommand)]
     Cluster(cluster::Command),
+    /// Back up a running cluster, and list, verify and prune its backups.
+    #[command(subcommand)]
+    Backup(backup::Command),
+    /// Restore a backup on one node of a new cluster, before the node's first start.
+    ///
+    /// Run the command with the same backup on every node. The new cluster may have any size and name. Its jobs,
+    /// schedules and retention are paused until `accord cluster resume`.
+    Restore(Box<backup::restore::Options>),
     /// List the servers, or create or delete one.
     Servers(Arguments<directory::ServersOptions>),
     /// List the channels of a server, or create or delete one.
@@ -89,6 +98,8 @@ pub fn run(command: Command) -> ExitCode {
     let result = match command {
         Command::Status(common) => execute(common, cluster::status::run),
         Command::Cluster(command) => cluster::run(command),
+        Command::Backup(command) => backup::run(command),
+        Command::Restore(options) => backup::restore::run(&options),
         Command::Servers(arguments) => arguments.execute(directory::servers),
         Command::Channels(arguments) => arguments.execute(directory::channels),
         Command::Settings(arguments) => arguments.execute(settings::run),

@@ -79,6 +79,14 @@ pub fn printable(text: &str) -> String {
     safe
 }
 
+/// Formats a count with a regular noun.
+pub fn counted(count: u64, noun: &str) -> String {
+    match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    }
+}
+
 /// Formats aligned columns. Put free text in the last column, where wide characters cannot break the
 /// alignment.
 pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {

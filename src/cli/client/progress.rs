@@ -14,6 +14,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Progress {
     verb: &'static str,
+    noun: &'static str,
     total: u64,
     began: Instant,
     shown: Instant,
@@ -22,9 +23,14 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(verb: &'static str, total: u64) -> Progress {
+        Progress::of(verb, total, "messages")
+    }
+
+    pub fn of(verb: &'static str, total: u64, noun: &'static str) -> Progress {
         let now = Instant::now();
         Progress {
             verb,
+            noun,
             total,
             began: now,
             shown: now,
@@ -46,8 +52,8 @@ impl Progress {
         let left_s = (self.total.saturating_sub(done) as f64 / rate).ceil();
         let left = humantime::format_duration(Duration::from_secs(left_s as u64));
         let line = format!(
-            "{} {done} of {} messages, {rate:.0}/s, {left} left",
-            self.verb, self.total
+            "{} {done} of {} {}, {rate:.0}/s, {left} left",
+            self.verb, self.total, self.noun
         );
         match self.redraws {
             true => redraw(&line),

@@ -22,7 +22,7 @@ use accord_raft::pause;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::confirm::confirm;
+use crate::cli::confirm::confirm;
 use crate::cli::data_owner;
 use crate::cli::members;
 use crate::cli::probe::Probe;

@@ -2,7 +2,6 @@
 //! single channels.
 
 mod channels;
-mod confirm;
 
 use std::time::Duration;
 use std::time::UNIX_EPOCH;
@@ -13,6 +12,7 @@ use accord_raft::RecoverOptions;
 use accord_raft::Recoverable;
 use accord_raft::Roster;
 
+use super::confirm::confirm;
 use super::data_owner;
 use super::members;
 use super::members::Contact;
@@ -20,7 +20,6 @@ use super::probe::Probe;
 use super::probe::is_tls_mismatch;
 use super::target::Target;
 use crate::config::Config;
-use confirm::confirm;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {

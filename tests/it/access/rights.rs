@@ -119,7 +119,10 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                     assert!(![401, 403].contains(&answer.status), "{route}");
                 } else if manages && path.starts_with("/api/cluster/") {
                     // A single node cannot make most changes.
-                    assert!([202, 400, 409].contains(&answer.status), "{route}");
+                    assert!(
+                        [200, 202, 204, 400, 409].contains(&answer.status),
+                        "{route}"
+                    );
                 } else if manages && path.starts_with("/api/dev/") {
                     assert_eq!(answer.status, 404, "{route}");
                 } else if manages {

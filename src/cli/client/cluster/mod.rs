@@ -5,6 +5,7 @@ mod change;
 mod goal;
 mod moves;
 mod pace;
+mod resume;
 pub mod status;
 mod upgrade;
 mod view;
@@ -14,6 +15,7 @@ use super::Arguments;
 use super::Common;
 use super::error::Error;
 use super::execute;
+use super::output::counted;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -42,6 +44,8 @@ pub enum Command {
     Moves(Arguments<moves::Options>),
     /// Finalize an upgrade. Afterwards no node can return to the previous version.
     Upgrade(Arguments<change::Mode>),
+    /// Start the jobs, schedules and retention of a restored cluster.
+    Resume(Common),
 }
 
 pub fn run(command: Command) -> Result<(), Error> {
@@ -55,14 +59,7 @@ pub fn run(command: Command) -> Result<(), Error> {
         Command::Rebalance(arguments) => arguments.execute(change::rebalance),
         Command::Moves(arguments) => arguments.execute(moves::run),
         Command::Upgrade(arguments) => arguments.execute(upgrade::run),
-    }
-}
-
-/// Formats a count with a regular noun.
-fn counted(count: u64, noun: &str) -> String {
-    match count {
-        1 => format!("1 {noun}"),
-        _ => format!("{count} {noun}s"),
+        Command::Resume(common) => execute(common, resume::run),
     }
 }
 

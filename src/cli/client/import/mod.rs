@@ -10,7 +10,7 @@ mod pipeline;
 mod plan;
 mod record;
 mod slack;
-mod time;
+pub mod time;
 
 use std::path::PathBuf;
 

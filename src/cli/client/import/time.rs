@@ -13,7 +13,7 @@ use crate::cli::client::error::Error;
 const MILLISECONDS_MIN: u64 = 100_000_000_000;
 
 /// Parses Unix seconds or milliseconds, or an RFC 3339 time, and returns Unix milliseconds.
-pub fn parse(text: Option<&str>, location: Location) -> Result<u64, Error> {
+pub(super) fn parse(text: Option<&str>, location: Location) -> Result<u64, Error> {
     let text = text.map(str::trim).filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| location.error("--keep-times needs the field \"timestamp\""))?;
     let time_ms = unix_ms(text).or_else(|| rfc3339_ms(text)).ok_or_else(|| {
@@ -35,7 +35,7 @@ pub fn parse(text: Option<&str>, location: Location) -> Result<u64, Error> {
 }
 
 /// Fails if a time is earlier than the one before it, because a channel's timestamps never decrease.
-pub fn check_order(records: &[Record]) -> Result<(), Error> {
+pub(super) fn check_order(records: &[Record]) -> Result<(), Error> {
     let mut pairs = records.iter().zip(records.iter().skip(1));
     match pairs.find(|(one, next)| next.timestamp < one.timestamp) {
         Some((one, next)) => Err(next.location.error(format!(
@@ -47,7 +47,7 @@ pub fn check_order(records: &[Record]) -> Result<(), Error> {
 }
 
 /// Fails if the first record to post is older than the channel's newest message.
-pub fn check_start(first: &Record, newest_ms: u64) -> Result<(), Error> {
+pub(super) fn check_start(first: &Record, newest_ms: u64) -> Result<(), Error> {
     match first.timestamp.is_some_and(|time_ms| time_ms < newest_ms) {
         true => Err(first.location.error(
             "the time is earlier than the channel's newest message; import into a new channel, or without \
@@ -70,7 +70,7 @@ fn unix_ms(text: &str) -> Option<u64> {
 }
 
 /// Parses a date and time. Without an offset it is in UTC.
-fn rfc3339_ms(text: &str) -> Option<u64> {
+pub fn rfc3339_ms(text: &str) -> Option<u64> {
     const DATE_CHARS: usize = "2024-05-31".len();
     let sign = text.rfind(['+', '-']).filter(|sign| *sign > DATE_CHARS);
     let (local, offset) = text.split_at(sign.unwrap_or(text.len()));

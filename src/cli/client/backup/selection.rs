@@ -1,0 +1,155 @@
+//! Chooses the backups and the segments from which a restore builds its state.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+use accord_raft::backup::frame::Header;
+use accord_raft::restore::Load;
+
+use super::catalog;
+use super::history::History;
+use super::manifest::Manifest;
+use super::target::Target;
+use super::time_text;
+use crate::cli::client::error::Error;
+
+pub struct Selection<'a> {
+    /// The backups that are restored whole.
+    pub chain: Vec<&'a Manifest>,
+    /// The time of the restore, and the later backups whose entries lead up to it.
+    pub cut: Option<(u64, Vec<&'a Manifest>)>,
+}
+
+/// The result of a first pass over the catalogs. They are read again one at a time, to bound the memory.
+#[derive(Default)]
+pub struct Outline {
+    /// The number of the backup with each group's last base.
+    bases: BTreeMap<u64, u64>,
+    /// The groups that a backup after the time of the restore found deleted.
+    pub deleted_later: BTreeSet<u64>,
+    pub segments: u64,
+}
+
+impl<'a> Selection<'a> {
+    pub fn whole(history: &'a History<'_>, number: u64) -> Result<Selection<'a>, Error> {
+        Ok(Selection {
+            chain: history.chain(number)?,
+            cut: None,
+        })
+    }
+
+    pub fn at(history: &'a History<'_>, time_ms: u64) -> Result<Selection<'a>, Error> {
+        let has_ended = |number: &u64| history.get(*number).is_ok_and(|it| it.ended <= time_ms);
+        let Some(last_whole) = history.numbers().rev().find(has_ended) else {
+            return Err(not_restorable(history, time_ms));
+        };
+        let mut later = Vec::new();
+        for number in (last_whole..history.newest()).map(|number| number + 1) {
+            let manifest = history.get(number)?;
+            if !manifest.continuous {
+                break;
+            }
+            later.push(manifest);
+            if manifest.began >= time_ms {
+                return Ok(Selection {
+                    chain: history.chain(last_whole)?,
+                    cut: Some((time_ms, later)),
+                });
+            }
+        }
+        Err(not_restorable(history, time_ms))
+    }
+
+    /// Returns the newest backup that is restored whole.
+    pub fn last_whole(&self) -> &'a Manifest {
+        self.chain
+            .last()
+            .expect("a chain has at least its full backup")
+    }
+
+    /// Returns the time up to which the restore holds everything.
+    pub fn time_ms(&self) -> u64 {
+        self.cut
+            .as_ref()
+            .map_or(self.last_whole().began, |(time_ms, _)| *time_ms)
+    }
+
+    pub fn manifests(&self) -> impl Iterator<Item = &'a Manifest> + '_ {
+        let later = self.cut.iter().flat_map(|(_, later)| later);
+        self.chain.iter().chain(later).copied()
+    }
+
+    pub fn outline(&self, target: &Target) -> Result<Outline, Error> {
+        let mut outline = Outline::default();
+        for manifest in self.manifests() {
+            let is_whole = manifest.number <= self.last_whole().number;
+            for header in catalog::read(target, manifest)?
+                .into_iter()
+                .map(|record| record.header)
+            {
+                outline.segments += 1;
+                if is_whole && header.has_base {
+                    outline.bases.insert(header.group, manifest.number);
+                } else if !is_whole && header.is_deleted {
+                    outline.deleted_later.insert(header.group);
+                }
+            }
+        }
+        Ok(outline)
+    }
+
+    /// Returns the part of a segment that the restore needs: each group gets its last base, and the entries after it.
+    pub fn load(&self, outline: &Outline, manifest: &Manifest, header: &Header) -> Option<Load> {
+        let until_ms = self
+            .cut
+            .as_ref()
+            .filter(|_| manifest.number > self.last_whole().number);
+        let until_ms = until_ms.map_or(u64::MAX, |(time_ms, _)| *time_ms);
+        match outline
+            .bases
+            .get(&header.group)
+            .filter(|base| **base >= manifest.number)
+        {
+            Some(base) => (*base == manifest.number).then_some(Load::Base),
+            None => header.has_entries.then_some(Load::Entries { until_ms }),
+        }
+    }
+}
+
+/// Names the nearest times on both sides that can be restored.
+fn not_restorable(history: &History<'_>, time_ms: u64) -> Error {
+    let intervals = history.intervals().into_iter();
+    let ends = intervals.flat_map(|it| [*it.start(), *it.end()]);
+    let mut choices: Vec<(u64, u64, String)> = ends
+        .map(|end| (end, end, format!("--at {}", time_text(end))))
+        .collect();
+    for backup in history
+        .numbers()
+        .filter_map(|number| history.get(number).ok())
+    {
+        let text = format!(
+            "--backup {} (from {})",
+            backup.number,
+            time_text(backup.began)
+        );
+        choices.push((backup.began, backup.ended, text));
+    }
+    let before = choices
+        .iter()
+        .filter(|it| it.0 <= time_ms)
+        .max_by_key(|it| it.1);
+    let after = choices
+        .iter()
+        .filter(|it| it.0 > time_ms)
+        .min_by_key(|it| it.0);
+    let nearest: Vec<&str> = before
+        .into_iter()
+        .chain(after)
+        .map(|it| it.2.as_str())
+        .collect();
+    Error::Input(format!(
+        "no backup can restore {}. The nearest: {}. `accord backup list` shows all",
+        time_text(time_ms),
+        nearest.join(", or ")
+    ))
+}
