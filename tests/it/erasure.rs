@@ -46,7 +46,7 @@ pub async fn delete(api: &Api, target: &str) {
     call(api, "DELETE", target, Value::Null, 204).await;
 }
 
-fn path_of(channel: &ChannelRef) -> String {
+pub fn path_of(channel: &ChannelRef) -> String {
     format!(
         "/api/servers/{}/channels/{}",
         channel.server, channel.channel

@@ -15,6 +15,7 @@ mod access;
 mod addresses;
 mod agents;
 mod any_node;
+mod backup;
 mod bad_requests;
 mod bench;
 mod between;

@@ -15,7 +15,7 @@ use crate::support::{SOON, options, own_cluster, run, shared, started};
 use crate::writer::{Writer, read_whole};
 
 /// Always with the cluster's own addresses: the default ones may belong to a developer's cluster.
-fn accord(cluster: &Cluster, arguments: &[&str]) -> Command {
+pub fn accord(cluster: &Cluster, arguments: &[&str]) -> Command {
     let urls: Vec<_> = cluster
         .ids()
         .into_iter()
@@ -35,7 +35,7 @@ fn accord(cluster: &Cluster, arguments: &[&str]) -> Command {
     command
 }
 
-async fn spawn(command: &mut Command, input: impl AsRef<[u8]>) -> Child {
+pub async fn spawn(command: &mut Command, input: impl AsRef<[u8]>) -> Child {
     let mut child = command.spawn().unwrap();
     child
         .stdin
@@ -47,7 +47,7 @@ async fn spawn(command: &mut Command, input: impl AsRef<[u8]>) -> Child {
     child
 }
 
-async fn finish(command: &mut Command, input: impl AsRef<[u8]>) -> Output {
+pub async fn finish(command: &mut Command, input: impl AsRef<[u8]>) -> Output {
     spawn(command, input)
         .await
         .wait_with_output()
@@ -56,13 +56,13 @@ async fn finish(command: &mut Command, input: impl AsRef<[u8]>) -> Output {
 }
 
 #[track_caller]
-fn stdout(output: Output) -> String {
+pub fn stdout(output: Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[track_caller]
-fn assert_ends(output: &Output, code: i32, said: &str) {
+pub fn assert_ends(output: &Output, code: i32, said: &str) {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     assert!(
         String::from_utf8_lossy(&output.stderr).contains(said),

@@ -18,7 +18,7 @@ use crate::support::{SOON, options};
 const EXIT_CODE_REMOVED: i32 = 69;
 
 /// Returns options for so many machines, with moves that are not throttled.
-fn machines(count: u64, replication: u64, drain_ms: u64) -> ClusterOptions {
+pub fn machines(count: u64, replication: u64, drain_ms: u64) -> ClusterOptions {
     let variables = [
         ("ACCORD_MOVES_PER_SECOND", 0),
         ("ACCORD_DRAIN_MS", drain_ms),
@@ -52,7 +52,7 @@ async fn bootstrap(options: ClusterOptions, count: u64) -> Cluster {
 }
 
 /// Removes all other `[[node]]` sections from a node's file.
-fn list_only(cluster: &Cluster, node: u64, listed: &[u64]) {
+pub fn list_only(cluster: &Cluster, node: u64, listed: &[u64]) {
     let is_kept = |section: &&str| {
         let is_of = |id: &u64| section.starts_with(&format!("[[node]]\nid = {id}\n"));
         !section.starts_with("[[node]]") || listed.iter().any(is_of)
@@ -101,7 +101,7 @@ fn addresses(cluster: &Cluster, node: u64) -> Value {
 }
 
 /// Adds a machine through node 1, starts it, and waits until it is ready.
-async fn join(cluster: &Cluster, node: u64) {
+pub async fn join(cluster: &Cluster, node: u64) {
     let added = change(
         &cluster.api(1),
         "POST",
@@ -122,11 +122,11 @@ fn start_joining(cluster: &Cluster, node: u64) {
         .unwrap();
 }
 
-async fn remove(api: &Api, node: u64) -> Value {
+pub async fn remove(api: &Api, node: u64) -> Value {
     change(api, "DELETE", &format!("/nodes/{node}"), Value::Null, 202).await
 }
 
-async fn overview(api: &Api) -> Value {
+pub async fn overview(api: &Api) -> Value {
     api.get("/api/cluster").await.unwrap().json().unwrap()
 }
 
@@ -137,7 +137,7 @@ fn column(overview: &Value, field: &str) -> Value {
 }
 
 /// Waits until no move is pending and exactly these nodes are active. Returns the overview.
-async fn settled(api: &Api, nodes: &[u64]) -> Value {
+pub async fn settled(api: &Api, nodes: &[u64]) -> Value {
     let settled = wait_until("a settled cluster", SOON, || async {
         let view = overview(api).await;
         let is_settled = view["moves_pending"] == 0
