@@ -59,7 +59,7 @@ const BOT: &str = "bot";
 #[test]
 fn subscribers_converge_whatever_goes_wrong() {
     // A third of the seeds. By default, two of them have nodes without a replica, and two lack the fast path.
-    let seeds = crate::seeds();
+    let (seeds, mut pages) = (crate::seeds(), 0);
     for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
         let mut world = World::new(shape(seed));
         let result = storm(&mut world)
@@ -80,13 +80,15 @@ fn subscribers_converge_whatever_goes_wrong() {
         );
         assert!(
             changes.by_position.len() > 20
-                && changes.pages > 0
                 && changes.names.acknowledged() > 0
                 && !changes.expiry.timestamps_ms.is_empty()
                 && changes.searches.found > 0,
             "seed {seed} did too little"
         );
+        pages += changes.pages;
     }
+    // Whether a subscriber falls behind its node's memory depends on the faults of a seed.
+    assert!(pages > 0, "no seed replayed a page");
 }
 
 #[test]
