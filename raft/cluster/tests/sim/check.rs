@@ -465,7 +465,7 @@ impl Checker {
             self.check_disk(*node, disk);
         }
         self.check_majorities();
-        self.check_acknowledged();
+        self.check_acknowledged(disks);
         if self.steps.is_multiple_of(DIGEST_EVERY_STEPS) {
             for (node, probe) in &probes {
                 self.check_rows(*node, probe);
@@ -680,13 +680,13 @@ impl Checker {
         }
     }
 
-    fn check_acknowledged(&mut self) {
+    fn check_acknowledged(&mut self, disks: &BTreeMap<NodeId, Disk>) {
         for ack in std::mem::take(&mut self.acknowledged) {
             let log = self.logs.entry(ack.group).or_default();
             let is_committed = !self.compares_logs || log.messages.contains_key(&ack.id);
             log.floor = log.floor.max(ack.seq);
             log.acknowledged.insert(ack.seq, ack.timestamp_ms);
-            if !is_committed {
+            if !is_committed && !self.is_durable_unapplied(ack.group, &ack.id, disks) {
                 self.violation(format!(
                     "message {} of group {} was acknowledged and no replica has it in its log",
                     ack.seq, ack.group
@@ -694,6 +694,27 @@ impl Checker {
             }
             self.shown(ack.group, ack.seq, ack.id, ack.timestamp_ms);
         }
+    }
+
+    /// Whether a majority has fsynced a message that no running replica has applied. A leader that is stopping can no
+    /// longer be probed, but still acknowledges the writes in flight.
+    fn is_durable_unapplied(
+        &self,
+        group: u64,
+        id: &[u8; 16],
+        disks: &BTreeMap<NodeId, Disk>,
+    ) -> bool {
+        let known = self
+            .logs
+            .get(&group)
+            .map_or(0, |log| log.entries.len() as u64);
+        let holds = |node: NodeId| {
+            disks[&node].durable(GroupId(group)).is_ok_and(|durable| {
+                let mut entries = (known..index(durable.last())).filter_map(|at| durable.entry(at));
+                entries.any(|entry| messages_of(group, &entry.payload).contains(id))
+            })
+        };
+        self.membership(group).is_quorum(holds)
     }
 
     fn check_rows(&mut self, node: NodeId, probe: &Probe) {
