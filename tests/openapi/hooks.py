@@ -163,7 +163,8 @@ def operation_id(case):
 @schemathesis.hook
 def after_call(context, case, response):
     if 200 <= response.status_code < 300:
-        if case.method == "POST":
+        is_json = response.headers.get("content-type") == ["application/json"]
+        if case.method == "POST" and is_json:
             minted.add(response.json().get("id"))
         if operation_id(case) in SPARES and case.method != "PATCH":
             spare.cache_clear()
