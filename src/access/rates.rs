@@ -37,6 +37,8 @@ pub enum LimitedAction {
     Join,
     /// An append to a streamed message. It counts as neither a message nor a request.
     Append,
+    /// A signal. It counts as neither a message nor a request.
+    Signal,
 }
 
 /// The user or address that a limit applies to.
@@ -68,7 +70,7 @@ impl LimitKey {
 pub struct Rates {
     limits: RatesSection,
     /// Token buckets, indexed by [`LimitedAction`].
-    buckets: [Mutex<Buckets>; 7],
+    buckets: [Mutex<Buckets>; 8],
     /// Open sockets and event streams.
     streams: Counts,
     /// Plain HTTP usage: open connections per address, and in-flight requests per user.
@@ -123,6 +125,8 @@ impl Rates {
             }
             (LimitKey::User(_), LimitedAction::Append) => limits.user_appends_per_second,
             (LimitKey::Address(_), LimitedAction::Append) => limits.address_appends_per_second,
+            (LimitKey::User(_), LimitedAction::Signal) => limits.user_signals_per_second,
+            (LimitKey::Address(_), LimitedAction::Signal) => limits.address_signals_per_second,
             (LimitKey::User(_), LimitedAction::Join) => limits
                 .user_connections_per_second
                 .saturating_mul(JOINS_PER_CONNECTION),

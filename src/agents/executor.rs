@@ -52,10 +52,12 @@ use super::runner::AttemptContext;
 use super::runner::AttemptId;
 use super::slots::JobOrigin;
 use super::slots::Slots;
+use super::state::ProposedTransaction;
 use crate::config::agents::RetryPolicy;
 use reach::ConnectOutcome;
 
 mod reach;
+mod transact;
 
 /// The minimum interval between a job's deltas. It looks smooth to users and bounds the traffic between
 /// nodes.
@@ -265,6 +267,11 @@ impl accord_raft::Executor for Executor {
         is_away || self.shared.enter(channel, job_task)
     }
 
+    fn is_serial(&self, agent: &str) -> bool {
+        let found = self.shared.agents.find(agent);
+        found.is_some_and(|(_, agent)| agent.is_serial())
+    }
+
     fn ended(&self, _channel: Uuid, job: Uuid) {
         let mut state = self.shared.state();
         state.slots.forget(job);
@@ -422,12 +429,22 @@ impl Shared {
                 Err(failure) => Err(failure),
             },
         };
+        let (result, settled) = match result {
+            Ok((body, Some(proposed))) => {
+                self.reply_with_state(node, channel, job_task, body, proposed)
+                    .await
+            }
+            result => (result.map(|(body, _)| body), None),
+        };
         let settlement = self.settlement(agent, job_task, &result);
         let ended = match &settlement {
             AttemptResult::Retry { .. } => Ended::Retry,
             AttemptResult::Reply { .. } | AttemptResult::Fail { .. } => Ended::Done,
         };
-        let settled = self.settle(node, channel, job_task, &settlement).await;
+        let settled = match settled {
+            Some(settled) => settled,
+            None => self.settle(node, channel, job_task, &settlement).await,
+        };
         if let Some(counting) = counting {
             counting.end(&settlement, result.as_ref().err(), settled.is_ok());
         }
@@ -471,13 +488,17 @@ impl Shared {
         job_task: &JobTask,
         settlement: &AttemptResult,
     ) -> Result<(), JobError> {
-        if let Some(task) = self.state().tasks.get_mut(&job_task.job) {
-            task.is_settling = true;
-        }
+        self.begin_settling(job_task.job);
         let settle = || node.settle(channel, job_task.job, job_task.attempt, settlement.clone());
         retry_write(WriteKind::AttemptResult, settle)
             .await
             .map(|_| ())
+    }
+
+    fn begin_settling(&self, job: Uuid) {
+        if let Some(task) = self.state().tasks.get_mut(&job) {
+            task.is_settling = true;
+        }
     }
 
     /// Calls the agent and broadcasts its output as deltas.
@@ -489,7 +510,7 @@ impl Shared {
         job_task: &JobTask,
         link: Option<Connection>,
         stream: &mut DeltaStream<'_>,
-    ) -> Result<MessageBody, Failure> {
+    ) -> Result<(MessageBody, Option<ProposedTransaction>), Failure> {
         let context = self.context(node, channel);
         let partial = Partial::new(self.message_bytes_max);
         let result = {
@@ -499,9 +520,10 @@ impl Shared {
                 never = stream.forward_deltas(&partial) => match never {},
             }
         };
-        result?;
-        MessageBody::parse(partial.into_text(), self.message_bytes_max)
-            .map_err(|_| Failure::new(FailureKind::Garbage, "the answer was empty"))
+        let proposed = result?;
+        let body = MessageBody::parse(partial.into_text(), self.message_bytes_max);
+        let body = body.map_err(|_| Failure::new(FailureKind::Garbage, "the answer was empty"))?;
+        Ok((body, proposed))
     }
 
     fn context<'a>(&'a self, node: &'a Node, channel: &'a Arc<Channel>) -> AttemptContext<'a> {

@@ -35,6 +35,7 @@ mod retry;
 mod runner;
 mod slots;
 mod sse;
+mod state;
 mod webhook;
 
 use std::sync::Arc;

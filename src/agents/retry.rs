@@ -12,6 +12,9 @@ use crate::config::agents::RetryPolicy;
 /// The cap on `Retry-After`. A user is waiting for the reply in a chat.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
+/// The first delay after a conflict. The service is healthy, so the delay only has to separate competing jobs.
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(10);
+
 /// A failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
@@ -46,6 +49,8 @@ pub enum FailureKind {
     Internal,
     /// The command was deleted, or a webhook's request can no longer be repeated.
     Changed,
+    /// The conditions of a webhook's transaction failed.
+    Conflict,
 }
 
 /// The retry decision after a failure.
@@ -89,7 +94,7 @@ impl Failure {
 
 impl FailureKind {
     /// The metric labels of all kinds, so that every series exists from startup.
-    pub const NAMES: [&'static str; 8] = [
+    pub const NAMES: [&'static str; 9] = [
         "connect",
         "timeout",
         "status",
@@ -98,6 +103,7 @@ impl FailureKind {
         "too_large",
         "internal",
         "changed",
+        "conflict",
     ];
 
     /// Returns this kind's index in [`FailureKind::NAMES`].
@@ -111,6 +117,7 @@ impl FailureKind {
             FailureKind::TooLarge => 5,
             FailureKind::Internal => 6,
             FailureKind::Changed => 7,
+            FailureKind::Conflict => 8,
         }
     }
 
@@ -127,6 +134,7 @@ impl FailureKind {
             | FailureKind::Timeout
             | FailureKind::Cut
             | FailureKind::Garbage
+            | FailureKind::Conflict
             | FailureKind::Internal => true,
         }
     }
@@ -138,7 +146,14 @@ impl RetryPolicy {
         if attempt >= self.attempts_max || !failure.is_transient {
             return RetryDecision::GiveUp;
         }
-        let pause = self.pause(attempt, random);
+        let policy = match failure.kind {
+            FailureKind::Conflict => RetryPolicy {
+                backoff: CONFLICT_BACKOFF,
+                ..*self
+            },
+            _ => *self,
+        };
+        let pause = policy.pause(attempt, random);
         let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
         // Honour the requested delay, and add jitter so that jobs do not all retry at the same instant.
         let pause = match asked > pause {
@@ -255,6 +270,7 @@ mod tests {
             FailureKind::TooLarge,
             FailureKind::Internal,
             FailureKind::Changed,
+            FailureKind::Conflict,
         ]
         .map(|kind| FailureKind::NAMES[kind.index()]);
         assert_eq!(names, FailureKind::NAMES);

@@ -27,6 +27,7 @@ use super::partial::Partial;
 use super::question::AgentInput;
 use super::retry::Failure;
 use super::retry::FailureKind;
+use super::state::{ProposedTransaction, SentState};
 use super::webhook::Webhook;
 use crate::config::agents::AgentConfig;
 use crate::config::agents::AgentKind;
@@ -37,7 +38,7 @@ use crate::config::secret::SecretError;
 const BUILTIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The page size with which `/cancel` scans the jobs.
 const JOBS_PAGE: usize = 1_000;
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// An agent with its configuration, secrets and counters.
 pub struct Agent {
@@ -97,6 +98,10 @@ impl Agent {
         self.config.kind == AgentKind::Builtin
     }
 
+    pub fn is_serial(&self) -> bool {
+        matches!(&self.config.kind, AgentKind::Webhook(config) if config.is_serial)
+    }
+
     /// Returns how long a job waits for an unreachable agent.
     pub fn away_max(&self) -> Duration {
         match &self.config.kind {
@@ -139,7 +144,7 @@ impl Agent {
         id: AttemptId,
         link: Option<Connection>,
         partial: &Partial,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<ProposedTransaction>, Failure> {
         let timeout = match &self.config.kind {
             AgentKind::Builtin => BUILTIN_TIMEOUT,
             AgentKind::OpenAi(config) => config.timeouts.total,
@@ -167,20 +172,25 @@ impl Agent {
         id: AttemptId,
         link: Option<Connection>,
         partial: &Partial,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<ProposedTransaction>, Failure> {
         let client = &context.agents.client;
         match &self.runner {
             Runner::OpenAi(openai) => {
                 // Load extra messages, because some are filtered out of the conversation.
                 let history_max = (2 * openai.history_max()).min(CONTEXT_MESSAGES_MAX);
                 let question = || self.question(context, id, history_max);
-                openai.call(client, link, question, partial).await
+                openai.call(client, link, question, partial).await?;
+                Ok(None)
             }
             Runner::Webhook(webhook) => {
                 let question = self
                     .repeatable_question(context, id, webhook.history_max())
                     .await?;
-                webhook.call(client, link, &question, partial).await
+                let state = match webhook.has_state() {
+                    true => Some(SentState::read(context, id).await?),
+                    false => None,
+                };
+                webhook.call(client, link, &question, state, partial).await
             }
             Runner::Builtin => {
                 let question = self.question(context, id, 0).await?;
@@ -195,7 +205,7 @@ impl Agent {
                     Request::Usage(usage) => usage.to_owned(),
                 };
                 partial.push(&text);
-                Ok(())
+                Ok(None)
             }
         }
     }

@@ -63,14 +63,8 @@ impl FromRequestParts<Arc<App>> for Target {
             .expect("the guard adds the caller");
         let scope = Scope::Channel(ids.server.into_bytes(), ids.channel.into_bytes());
         let query = Query::parse(parts.uri.query())?;
-        let named = query
-            .text("username")?
-            .map(|name| caller.parse_name(&app.access, name))
-            .transpose()?;
-        let username = named.or_else(|| caller.name().cloned());
-        if let Some(username) = &username {
-            caller.require_name(&app.access, username, scope).await?;
-        }
+        let username =
+            ops::post::optional_author(app, &caller, scope, query.text("username")?).await?;
         let key = extract::idempotency_key(&parts.headers)?.map(str::to_owned);
         let channel = ops::channel(app, ids.server, ids.channel).await?;
         let era = era::check(&app.node, &channel, query.text("era")?)?;

@@ -52,6 +52,7 @@ use crate::delivery::ReadResult;
 use crate::delivery::Replayed;
 use crate::delivery::Subscription;
 use crate::delivery::consume_page;
+use crate::delivery::signals::SignalWindow;
 use crate::net::stall::Client;
 use crate::net::stall::HalfCloseGuard;
 use crate::ops::app::App;
@@ -108,7 +109,8 @@ pub async fn stream(
         era: resume.has_changes.then_some(era),
         ..EventQueue::default()
     };
-    let hello = frames::hello(head, era, app.node.id(), Uuid::now_v7());
+    let session = Uuid::now_v7();
+    let hello = frames::hello(head, era, app.node.id(), session);
     out.begin(&hello, subscription.cursor().pos);
     for said in app.hub.with_events(&mut subscription) {
         out.event(&said, None);
@@ -120,6 +122,7 @@ pub async fn stream(
         permit,
         subscription,
         catch_up: CatchUp::default(),
+        signals: SignalWindow::of_event_stream(session),
         out,
         has_ended: false,
         _slot: slot,
@@ -173,6 +176,7 @@ struct Events {
     permit: Permit,
     subscription: Subscription,
     catch_up: CatchUp,
+    signals: SignalWindow,
     out: EventQueue,
     has_ended: bool,
     must_close: watch::Receiver<bool>,
@@ -204,8 +208,12 @@ impl Events {
         self.has_ended |= *must_close.borrow();
         while self.out.is_empty() && !self.has_ended {
             self.events();
-            if !self.catch_up.is_reading() && self.read() == ReadResult::Behind {
-                self.start_page_read();
+            if !self.catch_up.is_reading() {
+                match self.read() {
+                    ReadResult::Behind => self.start_page_read(),
+                    ReadResult::Advanced(to) if to.precedes(self.subscription.head()) => {}
+                    ReadResult::Advanced(_) | ReadResult::CaughtUp => self.read_signals(),
+                }
             }
             if !self.out.is_empty() {
                 break;
@@ -250,6 +258,15 @@ impl Events {
         self.subscription.read_events(&mut events);
         for event in events {
             self.out.event(&event, None);
+        }
+    }
+
+    fn read_signals(&mut self) {
+        let mut signals = Vec::new();
+        self.subscription
+            .read_signals(|| &mut self.signals, &mut signals);
+        for signal in signals {
+            self.out.event(&signal, None);
         }
     }
 

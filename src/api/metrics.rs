@@ -162,8 +162,18 @@ fn write_client_metrics(text: &mut Text, app: &App) {
             &counters.catch_up_pages,
         ),
         (
+            "transactions_total",
+            "Transactions that clients submitted.",
+            &counters.transactions,
+        ),
+        (
+            "signals_total",
+            "Signals that clients sent.",
+            &counters.signals,
+        ),
+        (
             "ephemeral_dropped_total",
-            "Typing events dropped because a client sent too many.",
+            "Typing events and signals dropped because a client sent too many.",
             &counters.ephemeral_dropped,
         ),
     ] {

@@ -25,6 +25,7 @@ pub mod reads;
 pub mod rules;
 pub mod scheduled;
 pub mod servers;
+pub mod state;
 pub mod web;
 
 use accord_raft::ChannelEra;

@@ -64,6 +64,8 @@ pub struct AgentSection {
     pub backoff_ms: Option<u64>,
     pub backoff_max_ms: Option<u64>,
     pub concurrency: Option<usize>,
+    pub state: Option<bool>,
+    pub serial: Option<bool>,
 }
 
 /// The validated configuration of an agent.
@@ -117,6 +119,10 @@ pub struct OpenAiConfig {
 pub struct WebhookConfig {
     pub endpoint: Endpoint,
     pub secret: SecretSource,
+    /// Whether a request has the channel's state, and a reply may have a transaction.
+    pub has_state: bool,
+    /// Whether a channel's commands run one at a time, in order.
+    pub is_serial: bool,
     pub context: ContextConfig,
     pub timeouts: Timeouts,
 }
@@ -269,6 +275,8 @@ fn webhook(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<WebhookCon
         // The secret is required. Without signatures, anyone who knows the URL could impersonate the
         // cluster.
         secret: keys.required("secret_env", secret)?,
+        has_state: section.state.unwrap_or(false),
+        is_serial: section.serial.unwrap_or(false),
         context: context(keys, section)?,
         timeouts: timeouts(keys, section, WEBHOOK_TIMEOUTS)?,
     })
@@ -383,6 +391,8 @@ const WEBHOOK_KEYS: &[KeyGiven] = &[
     ("url", |s| s.url.is_some()),
     ("secret_env", |s| s.secret_env.is_some()),
     ("secret_file", |s| s.secret_file.is_some()),
+    ("state", |s| s.state.is_some()),
+    ("serial", |s| s.serial.is_some()),
 ];
 
 /// Keys shared by both kinds that call an external service.

@@ -105,6 +105,7 @@ impl CatchUp {
             channel: Arc::clone(subscription.channel()),
             reader: subscription.reader().map(Box::from),
             changed_at: subscription.changed_at(),
+            state_at: subscription.state_at(),
             replay: Replay {
                 after: cursor.pos,
                 has_changes: cursor.has_changes,
@@ -138,6 +139,8 @@ struct PageRequest {
     reader: Option<Box<str>>,
     /// A position that the replica must have reached, or it could return deleted text.
     changed_at: Pos,
+    /// See [`Subscription::state_at`].
+    state_at: Option<Pos>,
     replay: Replay,
 }
 
@@ -179,7 +182,8 @@ impl PageRequest {
                 };
                 Ok(Box::new(Replayed {
                     changed_at: found.extent.changed_at,
-                    included: included.or(has_changes.then_some(first)),
+                    included: included
+                        .or((has_changes && found.snapshot().is_none()).then_some(first)),
                     events: found.into_replayed(after),
                 }))
             }
@@ -200,7 +204,19 @@ impl PageRequest {
     }
 
     async fn query(&self, consistency: Consistency) -> Result<Messages, ReadError> {
-        let query = Query::Replay(self.replay);
+        let replay = self.replay;
+        let query = match self.state_at {
+            None => {
+                return self
+                    .node
+                    .state(&self.channel, "", replay.after, consistency)
+                    .await;
+            }
+            Some(state_at) if state_at > replay.after => {
+                Query::ReplayAfterSnapshot { replay, state_at }
+            }
+            Some(_) => Query::Replay(replay),
+        };
         self.node
             .query(&self.channel, query, self.reader.as_deref(), consistency)
             .await
@@ -208,8 +224,11 @@ impl PageRequest {
 
     fn is_useful(&self, found: &Messages) -> bool {
         let included = self.replay.included.map(|included| included.through);
-        found.next > Some(self.replay.after)
-            && found.extent.pos >= self.changed_at.max(included.unwrap_or_default())
+        let has_news = match found.snapshot() {
+            Some(_) => found.extent.pos >= self.replay.after,
+            None => found.next > Some(self.replay.after),
+        };
+        has_news && found.extent.pos >= self.changed_at.max(included.unwrap_or_default())
     }
 }
 
@@ -222,6 +241,17 @@ fn memory_for(page: &Committed) -> usize {
             kind: ChangeKind::Edited { text, .. },
             ..
         }) => event.text_bytes() + escapes(text),
+        Event::Change(Change {
+            kind: ChangeKind::Snapshot(snapshot),
+            ..
+        }) => {
+            // Each key appears twice, and once with its version.
+            let keys = snapshot
+                .entries
+                .iter()
+                .map(|entry| entry.key.as_bytes().len() + 32);
+            event.text_bytes() + keys.sum::<usize>()
+        }
         Event::Change(_) => event.text_bytes(),
     });
     sizes.sum()

@@ -9,10 +9,12 @@ use std::ops::Range;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
+use accord_raft::machine::Text;
 use accord_raft::machine::channel::Change;
 use accord_raft::machine::channel::ChangeKind;
 use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::Event;
+use accord_raft::machine::channel::{StateEntry, StateSnapshot};
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -149,7 +151,11 @@ fn write_details(out: &mut Vec<u8>, details: &Details) {
 
 /// Writes the frame of a change.
 fn write_change(out: &mut Vec<u8>, change: &Change) {
-    let (name, subject) = match change.kind {
+    let (name, subject) = match &change.kind {
+        ChangeKind::State { writes, is_partial } => {
+            return write_state(out, change.pos, writes, *is_partial);
+        }
+        ChangeKind::Snapshot(snapshot) => return write_snapshot(out, change.pos, snapshot),
         ChangeKind::Edited { .. } => ("edited", "seq"),
         ChangeKind::Deleted => ("deleted", "seq"),
         ChangeKind::Reaction { .. } => ("reaction", "seq"),
@@ -195,9 +201,84 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
             write_field(out, "index", index);
             out.extend_from_slice(br#","text":"","end":true,"interrupted":true"#);
         }
-        ChangeKind::Deleted | ChangeKind::Trimmed => {}
+        ChangeKind::Deleted
+        | ChangeKind::Trimmed
+        | ChangeKind::State { .. }
+        | ChangeKind::Snapshot(_) => {}
     }
     out.push(b'}');
+}
+
+fn write_state(out: &mut Vec<u8>, pos: Pos, writes: &[(Text, Option<Text>)], is_partial: bool) {
+    write_text(
+        out,
+        format_args!(r#"{{"type":"state","pos":"{pos}","set":"#),
+    );
+    let set = writes
+        .iter()
+        .filter_map(|(key, value)| Some((key, value.as_ref()?)));
+    write_map(out, set, write_raw);
+    let deleted = writes.iter().filter(|(_, value)| value.is_none());
+    let deleted: Vec<&str> = deleted.map(|(key, _)| key.as_str()).collect();
+    write_field(out, "deleted", &deleted);
+    write_flag(out, "partial", is_partial);
+    out.push(b'}');
+}
+
+fn write_snapshot(out: &mut Vec<u8>, pos: Pos, snapshot: &StateSnapshot) {
+    let (updated, entries) = (snapshot.pos, &snapshot.entries);
+    write_text(
+        out,
+        format_args!(
+            r#"{{"type":"state","pos":"{pos}","snapshot":true,"updated":"{updated}","set":"#
+        ),
+    );
+    write_map(
+        out,
+        entries.iter().map(|it| (&it.key, &it.value)),
+        write_raw,
+    );
+    out.extend_from_slice(br#","deleted":[],"versions":"#);
+    write_map(
+        out,
+        entries.iter().map(|it| (&it.key, it.version)),
+        |out, version| {
+            write_text(out, format_args!(r#""{version}""#));
+        },
+    );
+    out.push(b'}');
+}
+
+/// Writes `{KEY:{"value":…,"version":…},…}`.
+pub fn write_values(out: &mut Vec<u8>, entries: &[StateEntry]) {
+    write_map(out, entries.iter().map(|it| (&it.key, it)), |out, entry| {
+        out.extend_from_slice(br#"{"value":"#);
+        write_raw(out, &entry.value);
+        write_text(out, format_args!(r#","version":"{}"}}"#, entry.version));
+    });
+}
+
+/// Writes a JSON object.
+pub fn write_map<'a, V>(
+    out: &mut Vec<u8>,
+    entries: impl Iterator<Item = (&'a Text, V)>,
+    write_value: impl Fn(&mut Vec<u8>, V),
+) {
+    out.push(b'{');
+    for (index, (key, value)) in entries.enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        write_json(out, key.as_str());
+        out.push(b':');
+        write_value(out, value);
+    }
+    out.push(b'}');
+}
+
+/// Writes a value of the state unchanged. It was validated when it was set.
+fn write_raw(out: &mut Vec<u8>, json: &Text) {
+    out.extend_from_slice(json.as_bytes());
 }
 
 /// Writes `data` unchanged. It was validated when it was posted.
@@ -221,7 +302,7 @@ fn write_field<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, name: &str, valu
     write_json(out, value);
 }
 
-fn write_text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
+pub fn write_text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("writing to a Vec cannot fail");
 }
 

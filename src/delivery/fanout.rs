@@ -141,13 +141,19 @@ impl Fanout {
     /// Wakes the multiplexed sockets for an ephemeral event in `channel`. Other sockets wait on the event
     /// channel directly.
     pub fn wake_multiplexed(&self, channel: Uuid) {
+        self.wake(channel, |outlet| outlet.framing() == Framing::Named);
+    }
+
+    pub fn wake_for_signals(&self, channel: Uuid) {
+        self.wake(channel, Outlet::has_changes);
+    }
+
+    fn wake(&self, channel: Uuid, is_wanted: impl Fn(&Outlet) -> bool) {
         let shards = lock(&self.state).shards.clone();
         for shard in shards {
             let outlets = lock(&shard.outlets).clone();
-            let named = outlets
-                .iter()
-                .filter(|outlet| outlet.framing() == Framing::Named);
-            named.for_each(|outlet| outlet.wake(channel));
+            let wanted = outlets.iter().filter(|outlet| is_wanted(outlet));
+            wanted.for_each(|outlet| outlet.wake(channel));
         }
     }
 

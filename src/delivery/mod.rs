@@ -22,6 +22,7 @@ mod outlet;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 mod ring;
+pub mod signals;
 mod streams;
 mod subscription;
 mod tail;
@@ -330,6 +331,12 @@ impl Delivery for Hub {
         if event.len() > EVENT_BYTES_MAX || std::str::from_utf8(event).is_err() {
             return;
         }
+        if signals::is_signal(event) {
+            return self
+                .tail(channel)
+                .iter()
+                .for_each(|tail| tail.signal(event));
+        }
         // Record deltas even without subscribers: a client may connect before the reply is complete.
         let _streams = match Delta::parse(event) {
             Some(delta) => {
@@ -444,7 +451,7 @@ mod tests {
         let hub = hub();
         let mut old = hub.join(CHANNEL, Uuid::nil());
         push(&hub.tail(CHANNEL).unwrap(), vec![Bytes::from("a")]);
-        old.start(Cursor::at(1), Pos::default(), None);
+        old.start(Cursor::at(1), Pos::default(), None, false);
         hub.era_changed(CHANNEL);
         let mut out = Vec::new();
         old.changed(&mut out).await;

@@ -59,6 +59,8 @@ struct WriteState {
     unsent: Bytes,
     /// Whether the session's last write was partial.
     has_partial_write: bool,
+    /// Whether the socket has asked for changes, and so for signals, in any channel.
+    has_changes: bool,
     /// Whether the session has a pending wakeup.
     needs_wakeup: bool,
     session: Option<Waker>,
@@ -126,6 +128,14 @@ impl Outlet {
         let mut state = self.state();
         state.is_delegated = false;
         !state.unsent.is_empty()
+    }
+
+    pub(super) fn enable_changes(&self) {
+        self.state().has_changes = true;
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.state().has_changes
     }
 
     /// Marks a channel as due and wakes the session.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use accord_raft::Channel;
 use accord_raft::machine::Committed;
 use accord_raft::machine::Pos;
+use accord_raft::machine::channel::{Change, ChangeKind, Event};
 use accord_raft::names::Username;
 use bytes::Bytes;
 use tokio::sync::broadcast;
@@ -18,6 +19,7 @@ use super::encode::Framing;
 use super::fanout::ShardSlot;
 use super::outlet::Outlet;
 use super::ring::ReadResult;
+use super::signals::SignalWindow;
 use super::tail::EPHEMERAL_EVENTS_MAX;
 use super::tail::Tail;
 use crate::presence::Name;
@@ -34,12 +36,23 @@ pub struct Subscription {
     /// The position of the channel's last change when the subscription started or last read a page. The events
     /// up to it are read from storage, because the tail may hold text that has been deleted since.
     changed_at: Pos,
-    /// The user whose reactions are marked in replayed messages.
-    reader: Option<Box<str>>,
+    /// `None` if the connection gets only new messages, which keeps its subscription small.
+    progress: Option<Box<Progress>>,
     /// The fan-out registration for direct writes. Only WebSockets have one.
     seat: Option<ShardSlot>,
     /// The user that this subscription marks as present.
     user: Option<Name>,
+}
+
+/// The parts of a subscription that only replays and changes need.
+#[derive(Debug)]
+struct Progress {
+    /// The user whose reactions are marked in replayed messages.
+    reader: Option<Box<str>>,
+    /// The position of the last snapshot of the state that was sent, or 0. `None` while one is due.
+    state_at: Option<Pos>,
+    /// The number of the next signal.
+    next_signal: u64,
 }
 
 impl Subscription {
@@ -53,7 +66,7 @@ impl Subscription {
             events: None,
             cursor: Cursor::default(),
             changed_at: Pos::default(),
-            reader: None,
+            progress: None,
             seat: None,
             user: None,
         }
@@ -94,8 +107,33 @@ impl Subscription {
     }
 
     /// Sets the first cursor. `changed_at` is the position of the channel's last change.
-    pub fn start(&mut self, cursor: Cursor, changed_at: Pos, reader: Option<&str>) {
-        (self.cursor, self.changed_at, self.reader) = (cursor, changed_at, reader.map(Box::from));
+    pub fn start(
+        &mut self,
+        cursor: Cursor,
+        changed_at: Pos,
+        reader: Option<&str>,
+        wants_state: bool,
+    ) {
+        (self.cursor, self.changed_at) = (cursor, changed_at);
+        self.progress = (reader.is_some() || cursor.has_changes).then(|| {
+            Box::new(Progress {
+                reader: reader.map(Box::from),
+                state_at: (!wants_state).then(Pos::default),
+                next_signal: self.tail.signals().next(),
+            })
+        });
+    }
+
+    /// Returns the position of the last snapshot of the state, or `None` if one is due.
+    pub(super) fn state_at(&self) -> Option<Pos> {
+        self.progress
+            .as_ref()
+            .map_or(Some(Pos::default()), |it| it.state_at)
+    }
+
+    /// Whether the next frames must come from storage, whatever the tail holds.
+    fn needs_storage(&self) -> bool {
+        self.cursor.precedes(self.changed_at) || self.state_at().is_none()
     }
 
     pub(super) fn changed_at(&self) -> Pos {
@@ -103,7 +141,7 @@ impl Subscription {
     }
 
     pub(super) fn reader(&self) -> Option<&str> {
-        self.reader.as_deref()
+        self.progress.as_ref()?.reader.as_deref()
     }
 
     /// Passes the frames of a page that follows the cursor to `out`, and advances the cursor.
@@ -113,12 +151,26 @@ impl Subscription {
         changed_at: Pos,
         mut out: impl FnMut(Pos, Bytes),
     ) {
-        for (event, frame) in page.events().zip(encode::frames(page, &self.hub.names)) {
-            out(
-                event.pos(),
-                self.tail
-                    .convert(self.cursor, self.framing(), event.pos(), frame),
-            );
+        for (event, mut frame) in page.events().zip(encode::frames(page, &self.hub.names)) {
+            match (event, &mut self.progress) {
+                (
+                    Event::Change(Change {
+                        kind: ChangeKind::Snapshot(snapshot),
+                        ..
+                    }),
+                    Some(progress),
+                ) => {
+                    progress.state_at = Some(snapshot.pos);
+                    self.tail
+                        .frame(self.framing(), std::slice::from_mut(&mut frame));
+                }
+                _ => {
+                    frame = self
+                        .tail
+                        .convert(self.cursor, self.framing(), event.pos(), frame)
+                }
+            }
+            out(event.pos(), frame);
         }
         self.cursor = self.cursor.moved_to(page.through);
         self.changed_at = self.changed_at.max(changed_at);
@@ -127,6 +179,9 @@ impl Subscription {
     /// Registers the socket's outlet with the channel's fan-out.
     pub fn seat(&mut self, outlet: Arc<Outlet>) {
         outlet.cursors(|cursors| cursors.insert(self.tail.id));
+        if self.cursor.has_changes {
+            outlet.enable_changes();
+        }
         self.seat = Some(self.tail.fanout().join(outlet));
     }
 
@@ -166,7 +221,7 @@ impl Subscription {
 
     /// Returns true if the messages after the cursor must be read from storage.
     pub fn is_behind(&self) -> bool {
-        self.cursor.precedes(self.changed_at)
+        self.needs_storage()
             || self.tail.ring().read(self.cursor, 0, |_, _| ()) == ReadResult::Behind
     }
 
@@ -194,7 +249,7 @@ impl Subscription {
 
     /// Like [`Subscription::read`], but passes each frame and its position to `out`.
     pub fn read_with(&mut self, bytes_max: usize, out: impl FnMut(Pos, Bytes)) -> ReadResult {
-        if self.cursor.precedes(self.changed_at) {
+        if self.needs_storage() {
             return ReadResult::Behind;
         }
         let reading = self.tail.read(self.cursor, self.framing(), bytes_max, out);
@@ -220,6 +275,24 @@ impl Subscription {
             }
         }
         has_missed
+    }
+
+    /// Appends the new signals that fit into the connection's window to `out`, and drops the others. Call this only
+    /// when the stored events are sent.
+    pub fn read_signals<'w>(
+        &mut self,
+        window: impl FnOnce() -> &'w mut SignalWindow,
+        out: &mut Vec<Bytes>,
+    ) {
+        let (framing, has_changes) = (self.framing(), self.cursor.has_changes);
+        let Some(progress) = self.progress.as_mut().filter(|_| has_changes) else {
+            return;
+        };
+        let signals = self.tail.signals();
+        let first = std::mem::replace(&mut progress.next_signal, signals.next());
+        if first < signals.next() {
+            signals.read(first, framing, window(), out);
+        }
     }
 
     /// Waits for new messages or an event, and appends the event to `out`. Wakeups can be spurious. This

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::MutexGuard;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use accord_raft::Attachment;
 use accord_raft::Channel;
@@ -19,6 +20,7 @@ use accord_raft::machine::Committed;
 use accord_raft::machine::Pos;
 use bytes::Bytes;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::sync::OnceCell;
 use tokio::sync::broadcast;
 use tokio::sync::watch;
@@ -35,6 +37,7 @@ use super::lock;
 use super::outlet::MessageSource;
 use super::ring::ReadResult;
 use super::ring::Ring;
+use super::signals::{SignalBuffer, wake_interval};
 use super::websocket;
 use super::websocket::FLUSH_BYTES_MAX;
 use crate::presence::DisplayNames;
@@ -42,6 +45,9 @@ use crate::telemetry::counters::Counters;
 
 /// The capacity of the ephemeral event buffer. A connection that lags further loses events.
 pub(super) const EPHEMERAL_EVENTS_MAX: usize = 64;
+
+/// The time without a signal after which a channel drops the buffered ones.
+const SIGNAL_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The delivery state of one channel, shared by its subscribers on this node.
 #[derive(Debug)]
@@ -54,6 +60,8 @@ pub struct Tail {
     /// The event channels, indexed by [`Framing`]. Each takes 5 KiB, so it is allocated on first use: on a
     /// node with many plain sockets, most channels never need one.
     events: [OnceLock<broadcast::Sender<Bytes>>; 2],
+    signals: Mutex<SignalBuffer>,
+    signal_arrived: Notify,
     /// The attachment, and the single copy of the channel record that all subscribers share.
     attachment: OnceCell<(Attachment, Arc<Channel>)>,
     fanout: Fanout,
@@ -76,6 +84,8 @@ impl Tail {
             ring: Mutex::new(Ring::of(recent)),
             head: watch::Sender::default(),
             events: Default::default(),
+            signals: Mutex::default(),
+            signal_arrived: Notify::new(),
             attachment: OnceCell::new(),
             fanout: Fanout::new(writers),
             counters,
@@ -122,6 +132,46 @@ impl Tail {
         {
             self.fanout.wake_multiplexed(self.id);
         }
+    }
+
+    /// Buffers a signal for the subscribers that get changes.
+    pub(super) fn signal(self: &Arc<Self>, frame: &[u8]) {
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
+        let mut signals = self.signals();
+        signals.push(frame, self.id);
+        let has_task = std::mem::replace(&mut signals.has_task, true);
+        drop(signals);
+        match has_task {
+            true => self.signal_arrived.notify_one(),
+            false => drop(runtime.spawn(Arc::clone(self).announce_signals())),
+        }
+    }
+
+    /// Wakes the subscribers at intervals, for as long as signals arrive.
+    async fn announce_signals(self: Arc<Self>) {
+        loop {
+            let announced = self.signals().next();
+            self.head.send_modify(|_| ());
+            self.fanout.wake_for_signals(self.id);
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "this sleep limits the rate of wakeups"
+            )]
+            tokio::time::sleep(wake_interval(self.subscribers())).await;
+            let arrived = tokio::time::timeout(SIGNAL_AGE_MAX, self.signal_arrived.notified());
+            let has_timed_out = arrived.await.is_err();
+            let mut signals = self.signals();
+            if has_timed_out && signals.next() == announced {
+                signals.has_task = false;
+                return signals.clear();
+            }
+        }
+    }
+
+    pub(super) fn signals(&self) -> MutexGuard<'_, SignalBuffer> {
+        lock(&self.signals)
     }
 
     pub(super) fn events(&self, framing: Framing) -> broadcast::Receiver<Bytes> {

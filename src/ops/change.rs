@@ -71,10 +71,14 @@ pub struct Actor<'a> {
     pub username: Option<&'a Username>,
 }
 
-impl Actor<'_> {
-    fn name(&self) -> Result<&str, Problem> {
+impl<'a> Actor<'a> {
+    pub fn required_name(&self) -> Result<&'a Username, Problem> {
         let missing = || Problem::bad_request("The query parameter \"username\" is missing.");
-        self.username.map(Username::as_str).ok_or_else(missing)
+        self.username.ok_or_else(missing)
+    }
+
+    fn name(&self) -> Result<&str, Problem> {
+        self.required_name().map(Username::as_str)
     }
 
     /// Returns the user who must be a message's author, or `None` for a manager. An anonymous caller that

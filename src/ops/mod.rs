@@ -18,6 +18,8 @@ pub mod post;
 pub mod read;
 pub mod rules;
 pub mod schedule;
+pub mod signal;
+pub mod state;
 pub mod subscribe;
 
 use std::sync::Arc;

@@ -128,14 +128,23 @@ pub async fn author(
     scope: Scope,
     named: Option<String>,
 ) -> Result<Username, Problem> {
-    let named = named
-        .map(|name| caller.parse_name(&app.access, &name))
-        .transpose()?;
     let missing = || Problem::bad_request("The JSON object is invalid: missing field `username`.");
-    let username = named
-        .or_else(|| caller.name().cloned())
-        .ok_or_else(missing)?;
-    caller.require_name(&app.access, &username, scope).await?;
+    let username = optional_author(app, caller, scope, named.as_deref()).await?;
+    username.ok_or_else(missing)
+}
+
+/// Like [`author`], but returns `None` for an anonymous caller that gives no name.
+pub async fn optional_author(
+    app: &App,
+    caller: &Caller,
+    scope: Scope,
+    named: Option<&str>,
+) -> Result<Option<Username>, Problem> {
+    let named = named.map(|name| caller.parse_name(&app.access, name));
+    let username = named.transpose()?.or_else(|| caller.name().cloned());
+    if let Some(username) = &username {
+        caller.require_name(&app.access, username, scope).await?;
+    }
     Ok(username)
 }
 

@@ -94,6 +94,7 @@ pub async fn subscribe(
         Cursor::new(cursor, resume.has_changes),
         extent.changed_at,
         reader,
+        resume.wants_state,
     );
     Ok(Subscribed {
         subscription,

@@ -9,17 +9,37 @@ pub const DEPTH_MAX: usize = 32;
 
 /// Invalid `data`. The client sees the error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.about("The field \"data\""))]
 pub enum DataError {
-    #[error("The field \"data\" must be a JSON object.")]
     NotAnObject,
-    #[error("The field \"data\" must not nest more than {DEPTH_MAX} objects or arrays.")]
     TooDeep,
-    #[error("The field \"data\" is not valid JSON: {0}.")]
     Invalid(String),
+}
+
+impl DataError {
+    /// Returns the error as a sentence with this subject.
+    pub fn about(&self, subject: &str) -> String {
+        match self {
+            DataError::NotAnObject => format!("{subject} must be a JSON object."),
+            DataError::TooDeep => {
+                format!("{subject} must not nest more than {DEPTH_MAX} objects or arrays.")
+            }
+            DataError::Invalid(cause) => format!("{subject} is not valid JSON: {cause}."),
+        }
+    }
 }
 
 /// Returns the object on one line, without white space between its tokens.
 pub fn parse_data(raw: &RawValue) -> Result<String, DataError> {
+    let compact = parse_value(raw)?;
+    match compact.starts_with('{') {
+        true => Ok(compact),
+        false => Err(DataError::NotAnObject),
+    }
+}
+
+/// Like [`parse_data`], for any JSON value.
+pub fn parse_value(raw: &RawValue) -> Result<String, DataError> {
     let mut compact = String::with_capacity(raw.get().len());
     let (mut depth, mut is_in_string, mut is_escaped) = (0_usize, false, false);
     for char in raw.get().chars() {
@@ -35,9 +55,6 @@ pub fn parse_data(raw: &RawValue) -> Result<String, DataError> {
             _ => {}
         }
         compact.push(char);
-    }
-    if !compact.starts_with('{') {
-        return Err(DataError::NotAnObject);
     }
     // A raw value may hold lone surrogates and infinite numbers, for which a strict reader would reject the
     // whole page.

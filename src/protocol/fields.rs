@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 
 use crate::parse::data::DataError;
 use crate::parse::data::parse_data;
+use crate::parse::data::parse_value;
 
 /// The optional fields of a post.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +22,10 @@ impl PostExtras {
     /// Returns `None` if no field is set, so that a plain post needs no allocation and no feature level.
     pub fn boxed(self) -> Option<Box<PostExtras>> {
         (self != PostExtras::default()).then(|| Box::new(self))
+    }
+
+    pub fn text_bytes(&self) -> usize {
+        self.data.iter().chain(&self.follows).map(String::len).sum()
     }
 
     pub fn allows_no_text(&self) -> bool {
@@ -104,6 +109,20 @@ impl AppendFields {
             text: self.text.or_else(|| is_end.then(String::new))?,
             is_end,
         })
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub struct SignalFields {
+    data: Box<RawValue>,
+    /// Only REST uses this, as another place for the `username` parameter.
+    pub username: Option<String>,
+}
+
+impl SignalFields {
+    /// Returns the data on one line. The error is a message for the client.
+    pub fn data(&self) -> Result<String, String> {
+        parse_value(&self.data).map_err(|error| error.to_string())
     }
 }
 

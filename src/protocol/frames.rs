@@ -83,13 +83,7 @@ pub fn left(problem: Option<&Problem>) -> Bytes {
 
 /// Encodes the acknowledgement that a message is durable on a majority. Only the author sees `hint`.
 pub fn ack(nonce: Option<&str>, view: &MessageView<'_>, hint: Option<&str>) -> Bytes {
-    let mut out = Vec::with_capacity(256 + view.message.len());
-    out.extend_from_slice(b"{\"type\":\"ack\",");
-    if let Some(nonce) = nonce {
-        out.extend_from_slice(b"\"nonce\":");
-        write_json(&mut out, nonce);
-        out.push(b',');
-    }
+    let mut out = begin_ack(nonce, view.message.len());
     view.write_fields(&mut out);
     if let Some(hint) = hint {
         out.extend_from_slice(b",\"hint\":");
@@ -97,6 +91,26 @@ pub fn ack(nonce: Option<&str>, view: &MessageView<'_>, hint: Option<&str>) -> B
     }
     out.push(b'}');
     out.into()
+}
+
+/// Encodes the acknowledgement of a transaction, whose fields `write_fields` adds.
+pub fn transaction_ack(nonce: Option<&str>, write_fields: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = begin_ack(nonce, 0);
+    write_fields(&mut out);
+    out.push(b'}');
+    out.into()
+}
+
+/// Returns the start of an acknowledgement, up to and including a comma.
+fn begin_ack(nonce: Option<&str>, text_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(256 + text_bytes);
+    out.extend_from_slice(b"{\"type\":\"ack\",");
+    if let Some(nonce) = nonce {
+        out.extend_from_slice(b"\"nonce\":");
+        write_json(&mut out, nonce);
+        out.push(b',');
+    }
+    out
 }
 
 /// The fields of a change that its acknowledgement repeats.

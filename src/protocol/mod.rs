@@ -12,3 +12,4 @@ pub mod path;
 pub mod problem;
 pub mod request;
 pub mod resume;
+pub mod transaction;

@@ -4,6 +4,8 @@
 //! Each mapping from an error enum is exhaustive, so that a new variant cannot be forgotten.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use accord_raft::ExecuteError;
 use accord_raft::Node;
@@ -47,11 +49,15 @@ pub struct Problem {
     /// A human-readable explanation of this occurrence.
     detail: Cow<'static, str>,
     number: Option<Number>,
+    versions: Option<Arc<Versions>>,
     /// Whether an unresponsive peer may be the cause. If so, [`Problem::with_diagnosis`] adds a diagnosis.
     needs_diagnosis: bool,
     /// The reason why a token was rejected. Only the audit log shows it.
     token_error: Option<TokenError>,
 }
+
+/// The current version of each key in the conditions of a transaction, or `None` for a missing key.
+pub type Versions = BTreeMap<String, Option<String>>;
 
 /// A number that lets a client recover from a problem. The variant's name is that of the JSON field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -155,6 +161,7 @@ impl Problem {
             kind,
             detail: detail.into(),
             number: None,
+            versions: None,
             needs_diagnosis: false,
             token_error: None,
         }
@@ -200,6 +207,11 @@ impl Problem {
 
     pub fn with_number(mut self, number: Number) -> Problem {
         self.number = Some(number);
+        self
+    }
+
+    pub fn with_versions(mut self, versions: Versions) -> Problem {
+        self.versions = Some(Arc::new(versions));
         self
     }
 
@@ -387,6 +399,7 @@ impl Problem {
             message: &self.detail,
             outcome: (self.kind == Kind::OUTCOME_UNKNOWN).then_some("unknown"),
             number: self.number,
+            versions: self.versions.as_deref(),
         }
     }
 
@@ -412,6 +425,8 @@ struct ProblemFields<'a> {
     outcome: Option<&'static str>,
     #[serde(flatten)]
     number: Option<Number>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    versions: Option<&'a Versions>,
 }
 
 /// A problem inside an error frame.
@@ -522,6 +537,7 @@ impl From<Refusal> for Problem {
                     LimitedAction::Request => "requests",
                     LimitedAction::Join => "joins",
                     LimitedAction::Append => "appends",
+                    LimitedAction::Signal => "signals",
                     LimitedAction::Connection | LimitedAction::Handshake => "new connections",
                 };
                 Problem::new(

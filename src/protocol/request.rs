@@ -13,8 +13,10 @@ use super::fields::AppendFields;
 use super::fields::ChangeRequest;
 use super::fields::EditFields;
 use super::fields::PostExtras;
+use super::fields::SignalFields;
 use super::fields::optional_data;
 use super::resume::Resume;
+use super::transaction::{TransactionFields, TransactionRequest};
 use crate::parse::data::DataError;
 use crate::parse::object;
 use crate::parse::parse_id;
@@ -31,6 +33,9 @@ pub enum Request {
         extras: Option<Box<PostExtras>>,
     },
     Change(Box<ChangeRequest>),
+    Transact(Box<TransactionRequest>),
+    /// Holds the data as JSON on one line.
+    Signal(String),
     Typing,
     Ping,
     Auth {
@@ -44,22 +49,31 @@ pub enum Request {
     Leave,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnLimit {
+    Append,
+    Signal,
+}
+
 impl Request {
-    /// Whether this is an append, which has its own rate limit.
-    pub fn is_append(&self) -> bool {
-        matches!(self, Request::Change(change) if matches!(change.action, Action::Append { .. }))
+    /// Returns the rate limit of an append or a signal. These count against no other limit.
+    pub fn own_limit(&self) -> Option<OwnLimit> {
+        match self {
+            Request::Change(change) if matches!(change.action, Action::Append { .. }) => {
+                Some(OwnLimit::Append)
+            }
+            Request::Signal(_) => Some(OwnLimit::Signal),
+            _ => None,
+        }
     }
 
     pub fn text_bytes(&self) -> usize {
         match self {
             Request::Send {
                 message, extras, ..
-            } => {
-                let texts = extras
-                    .iter()
-                    .flat_map(|extras| extras.data.iter().chain(&extras.follows));
-                message.len() + texts.map(String::len).sum::<usize>()
-            }
+            } => message.len() + extras.as_ref().map_or(0, |extras| extras.text_bytes()),
+            Request::Transact(request) => request.text_bytes(),
+            Request::Signal(data) => data.len(),
             Request::Change(change) => change.action.text_bytes(),
             Request::Typing
             | Request::Ping
@@ -78,11 +92,11 @@ pub enum FrameError {
     #[error("The field \"reply_to\" must be the id of a message.")]
     BadReplyTo,
     #[error(
-        "The field \"type\" must be \"send\", \"edit\", \"delete\", \"react\", \"append\", \"typing\", \"ping\" or \"auth\"."
+        "The field \"type\" must be \"send\", \"edit\", \"delete\", \"react\", \"append\", \"transact\", \"signal\", \"typing\", \"ping\" or \"auth\"."
     )]
     UnknownType,
     #[error(
-        "The field \"type\" must be \"join\", \"leave\", \"send\", \"edit\", \"delete\", \"react\", \"append\", \"typing\", \"ping\" or \"auth\"."
+        "The field \"type\" must be \"join\", \"leave\", \"send\", \"edit\", \"delete\", \"react\", \"append\", \"transact\", \"signal\", \"typing\", \"ping\" or \"auth\"."
     )]
     UnknownMultiplexType,
     #[error("The field \"{0}\" must be the id of a {0}.")]
@@ -110,7 +124,8 @@ pub struct Parsed {
 struct ClientFrame {
     r#type: String,
     nonce: Option<String>,
-    message: Option<String>,
+    /// Text in a `send`, and an object in a `transact`.
+    message: Option<Value>,
     reply_to: Option<String>,
     /// Accepts any JSON type, because frames other than `auth` must ignore this field.
     token: Option<Value>,
@@ -177,6 +192,7 @@ struct MultiplexFields {
     after: Value,
     era: Value,
     changes: Value,
+    state: Value,
 }
 
 /// Parses a frame on a multiplexed socket.
@@ -201,11 +217,15 @@ pub fn parse_multiplexed(text: &str) -> Parsed {
 fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
     let malformed = |reason: &str| FrameError::Malformed(reason.to_owned());
     let server = address.server.as_str().and_then(parse_id);
-    let has_changes = match address.changes {
-        Value::Null => false,
-        Value::Bool(has_changes) => has_changes,
-        _ => return Err(malformed("The field \"changes\" must be true or false.")),
+    let flag = |name: &str, value: &Value| match value {
+        Value::Null => Ok(false),
+        Value::Bool(is_set) => Ok(*is_set),
+        _ => Err(malformed(&format!(
+            "The field \"{name}\" must be true or false."
+        ))),
     };
+    let wants_state = flag("state", &address.state)?;
+    let has_changes = flag("changes", &address.changes)? || wants_state;
     let position = address
         .after
         .as_str()
@@ -231,6 +251,7 @@ fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
             after,
             era: era.map(str::to_owned),
             has_changes,
+            wants_state,
         }),
     })
 }
@@ -256,6 +277,16 @@ fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
                 .into_action()
                 .ok_or_else(|| missing("text"))?,
         ),
+        "transact" => {
+            let request = fields::<TransactionFields>(text)?.into_request();
+            Ok(Request::Transact(Box::new(
+                request.map_err(FrameError::Malformed)?,
+            )))
+        }
+        "signal" => {
+            let data = fields::<SignalFields>(text)?.data();
+            Ok(Request::Signal(data.map_err(FrameError::Malformed)?))
+        }
         "typing" => Ok(Request::Typing),
         "ping" => Ok(Request::Ping),
         "auth" => match frame.token {
@@ -291,9 +322,14 @@ fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
             follows: found.follows,
         };
     }
-    let message = frame
-        .message
-        .or_else(|| extras.allows_no_text().then(String::new));
+    let message = match frame.message {
+        Some(Value::String(text)) => Some(text),
+        Some(_) => {
+            let reason = "The field \"message\" must be a string.";
+            return Err(FrameError::Malformed(reason.to_owned()));
+        }
+        None => extras.allows_no_text().then(String::new),
+    };
     Ok(Request::Send {
         message: message.ok_or_else(|| missing("message"))?,
         reply_to,

@@ -13,12 +13,15 @@ pub struct Resume {
     pub era: Option<String>,
     /// Whether the client gets changes and positions.
     pub has_changes: bool,
+    /// Whether the client first gets a snapshot of the state. It then gets changes too.
+    pub wants_state: bool,
 }
 
 impl Resume {
-    /// Parses `after`, `era` and `changes`.
+    /// Parses `after`, `era`, `changes` and `state`.
     pub fn of_query(query: &Query) -> Result<Resume, QueryError> {
-        let has_changes = query.flag("changes", false)?;
+        let wants_state = query.flag("state", false)?;
+        let has_changes = query.flag("changes", false)? || wants_state;
         let invalid = |expected: &str| QueryError::Invalid {
             name: "after",
             expected: expected.to_owned(),
@@ -36,6 +39,7 @@ impl Resume {
             after,
             era: query.text("era")?.map(str::to_owned),
             has_changes,
+            wants_state,
         })
     }
 }

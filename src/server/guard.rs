@@ -54,6 +54,8 @@ pub enum Need {
     /// Requires `write`. The guard charges the append limit instead of the request limit, so the handler
     /// charges nothing.
     Append,
+    /// Like `Append`, with the limit of signals.
+    Signal,
     /// Requires `read`, and accepts the token in the query string.
     Stream,
     /// Like `Stream`, but a publish-only socket requires `write`, and a multiplexed socket is checked on each
@@ -112,8 +114,8 @@ pub async fn guard(
         true => admit(&app, need, &mut caller, &mut head).await,
         false => Err(Refusal::Host.into()),
     };
-    if need == Need::Append {
-        admitted = admitted.map_err(|problem| charge_denied_append(&app, &caller, problem));
+    if matches!(need, Need::Append | Need::Signal) {
+        admitted = admitted.map_err(|problem| charge_denial(&app, &caller, problem));
     }
     let admitted = admitted.and_then(|()| Ok(caller.begin_request(&app.access)?));
     let manages = need.is_administrative() && !method.is_safe();
@@ -161,8 +163,8 @@ pub async fn guard(
     }
 }
 
-/// Charges an append without a valid credential or right as a request too, because that limit is lower.
-fn charge_denied_append(app: &App, caller: &Caller, problem: Problem) -> Problem {
+/// Charges an append or a signal without a valid credential or right as a request too, because that limit is lower.
+fn charge_denial(app: &App, caller: &Caller, problem: Problem) -> Problem {
     let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&problem.status());
     if !is_denied && !problem.is_unknown_channel() {
         return problem;
@@ -197,6 +199,7 @@ async fn admit(
     });
     let act = match need {
         Need::Append => LimitedAction::Append,
+        Need::Signal => LimitedAction::Signal,
         _ => LimitedAction::Request,
     };
     caller
@@ -263,7 +266,7 @@ async fn authorize(
         Need::Socket => {
             socket::required_right(Query::parse(head.uri.query())?.flag("receive", true)?)
         }
-        Need::Write | Need::Append => Right::Write,
+        Need::Write | Need::Append | Need::Signal => Right::Write,
         Need::Operate | Need::Create if caller.is_open => Right::Write,
         Need::Create if caller.may_create(access, scope) => return Ok(()),
         Need::Create => Right::Create,

@@ -30,6 +30,7 @@ use crate::api::reads;
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::servers;
+use crate::api::state;
 use crate::api::web;
 use crate::ops::app::App;
 use crate::socket;
@@ -98,6 +99,9 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append)
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/stop", Need::Write, changes::stop)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/search", Need::Read, reads::search)
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/state", Need::Read, state::show)
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/state", Need::Write, state::transact)
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/signal", Need::Signal, state::signal)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream)
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show)

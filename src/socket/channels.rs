@@ -27,7 +27,7 @@ pub trait Channels: Send + 'static {
     fn seat(&mut self, outlet: &Arc<Outlet>);
 
     /// Appends unsent frames to `out`, up to about one flush. Returns true if more are ready.
-    fn gather(&mut self, app: &App, out: &mut Out) -> bool;
+    fn gather(&mut self, sender: &mut Sender, out: &mut Out) -> bool;
 
     /// Resets `out` after all of it has been written.
     fn flushed(&mut self, out: &mut Out);

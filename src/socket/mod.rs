@@ -32,7 +32,6 @@ use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
-use uuid::Uuid;
 
 use crate::access::Caller;
 use crate::access::NameParser;
@@ -76,7 +75,7 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Further rejections use HTTP.
 static CLOSING_REJECTED: Semaphore = Semaphore::const_new(512);
 
-/// Handles `GET …/connect?username=&after=&era=&changes=&receive=`.
+/// Handles `GET …/connect?username=&after=&era=&changes=&state=&receive=`.
 pub async fn connect(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -94,6 +93,7 @@ pub async fn connect(
     let upgrade = Upgrade::of(&request)?;
     // A plain socket has only the frames of the core protocol.
     asked.resume.has_changes &= upgrade.rich;
+    asked.resume.wants_state &= upgrade.rich;
     let permit = Permit::new(
         &app.access,
         caller,
@@ -117,7 +117,7 @@ pub async fn connect(
             head,
             era,
             sender.app.node.id(),
-            Uuid::now_v7(),
+            sender.session,
         ));
         if let Some(subscription) = &mut subscription {
             out.extend(sender.app.hub.with_events(subscription));
@@ -184,8 +184,12 @@ pub async fn connect_many(
         },
         false => None,
     };
-    let hello = frames::multiplex_hello(app.node.id(), Uuid::now_v7(), username.as_str());
     let sender = Sender::new(app, username, permit);
+    let hello = frames::multiplex_hello(
+        sender.app.node.id(),
+        sender.session,
+        sender.username.as_str(),
+    );
     Ok(accept(
         upgrade,
         Session::new(sender, Multiplex::new(me), vec![hello], slot),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use accord_raft::Channel;
 use accord_raft::Pending;
+use accord_raft::WriteError;
+use accord_raft::machine::directory::STATE_LEVEL;
 use accord_raft::names::Username;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -19,21 +21,28 @@ use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
 use crate::delivery::Subscription;
+use crate::delivery::signals::SignalWindow;
 use crate::ops::app::App;
 use crate::ops::change;
 use crate::ops::change::Actor;
 use crate::ops::post;
 use crate::ops::post::NewMessage;
 use crate::ops::post::Sent;
+use crate::ops::{signal, state};
 use crate::protocol::fields::Action;
 use crate::protocol::fields::ChangeRequest;
 use crate::protocol::fields::PostExtras;
 use crate::protocol::frames;
 use crate::protocol::frames::SentChange;
 use crate::protocol::problem::Problem;
+use crate::protocol::problem::RetryAdvice;
+use crate::protocol::request::OwnLimit;
+use crate::protocol::transaction::TransactionRequest;
 
 /// The maximum number of typing events per second that one socket can broadcast.
 const TYPING_PER_SECOND_MAX: u32 = 10;
+/// The maximum number of signals per second that one socket can send, even if rate limits are disabled.
+const SIGNALS_PER_SECOND_MAX: u32 = 60;
 /// The rate limit for a socket's frames that post no message: pings, typing events and rejected frames. It
 /// applies only if rate limits are enabled. A client that exceeds it is ignoring errors, so its socket is
 /// closed.
@@ -47,8 +56,17 @@ pub struct Sender {
     pub permit: Permit,
     /// Whether the client has exceeded the limit on frames that post no message.
     pub is_rate_limited: bool,
-    typing: Bucket,
+    /// The id in the socket's `hello`.
+    pub session: Uuid,
+    /// Allocated on first use, because most sockets have no typing events or signals.
+    ephemeral: Option<Box<EphemeralLimits>>,
     idle_frames: Bucket,
+}
+
+struct EphemeralLimits {
+    typing: Bucket,
+    sent_signals: Bucket,
+    received_signals: SignalWindow,
 }
 
 /// The channel that a frame addresses.
@@ -71,8 +89,42 @@ impl Sender {
             username,
             permit,
             is_rate_limited: false,
-            typing: Bucket::new(TYPING_PER_SECOND_MAX, TYPING_PER_SECOND_MAX, now),
+            session: Uuid::now_v7(),
+            ephemeral: None,
             idle_frames: Bucket::new(IDLE_FRAMES_PER_SECOND, IDLE_FRAMES_BURST, now),
+        }
+    }
+
+    fn ephemeral(&mut self) -> &mut EphemeralLimits {
+        let bucket = |rate| Bucket::new(rate, rate, Instant::now());
+        self.ephemeral.get_or_insert_with(|| {
+            Box::new(EphemeralLimits {
+                typing: bucket(TYPING_PER_SECOND_MAX),
+                sent_signals: bucket(SIGNALS_PER_SECOND_MAX),
+                received_signals: SignalWindow::of_socket(self.session),
+            })
+        })
+    }
+
+    pub fn signal_window(&mut self) -> &mut SignalWindow {
+        &mut self.ephemeral().received_signals
+    }
+
+    /// See [`SignalWindow::start_ping`].
+    pub fn start_signal_ping(&mut self) -> bool {
+        self.ephemeral
+            .as_mut()
+            .is_some_and(|it| it.received_signals.start_ping())
+    }
+
+    /// Counts a ping or a pong as idle, unless the node has asked for it to pace signals.
+    pub fn count_ping_or_pong(&mut self) {
+        if !self
+            .ephemeral
+            .as_mut()
+            .is_some_and(|it| it.received_signals.confirm())
+        {
+            self.count_idle_frame();
         }
     }
 
@@ -120,11 +172,7 @@ impl Sender {
             Action::Append { index, .. } => ("append", LimitedAction::Append, Some(index)),
         };
         self.admit(target, what, act)?;
-        let actor = Actor {
-            caller: self.permit.caller(),
-            scope: scope_of(target.channel),
-            username: Some(&self.username),
-        };
+        let actor = self.actor(target);
         let pending = change::submit(&self.app, target.channel, actor, nonce.as_deref(), request)
             .map_err(|problem| {
             problem.audited(&self.app.access, &self.permit, what, actor.scope)
@@ -136,6 +184,57 @@ impl Sender {
         };
         unacked.changing(nonce.take(), request.action.text_bytes(), sent, pending);
         Ok(())
+    }
+
+    /// Like [`Sender::send`], for a transaction.
+    pub fn transact(
+        &self,
+        target: Target<'_>,
+        nonce: &mut Option<String>,
+        request: TransactionRequest,
+        unacked: &mut Unacked<Pending>,
+    ) -> Result<(), Problem> {
+        self.admit(target, "transact", LimitedAction::Message)?;
+        let (actor, bytes) = (self.actor(target), request.text_bytes());
+        let key = (nonce.as_deref(), RetryAdvice::of_nonce(nonce.as_deref()));
+        let pending =
+            state::submit(&self.app, target.channel, actor, key, request).map_err(|problem| {
+                problem.audited(&self.app.access, &self.permit, "transact", actor.scope)
+            })?;
+        unacked.transacting(nonce.take(), bytes, Box::pin(pending));
+        Ok(())
+    }
+
+    /// Sends a signal, or silently drops it above the rate limits.
+    pub fn signal(&mut self, target: Target<'_>, data: &str) -> Result<(), Problem> {
+        let is_within_limit = self.ephemeral().sent_signals.try_acquire(Instant::now());
+        if !is_within_limit || self.count(LimitedAction::Signal).is_err() {
+            self.app.counters.ephemeral_dropped.one();
+            return Ok(());
+        }
+        let allowed = self.check_write_access(target);
+        allowed.map_err(|refusal| self.refuse("signal", scope_of(target.channel), refusal))?;
+        if self.app.node.feature_level() < STATE_LEVEL {
+            let error = WriteError::LevelTooLow {
+                needed: STATE_LEVEL,
+            };
+            return Err(Problem::of_write(error, RetryAdvice::Idempotent));
+        }
+        signal::send(
+            &self.app,
+            target.channel,
+            &self.username,
+            Some(self.session),
+            data,
+        )
+    }
+
+    fn actor(&self, target: Target<'_>) -> Actor<'_> {
+        Actor {
+            caller: self.permit.caller(),
+            scope: scope_of(target.channel),
+            username: Some(&self.username),
+        }
     }
 
     /// Checks the write right, and charges the rate limit.
@@ -152,6 +251,11 @@ impl Sender {
         let (position, sent) = match receipt.outcome {
             Ok(Written::Post(position, sent)) => (position, sent),
             Ok(Written::Change(changed, sent)) => return frames::change_ack(nonce, sent, changed),
+            Ok(Written::Transaction(committed)) => {
+                return frames::transaction_ack(nonce, |out| {
+                    committed.write_fields(&self.app, out)
+                });
+            }
             Err(problem) => return self.error(Some(channel), nonce, problem),
         };
         self.app.counters.acks.one();
@@ -172,7 +276,9 @@ impl Sender {
         let allowed = self.check_write_access(target);
         allowed.map_err(|refusal| self.refuse("typing", scope_of(target.channel), refusal))?;
         self.count_idle_frame();
-        if self.typing.try_acquire(Instant::now()) && self.count(LimitedAction::Typing).is_ok() {
+        if self.ephemeral().typing.try_acquire(Instant::now())
+            && self.count(LimitedAction::Typing).is_ok()
+        {
             self.app
                 .node
                 .broadcast(target.channel, frames::typing(self.username.as_str()));
@@ -191,8 +297,16 @@ impl Sender {
 
     /// Counts a rejected frame. A rejected append is idle only beyond the append limit, and never if that limit or
     /// another one was the reason: a writer has many appends in flight when it learns of the first rejection.
-    pub fn count_rejection(&mut self, is_append: bool, problem: &Problem) {
-        if !is_append || !problem.is_transient() && self.count(LimitedAction::Append).is_err() {
+    /// A rejected signal is never idle.
+    pub fn count_rejection(&mut self, own_limit: Option<OwnLimit>, problem: &Problem) {
+        let is_idle = match own_limit {
+            None => true,
+            Some(OwnLimit::Append) => {
+                !problem.is_transient() && self.count(LimitedAction::Append).is_err()
+            }
+            Some(OwnLimit::Signal) => false,
+        };
+        if is_idle {
             self.count_idle_frame();
         }
     }

@@ -143,7 +143,11 @@ impl<C: Channels> Session<C> {
         let mut stopping = pin!(stopping.fuse());
         let mut timer = pin!(tokio::time::sleep_until(self.liveness.due()));
         loop {
-            let more = self.channels.gather(&self.sender.app, &mut self.out);
+            if self.sender.start_signal_ping() {
+                self.must_flush = true;
+                wire.ping().await?;
+            }
+            let more = self.channels.gather(&mut self.sender, &mut self.out);
             self.write(wire).await?;
             if let Some((close, by)) = self.finish.as_deref()
                 && (self.channels.has_no_pending_sends() || Instant::now() >= *by)
@@ -335,7 +339,7 @@ impl<C: Channels> Session<C> {
                 // The pong is already buffered. Flush it before reading on, so that a client cannot pile up
                 // pongs by not reading.
                 self.must_flush = true;
-                self.sender.count_idle_frame();
+                self.sender.count_ping_or_pong();
                 Ok(())
             }
             Incoming::Closed => Err(End::Closed),

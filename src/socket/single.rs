@@ -78,11 +78,11 @@ impl Single {
         }
     }
 
-    /// Whether the request names a `seq` that a recovery may have given to another message.
+    /// Whether the request names a `seq` or a version that a recovery may have reused.
     fn is_outdated(&self, app: &App, request: &Request) -> bool {
         let names_seq = match request {
             Request::Send { extras, .. } => extras.as_ref().is_some_and(|it| it.thread.is_some()),
-            other => matches!(other, Request::Change(_)),
+            other => matches!(other, Request::Change(_) | Request::Transact(_)),
         };
         let opened_in = self.publishing_era.as_deref();
         names_seq && opened_in.is_some_and(|era| *era != app.node.era(&self.channel))
@@ -107,7 +107,7 @@ impl Channels for Single {
         }
     }
 
-    fn gather(&mut self, app: &App, out: &mut Out) -> bool {
+    fn gather(&mut self, sender: &mut Sender, out: &mut Out) -> bool {
         let Some(subscription) = &mut self.subscription else {
             return false;
         };
@@ -118,15 +118,17 @@ impl Channels for Single {
         let before = out.len();
         let reading = subscription.read(FLUSH_BYTES_MAX, out);
         let frames = out.len() - before;
-        app.counters.messages_out.add(frames as u64);
+        sender.app.counters.messages_out.add(frames as u64);
         match reading {
-            ReadResult::CaughtUp => false,
-            ReadResult::Advanced(to) => to.precedes(subscription.head()),
-            ReadResult::Behind => {
-                self.catch_up.request_page(&app.history, subscription);
-                false
+            ReadResult::Advanced(to) if to.precedes(subscription.head()) => return true,
+            ReadResult::Advanced(_) | ReadResult::CaughtUp => {
+                subscription.read_signals(|| sender.signal_window(), out);
             }
+            ReadResult::Behind => self
+                .catch_up
+                .request_page(&sender.app.history, subscription),
         }
+        false
     }
 
     fn flushed(&mut self, out: &mut Out) {
@@ -236,7 +238,7 @@ impl Channels for Single {
             channel: &self.channel,
             may_write: sender.permit.may_write(),
         };
-        let is_append = request.as_ref().is_ok_and(Request::is_append);
+        let own_limit = request.as_ref().ok().and_then(Request::own_limit);
         let taken = match request {
             Ok(request) if self.is_outdated(&sender.app, &request) => Err(Gap::EraChanged.into()),
             Ok(Request::Send {
@@ -252,12 +254,16 @@ impl Channels for Single {
             Ok(Request::Change(change)) => {
                 sender.change(target, &mut nonce, &change, &mut self.unacked)
             }
+            Ok(Request::Transact(request)) => {
+                sender.transact(target, &mut nonce, *request, &mut self.unacked)
+            }
+            Ok(Request::Signal(data)) => sender.signal(target, &data),
             Ok(Request::Typing) => sender.typing(target),
             Ok(_) => Err(FrameError::UnknownType.into()),
             Err(error) => Err(error.into()),
         };
         if let Err(problem) = taken {
-            sender.count_rejection(is_append, &problem);
+            sender.count_rejection(own_limit, &problem);
             self.unacked.refused(nonce, problem);
         }
     }

@@ -15,9 +15,11 @@ use accord_raft::PendingChange;
 use accord_raft::Position;
 use accord_raft::PostResult;
 use accord_raft::machine::channel::Changed;
+use futures_util::future::BoxFuture;
 
 use crate::ops::change;
 use crate::ops::post::Sent;
+use crate::ops::state;
 use crate::protocol::frames::SentChange;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
@@ -45,13 +47,17 @@ enum Progress<P> {
         sent: SentChange,
         pending: PendingChange,
     },
+    Transacting(PendingTransaction),
 }
+
+type PendingTransaction = BoxFuture<'static, Result<state::Committed, Problem>>;
 
 /// A write that is durable on a majority.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Written {
     Post(Position, Sent),
     Change(Changed, SentChange),
+    Transaction(Box<state::Committed>),
 }
 
 /// The result of one send.
@@ -103,6 +109,16 @@ where
         self.push(nonce, bytes, Progress::Changing { sent, pending });
     }
 
+    /// Adds a transaction whose texts have `bytes` bytes.
+    pub fn transacting(
+        &mut self,
+        nonce: Option<String>,
+        bytes: usize,
+        pending: PendingTransaction,
+    ) {
+        self.push(nonce, bytes, Progress::Transacting(pending));
+    }
+
     pub fn refused(&mut self, nonce: Option<String>, problem: Problem) {
         self.push(nonce, 0, Progress::Refused(problem));
     }
@@ -146,6 +162,8 @@ where
             Progress::Changing { sent, pending } => ready!(pending.as_mut().poll(context))
                 .map(|changed| Written::Change(changed, *sent))
                 .map_err(change::problem_of),
+            Progress::Transacting(pending) => ready!(pending.as_mut().poll(context))
+                .map(|committed| Written::Transaction(Box::new(committed))),
         };
         let nonce = first.nonce.take();
         self.bytes -= first.bytes;

@@ -30,6 +30,10 @@ pub struct Counters {
     pub silent_sockets: Counter,
     /// Messages that clients submitted, over REST and sockets.
     pub messages_in: Counter,
+    /// Transactions that clients submitted, whether or not they were applied.
+    pub transactions: Counter,
+    /// Signals that clients sent within their rate limits.
+    pub signals: Counter,
     /// Message frames written to sockets.
     pub messages_out: Counter,
     /// Acknowledgements written to sockets.

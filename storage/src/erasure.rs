@@ -40,6 +40,8 @@ pub struct Tasks {
     /// The journal's sequence number at startup, which distinguishes this run's task ids from earlier ones.
     run: u64,
     next: AtomicU64,
+    /// The size of the reviewed data that is known to be unneeded, since [`Store::reset_garbage_bytes`].
+    garbage_bytes: AtomicU64,
     ledger: Mutex<Ledger>,
 }
 
@@ -59,6 +61,7 @@ impl Tasks {
         Self {
             run,
             next: AtomicU64::new(0),
+            garbage_bytes: AtomicU64::new(0),
             ledger: Mutex::default(),
         }
     }
@@ -134,6 +137,12 @@ impl Tasks {
 }
 
 impl Group {
+    /// Reports that a queued review will free about this much space.
+    pub fn add_garbage_bytes(&self, bytes: u64) {
+        let tasks = &self.shared().core.erasure;
+        tasks.garbage_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// Queues a review of entries that are about to be applied. Does not fsync, and the write stays queued
     /// until the returned guard is dropped or another write wakes the writer.
     pub fn queue_review(&self, span: &LogSpan) -> Option<WriterWakeUp> {
@@ -146,6 +155,18 @@ impl Group {
 }
 
 impl Store {
+    /// Returns the sum of all [`Group::add_garbage_bytes`] since the last [`Store::reset_garbage_bytes`].
+    pub fn garbage_bytes(&self) -> u64 {
+        self.core().erasure.garbage_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn reset_garbage_bytes(&self) {
+        self.core()
+            .erasure
+            .garbage_bytes
+            .store(0, Ordering::Relaxed);
+    }
+
     /// Waits for all queued writes, and returns a cutoff that includes their tasks.
     ///
     /// # Errors

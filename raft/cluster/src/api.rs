@@ -154,7 +154,7 @@ pub enum Consistency {
 
 /// A validated message that is not committed yet. The receiving node generates its id, which identifies the
 /// message across retries.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
     pub id: Uuid,
     pub username: Username,

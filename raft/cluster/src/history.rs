@@ -158,7 +158,14 @@ fn run(
                 history.search(words, before, limit(items), work, || slice.yield_if_spent())?;
             (found.messages, found.next) = (matches, next.map(Pos::of));
         }
-        Query::Replay(replay) => {
+        Query::State { ref prefix, at } => {
+            (found.changes, found.next) = (vec![history.state(prefix, at)?], Some(at));
+        }
+        Query::Replay(replay) | Query::ReplayAfterSnapshot { replay, .. } => {
+            let state_at = match *query {
+                Query::ReplayAfterSnapshot { state_at, .. } => state_at.max(replay.after),
+                _ => replay.after,
+            };
             let limit = PageLimit {
                 bytes: replay.bytes_max.min(BYTES_MAX),
                 ..limit(replay.limit)
@@ -169,7 +176,7 @@ fn run(
                 changes,
                 ..
             } = match replay.has_changes {
-                true => history.replay(replay.after, replay.included, limit)?,
+                true => history.replay_with(replay.after, replay.included, state_at, limit)?,
                 false => history.replay_messages(replay.after, limit)?,
             };
             (found.messages, found.changes, found.next) = (messages, changes, Some(through));

@@ -90,6 +90,7 @@ pub use node::change::ChangeResult;
 pub use node::change::PendingChange;
 pub use node::pending::Pending;
 pub use node::pending::PostResult;
+pub use node::state::{TransactResult, TransactionDraft};
 pub use recovery::command::OldData;
 pub use recovery::command::RejoinOptions;
 pub use recovery::command::Rejoined;

@@ -73,7 +73,10 @@ impl QueryRequest {
                 seq: replay.after.seq,
                 limit: replay.limit,
             }),
-            Query::Replies { .. } | Query::Search { .. } => return Err(ReadError::NoLeader),
+            Query::Replies { .. }
+            | Query::Search { .. }
+            | Query::State { .. }
+            | Query::ReplayAfterSnapshot { .. } => return Err(ReadError::NoLeader),
         };
         let response = peer
             .call(kind::READ, request.encode(), kind::CLIENT_DEADLINE)

@@ -38,6 +38,9 @@ use crate::store::completion;
 use crate::write_trace;
 use crate::write_trace::Step;
 
+/// The approximate disk space of a queued review and of the request ids in its entry.
+const REVIEW_BYTES: u64 = 128;
+
 /// How far this replica has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -247,6 +250,10 @@ impl Applier {
                 index_hint: Some(channel::index_key(head_before)),
             });
             spawn_deferred(move || drop(wake_up));
+        }
+        if applied.transaction_bytes > 0 {
+            let bytes = applied.transaction_bytes as u64 + REVIEW_BYTES;
+            self.group.add_garbage_bytes(bytes);
         }
         if let Some(committed) = applied.committed {
             self.commits.committed(&Arc::new(committed));

@@ -137,6 +137,8 @@ pub struct Applied {
     pub committed: Option<Committed>,
     /// The ids of the jobs that the batch cancelled. Their executor must stop running them.
     pub cancelled: Vec<[u8; 16]>,
+    /// The size of the keys and values in the batch's transactions, which the log no longer needs.
+    pub transaction_bytes: usize,
 }
 
 /// The location of one part's responses.
@@ -166,6 +168,7 @@ impl Applied {
             }],
             committed: None,
             cancelled: Vec::new(),
+            transaction_bytes: 0,
         }
     }
 }

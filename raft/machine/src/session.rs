@@ -156,6 +156,7 @@ impl Sessions {
             parts,
             committed: None,
             cancelled: Vec::new(),
+            transaction_bytes: 0,
         })
     }
 

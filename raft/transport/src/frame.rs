@@ -6,8 +6,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The maximum `len`, which bounds the memory that the receiver needs for one frame.
-pub const FRAME_BYTES_MAX: usize = 8 << 20;
+/// The maximum `len`, which bounds the memory that the receiver needs for one frame. The largest one holds a
+/// channel's whole state: 8 MiB, and the lengths and versions of its keys.
+pub const FRAME_BYTES_MAX: usize = (8 << 20) + (512 << 10);
 /// The maximum size of a request or response body, in bytes.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (HEADER_BYTES - LEN_BYTES);
 

@@ -181,7 +181,8 @@ fn is_starting(refusal: FailureKind, after: Duration) -> bool {
         | FailureKind::Garbage
         | FailureKind::TooLarge
         | FailureKind::Internal
-        | FailureKind::Changed => false,
+        | FailureKind::Changed
+        | FailureKind::Conflict => false,
     }
 }
 

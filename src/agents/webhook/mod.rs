@@ -8,6 +8,7 @@ mod signature;
 
 use std::time::SystemTime;
 
+use accord_raft::machine::channel::Transaction;
 use bytes::Bytes;
 use hyper::http::HeaderName;
 use hyper::http::HeaderValue;
@@ -27,9 +28,12 @@ use super::question::Line;
 use super::question::fitting;
 use super::retry::Failure;
 use super::retry::FailureKind;
-use super::runner::idempotency_header;
+use super::runner::IDEMPOTENCY_KEY;
+use super::state::{ProposedTransaction, SentState};
 use crate::config::agents::WebhookConfig;
 use crate::config::secret::Secret;
+use crate::parse::object;
+use crate::protocol::transaction::TransactionFields;
 
 /// The maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -50,7 +54,7 @@ pub struct Webhook {
 /// The request body.
 #[derive(Debug, Serialize)]
 struct Request<'a> {
-    /// The job id. It is the same in all attempts, and is also sent as `Idempotency-Key`.
+    /// The job id. It is the same in all attempts. Without a state, it is also the `Idempotency-Key`.
     job: Uuid,
     /// Always 1, kept for services that read it. The `Accord-Attempt` header has the real number.
     attempt: u32,
@@ -63,6 +67,8 @@ struct Request<'a> {
     command: WireMessage<'a>,
     /// The preceding messages, oldest first.
     history: Vec<WireMessage<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'a RawValue>,
 }
 
 /// A message in the format of the REST API.
@@ -87,6 +93,12 @@ struct WireMessage<'a> {
 #[derive(Debug, Deserialize)]
 struct Reply {
     message: String,
+}
+
+/// The additional field of a JSON response by a webhook that has the state.
+#[derive(Debug, Deserialize)]
+struct StateReply {
+    state: Option<TransactionFields>,
 }
 
 /// The media type of a response.
@@ -121,6 +133,10 @@ impl Webhook {
         self.config.context.messages_max
     }
 
+    pub fn has_state(&self) -> bool {
+        self.config.has_state
+    }
+
     /// Returns the seq of the oldest message in the request.
     pub fn first_seq(&self, question: &AgentInput) -> u64 {
         let history = history(&self.config, question);
@@ -129,23 +145,27 @@ impl Webhook {
             .map_or(question.command.seq, |line| line.seq)
     }
 
-    /// Makes one attempt.
+    /// Makes one attempt. Returns the transaction in the reply, if the request has a state.
     pub async fn call(
         &self,
         client: &Client,
         link: Option<Connection>,
         question: &AgentInput,
+        state: Option<SentState>,
         partial: &Partial,
-    ) -> Result<(), Failure> {
-        let body = request(&self.config, question);
+    ) -> Result<Option<ProposedTransaction>, Failure> {
+        let body = request(&self.config, question, state.as_ref().map(|it| &*it.json));
+        let (id, state_at) = match state {
+            Some(state) => (state.key, Some(state.pos)),
+            None => (question.job.to_string(), None),
+        };
         let since = now().duration_since(SystemTime::UNIX_EPOCH);
         let unix_s = since.unwrap_or_default().as_secs();
         let secret = self.secret.expose();
-        let id = question.job.to_string();
         let visible = |text: String| HeaderValue::try_from(text).expect("it is visible ASCII");
         let standard = signature::standard(secret, &id, unix_s, &body);
         let headers = vec![
-            idempotency_header(question),
+            (IDEMPOTENCY_KEY, visible(id.clone())),
             (ATTEMPT, question.attempt.into()),
             (SIGNATURE, visible(signature::header(secret, unix_s, &body))),
             (WEBHOOK_ID, visible(id)),
@@ -160,8 +180,20 @@ impl Webhook {
         let mut response = client.post(link, endpoint, timeouts, headers, body).await?;
         let media = MediaType::of(&response.media_type())?;
         let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
-        partial.push(&reply(&body, media)?);
-        Ok(())
+        let text = reply(&body, media)?;
+        let Some(state_at) = state_at else {
+            partial.push(&text);
+            return Ok(None);
+        };
+        let transaction = match media {
+            MediaType::Json => transaction(&body)?,
+            MediaType::Text => None,
+        };
+        partial.push(&text);
+        Ok(transaction.map(|transaction| ProposedTransaction {
+            transaction,
+            state_at,
+        }))
     }
 }
 
@@ -171,7 +203,7 @@ fn history<'a>(config: &WebhookConfig, question: &'a AgentInput) -> Vec<&'a Line
     fitting(&all, question.command.tokens(), &config.context).to_vec()
 }
 
-fn request(config: &WebhookConfig, question: &AgentInput) -> Bytes {
+fn request(config: &WebhookConfig, question: &AgentInput, state: Option<&RawValue>) -> Bytes {
     let body = question.command.body.as_str();
     let request = Request {
         job: question.job,
@@ -182,6 +214,7 @@ fn request(config: &WebhookConfig, question: &AgentInput) -> Bytes {
         text: command::parse_command(body).map_or(body, |command| command.rest),
         command: to_wire(&question.command),
         history: history(config, question).into_iter().map(to_wire).collect(),
+        state,
     };
     serde_json::to_vec(&request)
         .expect("strings and numbers serialize to JSON")
@@ -216,6 +249,27 @@ fn reply(body: &[u8], media: MediaType) -> Result<String, Failure> {
     Ok(text.to_owned())
 }
 
+/// Returns the transaction in a JSON response.
+fn transaction(body: &[u8]) -> Result<Option<Transaction>, Failure> {
+    let invalid = |reason| Failure {
+        reason: Some(reason),
+        ..Failure::new(
+            FailureKind::Garbage,
+            "the \"state\" in the response is invalid",
+        )
+    };
+    let Some(fields) = object::<StateReply>(body).map_err(invalid)?.state else {
+        return Ok(None);
+    };
+    let request = fields.parse().map_err(invalid)?;
+    match request.message {
+        Some(_) => Err(invalid(
+            "Its message is the reply, so it cannot have another.".to_owned(),
+        )),
+        None => Ok(Some(request.transaction).filter(|it| !it.is_empty())),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -233,6 +287,8 @@ mod tests {
         let config = WebhookConfig {
             endpoint: Endpoint::parse("http://a/hook").unwrap(),
             secret: SecretSource::Variable("X".to_owned()),
+            has_state: false,
+            is_serial: false,
             context: ContextConfig {
                 messages_max: 10,
                 tokens_max: 1_000,
@@ -246,9 +302,13 @@ mod tests {
             },
         };
         let mut question = question("/ask  why?", vec![line(1, "bea", "hi")]);
-        let body = request(&config, &question);
+        let body = request(&config, &question, None);
         question.attempt = 2;
-        assert_eq!(request(&config, &question), body, "the key is the same");
+        assert_eq!(
+            request(&config, &question, None),
+            body,
+            "the key is the same"
+        );
         assert_eq!(
             std::str::from_utf8(&body).unwrap(),
             "{\"job\":\"00000000-0000-0000-0000-000000000002\",\"attempt\":1,\"agent\":\"ask\",\

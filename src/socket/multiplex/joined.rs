@@ -144,7 +144,7 @@ impl Joined {
     }
 
     /// Reads the channels that are due, up to about one flush. Returns true if more may be ready.
-    pub fn gather(&mut self, app: &App, out: &mut Out) -> bool {
+    pub fn gather(&mut self, sender: &mut Sender, out: &mut Out) -> bool {
         let mut bytes = 0;
         while bytes < FLUSH_BYTES_MAX
             && let Some(channel) = self
@@ -153,14 +153,14 @@ impl Joined {
         {
             let before = out.len();
             self.last_gathered = channel;
-            self.read(app, channel, out);
+            self.read(sender, channel, out);
             bytes += out[before..].iter().map(Bytes::len).sum::<usize>();
         }
         for (channel, catch_up) in self.behind.reading() {
             if let Some(index) = index(&self.channels, *channel).filter(|_| !catch_up.is_reading())
             {
                 let subscription = &self.channels[index].subscription;
-                catch_up.request_page(&app.history, subscription);
+                catch_up.request_page(&sender.app.history, subscription);
             }
         }
         bytes >= FLUSH_BYTES_MAX
@@ -195,7 +195,7 @@ impl Joined {
             return self.remove(channel, Some(&problem), out);
         }
         app.counters.messages_out.add((out.len() - before) as u64);
-        let is_stalled = entry.subscription.cursor() == cursor;
+        let is_stalled = entry.subscription.cursor() == cursor && out.len() == before;
         catch_up.taken();
         entry.is_behind = entry.subscription.is_behind();
         match entry.is_behind {
@@ -204,7 +204,7 @@ impl Joined {
         }
     }
 
-    fn read(&mut self, app: &App, channel: Uuid, out: &mut Out) {
+    fn read(&mut self, sender: &mut Sender, channel: Uuid, out: &mut Out) {
         let Some(index) = index(&self.channels, channel) else {
             return;
         };
@@ -215,7 +215,7 @@ impl Joined {
         } = &mut self.channels[index];
         if subscription.read_events(out) {
             out.push(named(
-                &Notice::Occupancy(subscription.occupancy()).frame(&app.hub.names),
+                &Notice::Occupancy(subscription.occupancy()).frame(&sender.app.hub.names),
                 channel,
             ));
         }
@@ -224,7 +224,13 @@ impl Joined {
         }
         subscription.reclaim();
         let before = out.len();
-        match subscription.read(FLUSH_BYTES_MAX, out) {
+        let reading = subscription.read(FLUSH_BYTES_MAX, out);
+        sender
+            .app
+            .counters
+            .messages_out
+            .add((out.len() - before) as u64);
+        match reading {
             ReadResult::Behind => {
                 *is_behind = true;
                 return self.behind.push(channel, CatchUp::default(), false);
@@ -232,9 +238,10 @@ impl Joined {
             ReadResult::Advanced(to) if to.precedes(subscription.head()) => {
                 self.outlet.cursors(|cursors| cursors.set_due(channel))
             }
-            ReadResult::Advanced(_) | ReadResult::CaughtUp => {}
+            ReadResult::Advanced(_) | ReadResult::CaughtUp => {
+                subscription.read_signals(|| sender.signal_window(), out);
+            }
         }
-        app.counters.messages_out.add((out.len() - before) as u64);
         // Lending is safe, because the session writes `out` before it delegates the outlet again.
         subscription.lend();
     }

@@ -93,6 +93,10 @@ impl Multiplex {
         out: &mut Out,
     ) -> Result<(), Problem> {
         if self.joining.has(channel) {
+            // A signal must not take the place of a write in the queue.
+            if matches!(request, Request::Signal(_)) {
+                return Ok(());
+            }
             return self
                 .joining
                 .defer(&sender.app, channel, nonce.as_deref(), request);
@@ -142,6 +146,11 @@ impl Multiplex {
                 let unacked = queue_of(&mut self.unacked, &sender.app, channel)?;
                 sender.change(target, nonce, &change, unacked)
             }
+            (Request::Transact(request), Some(target)) => {
+                let unacked = queue_of(&mut self.unacked, &sender.app, channel)?;
+                sender.transact(target, nonce, *request, unacked)
+            }
+            (Request::Signal(data), Some(target)) => sender.signal(target, &data),
             (Request::Typing, Some(target)) => sender.typing(target),
             (Request::Ping | Request::Auth { .. }, Some(_)) => Ok(()),
         }
@@ -244,8 +253,8 @@ impl Channels for Multiplex {
         self.joined.outlet = Arc::clone(outlet);
     }
 
-    fn gather(&mut self, app: &App, out: &mut Out) -> bool {
-        self.joined.gather(app, out)
+    fn gather(&mut self, sender: &mut Sender, out: &mut Out) -> bool {
+        self.joined.gather(sender, out)
     }
 
     fn flushed(&mut self, out: &mut Out) {
@@ -307,9 +316,9 @@ impl Channels for Multiplex {
     }
 
     fn take(&mut self, sender: &mut Sender, frame: Parsed, out: &mut Out) {
-        let is_append = frame.request.as_ref().is_ok_and(Request::is_append);
+        let own_limit = frame.request.as_ref().ok().and_then(Request::own_limit);
         if let Some(problem) = self.respond(sender, frame, out) {
-            sender.count_rejection(is_append, &problem);
+            sender.count_rejection(own_limit, &problem);
         }
     }
 

@@ -396,10 +396,18 @@ fn dispatch_jobs(
     let channel = group.record().ok_or(ReadError::NoLeader)?;
     let now_ms = group.ctx.clocks.now_ms();
     let mut dispatched = DispatchResult::Nothing;
-    for (seq, row) in live
-        .into_iter()
-        .filter(|(_, row)| should_offer(row, now_ms))
-    {
+    let mut busy_agents = BTreeSet::new();
+    for (seq, row) in live {
+        if timers.is_serial(&row.agent) && !busy_agents.insert(row.agent.clone()) {
+            // The end of the earlier job changes the agenda, which runs this function again.
+            if dispatched == DispatchResult::Nothing {
+                dispatched = DispatchResult::All;
+            }
+            continue;
+        }
+        if !should_offer(&row, now_ms) {
+            continue;
+        }
         let job = read::job(replica, seq, row)?;
         match (timers.dispatch_job(group.id, channel, job), dispatched) {
             (true, DispatchResult::Nothing | DispatchResult::All) => {

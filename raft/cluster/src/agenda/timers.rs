@@ -122,6 +122,11 @@ impl Timers {
         }
     }
 
+    /// See [`Executor::is_serial`].
+    pub(super) fn is_serial(&self, agent: &str) -> bool {
+        self.executor.is_serial(agent)
+    }
+
     /// Dispatches a job to the executor. Returns whether the executor accepted it.
     pub(super) fn dispatch_job(&self, group: GroupId, channel: &Arc<Channel>, job: Job) -> bool {
         {

@@ -174,6 +174,11 @@ pub trait Executor: Send + Sync + 'static {
     /// abort the running attempt, whose settlement would be rejected. The call may also be caused by the
     /// executor's own settlement, before its response arrives.
     fn ended(&self, channel: Uuid, job: Uuid);
+
+    /// Whether a job of this agent is offered only after the agent's earlier jobs in its channel have ended.
+    fn is_serial(&self, _agent: &str) -> bool {
+        false
+    }
 }
 
 /// Runs no jobs: they stay pending.

@@ -6,6 +6,7 @@ use accord_machine::Message;
 use accord_machine::Pos;
 use accord_machine::channel::Change;
 use accord_machine::channel::Included;
+use accord_machine::channel::{ChangeKind, StateSnapshot};
 use bincode::Decode;
 use bincode::Encode;
 
@@ -38,6 +39,16 @@ pub enum Query {
         limit: usize,
     },
     Replay(Replay),
+    /// The state's keys that start with `prefix`, as a snapshot at the position `at`.
+    State {
+        prefix: String,
+        at: Pos,
+    },
+    /// A replay for a subscriber that has received a snapshot of the state at `state_at`.
+    ReplayAfterSnapshot {
+        replay: Replay,
+        state_at: Pos,
+    },
 }
 
 /// A request for the page that follows a subscriber's cursor.
@@ -58,8 +69,12 @@ impl Query {
     pub(crate) fn cursor(&self) -> Option<Pos> {
         match self {
             Query::Range(Range::After { seq, .. }) => Some(Pos::of(*seq)),
-            Query::Replay(replay) => Some(replay.after),
-            Query::Extent | Query::Range(_) | Query::Replies { .. } | Query::Search { .. } => None,
+            Query::Replay(replay) | Query::ReplayAfterSnapshot { replay, .. } => Some(replay.after),
+            Query::Extent
+            | Query::Range(_)
+            | Query::Replies { .. }
+            | Query::Search { .. }
+            | Query::State { .. } => None,
         }
     }
 }
@@ -69,7 +84,7 @@ impl Query {
 pub struct Messages {
     /// The messages in their current form, in the order that the query specifies.
     pub messages: Vec<Message>,
-    /// The changes in a replay.
+    /// The changes in a replay, or the snapshot of the state.
     pub changes: Vec<Change>,
     /// The `seq` of the last message on the replica that served the read.
     pub head: u64,
@@ -95,6 +110,14 @@ impl Messages {
         Messages {
             messages,
             ..Messages::empty(Extent::of_posts(head))
+        }
+    }
+
+    /// Returns the snapshot of the state, if the result is one.
+    pub fn snapshot(&self) -> Option<&StateSnapshot> {
+        match &self.changes.first()?.kind {
+            ChangeKind::Snapshot(snapshot) => Some(snapshot),
+            _ => None,
         }
     }
 

@@ -37,6 +37,11 @@ const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of old groups after which their examination saves its progress.
 const SAVE_EVERY_GROUPS: u64 = 256;
 
+/// Overwritten state values start a round early, once they take this much space and the last round began at
+/// least `EARLY_ROUND_INTERVAL` ago.
+const GARBAGE_BYTES_MAX: u64 = 32 << 20;
+const EARLY_ROUND_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The state that survives a restart. A crash can lose its last update, which only repeats work.
 #[derive(Debug, Encode, Decode)]
 struct Progress {
@@ -140,7 +145,10 @@ impl Rounds {
         let Erasure { ctx, state, .. } = &*self.erasure;
         // The other half of the allowed delay is for the round itself. A clock that was wrong postpones nothing.
         let since = Duration::from_millis(ctx.clocks.now_ms().abs_diff(began_ms));
-        since >= ctx.options.erase_within / 2 || !requested.includes(&lock(state).requested)
+        let has_garbage = ctx.store.garbage_bytes() >= GARBAGE_BYTES_MAX;
+        since >= ctx.options.erase_within / 2
+            || has_garbage && since >= EARLY_ROUND_INTERVAL
+            || !requested.includes(&lock(state).requested)
     }
 
     /// Continues the incomplete round, or begins a new one if that is due.
@@ -150,6 +158,9 @@ impl Rounds {
         }
         let incomplete = self.incomplete.take();
         let incomplete = incomplete.filter(|it| !self.is_outdated(&it.requested, it.began_ms));
+        if incomplete.is_none() {
+            self.erasure.ctx.store.reset_garbage_bytes();
+        }
         let mut round = incomplete.unwrap_or_else(|| Round {
             requested: lock(&self.erasure.state).requested.clone(),
             began_ms: self.erasure.ctx.clocks.now_ms(),

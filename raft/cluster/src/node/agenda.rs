@@ -27,7 +27,9 @@ use accord_machine::channel::Reply;
 use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
 use accord_machine::channel::ScheduleRejection;
+use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
 use accord_machine::directory::CHANGES_LEVEL;
+use accord_machine::names::AgentName;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use tokio::time::Instant;
@@ -168,16 +170,7 @@ impl Node {
     ) -> Result<Option<Position>, JobError> {
         let group = self.group(channel);
         group.admit()?;
-        // The reply needs the agent's name. This node claimed the job, so a stale read finds it.
-        let known = self.job(channel, job, Consistency::Stale).await;
-        let known = known.map_err(|_| WriteError::NoLeader)?;
-        let Job { agent, seq, .. } = known.ok_or(NOT_FOUND)?;
-        let command = self.stored_message(channel, seq).await;
-        let command = command.map_err(|_| WriteError::NoLeader)?;
-        let extras = Extras {
-            thread: command.and_then(|command| command.thread()),
-            ..Extras::default()
-        };
+        let (agent, extras) = self.reply_parts(channel, job).await?;
         let id = accord_runtime::fresh_id();
         let reply = |body| Reply {
             job: job.into_bytes(),
@@ -227,6 +220,64 @@ impl Node {
             }
             _ => Err(SUPERSEDED),
         }
+    }
+
+    /// Like [`Node::settle`] with a reply, and applies a transaction in the same commit. If the state rejects the
+    /// transaction, nothing is written and the attempt is still running.
+    ///
+    /// # Errors
+    /// As for [`Node::settle`].
+    pub async fn reply_with_state(
+        &self,
+        channel: &Arc<Channel>,
+        job: Uuid,
+        attempt: u32,
+        body: &str,
+        transaction: &Transaction,
+    ) -> Result<Result<(), StateRejection>, JobError> {
+        let (agent, extras) = self.reply_parts(channel, job).await?;
+        let base = Reply {
+            job: job.into_bytes(),
+            attempt,
+            id: accord_runtime::fresh_id().into_bytes(),
+            agent: agent.as_str(),
+            body,
+        };
+        let operation = ReplyWithState {
+            reply: Extended { base, extras },
+            transaction: transaction.clone(),
+        };
+        match self.execute(channel, &operation).await {
+            Ok(result) => Ok(result.map(drop)),
+            // An earlier call may have ended the job.
+            Err(ExecuteError::Rejected(JobRejection::Superseded)) => {
+                let found = self.current_job(channel, job).await?;
+                let is_done = matches!(found.state, JobState::Done { .. });
+                (is_done && found.attempt == attempt)
+                    .then_some(Ok(()))
+                    .ok_or(SUPERSEDED)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the agent's name and the thread for a job's reply. This node claimed the job, so stale reads
+    /// find both.
+    async fn reply_parts(
+        &self,
+        channel: &Arc<Channel>,
+        job: Uuid,
+    ) -> Result<(AgentName, Extras<'static>), JobError> {
+        let known = self.job(channel, job, Consistency::Stale).await;
+        let known = known.map_err(|_| WriteError::NoLeader)?;
+        let Job { agent, seq, .. } = known.ok_or(NOT_FOUND)?;
+        let command = self.stored_message(channel, seq).await;
+        let command = command.map_err(|_| WriteError::NoLeader)?;
+        let extras = Extras {
+            thread: command.and_then(|command| command.thread()),
+            ..Extras::default()
+        };
+        Ok((agent, extras))
     }
 
     /// Reports that the executor dropped a job of this channel. The job is offered again after a short delay.

@@ -16,6 +16,7 @@ mod ready;
 mod repair;
 mod rules;
 mod start;
+pub(crate) mod state;
 mod state_hash;
 mod status;
 

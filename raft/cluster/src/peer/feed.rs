@@ -6,6 +6,7 @@ use std::time::Duration;
 use accord_machine::Committed;
 use accord_machine::Message;
 use accord_machine::Pos;
+use accord_machine::channel;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
@@ -20,6 +21,7 @@ use crate::api::Messages;
 use crate::api::Query;
 use crate::api::ReadError;
 use crate::api::Replay;
+use crate::api::storage_error;
 use crate::feed::wire::FeedRequest;
 use crate::feed::wire::FollowRequest;
 use crate::feed::wire::Update;
@@ -133,6 +135,11 @@ async fn follow(services: &Arc<Services>, request: FollowRequest) -> Result<Upda
         Err(ReadError::Trimmed { .. }) => return Ok(Update::Skipped(replica.tap.pos())),
         page => page?,
     };
+    // Live frames must not follow a replay that has omitted overwritten values.
+    let head = channel::head(&replica.rows).map_err(storage_error)?;
+    if head.state_changed_at() > request.after {
+        return Ok(Update::Skipped(head.pos()));
+    }
     // A replay omits the changes that its messages include, and marks one reader's reactions. Subscribers have other
     // cursors and names, so they can share a page only if none of its messages has changed.
     let has_changed = |message: &Message| {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::index::{AcceptedSlots, ChangeRecord, IndexRow};
+use super::index::{AcceptedSlots, ChangeRecord, IndexRow, RecordKind};
 use super::message::{Change, Committed, Message};
 use super::ops::Original;
 use crate::Pos;
@@ -18,6 +18,8 @@ pub(super) struct Applying {
     pub(super) originals: Vec<Original>,
     /// The size of the texts that edits have written.
     pub(super) edited_bytes: usize,
+    /// See [`Applied::transaction_bytes`](crate::Applied::transaction_bytes).
+    pub(super) transaction_bytes: usize,
     accepted: AcceptedSlots,
     records: Vec<ChangeRecord>,
 }
@@ -35,6 +37,7 @@ impl Applying {
             cancelled: Vec::new(),
             originals: Vec::new(),
             edited_bytes: 0,
+            transaction_bytes: 0,
             accepted: AcceptedSlots::default(),
             records: Vec::new(),
         }
@@ -42,7 +45,8 @@ impl Applying {
 
     /// Adds the message of the running command.
     pub(super) fn add_message(&mut self, message: Message) {
-        self.committed.through = Pos::of(message.seq);
+        // The state change of the same command follows its message.
+        self.committed.through = self.committed.through.max(Pos::of(message.seq));
         self.committed.messages.push(message);
         self.accepted.push(self.slot);
     }
@@ -50,32 +54,35 @@ impl Applying {
     /// Records the change of the running command for the index row.
     pub(super) fn record(&mut self, change: &Change) {
         self.committed.through = change.pos;
+        let Some(kind) = RecordKind::of(&change.kind) else {
+            return;
+        };
         self.records.push(ChangeRecord {
             slot: self.slot,
             pos: change.pos,
             seq: change.seq,
-            kind: (&change.kind).into(),
+            kind,
         });
     }
 
-    /// Returns the index row, its key and the batch's events, unless it has none.
+    /// Returns the index row and its key, if the batch needs one, and the batch's events.
     pub(super) fn finish(
         self,
         log_index: u64,
         clock_ms: u64,
         slots: usize,
-    ) -> Option<(Pos, IndexRow, Committed)> {
+    ) -> (Option<(Pos, IndexRow)>, Committed) {
         let first_message = self
             .committed
             .messages
             .first()
             .map(|first| Pos::of(first.seq));
         let first_change = self.records.first().map(|first| first.pos);
-        let first = first_message.into_iter().chain(first_change).min()?;
+        let first = first_message.into_iter().chain(first_change).min();
         let row = IndexRow {
             changes: self.records,
             ..IndexRow::new(log_index, clock_ms, self.accepted, slots)
         };
-        Some((first, row, self.committed))
+        (first.map(|first| (first, row)), self.committed)
     }
 }

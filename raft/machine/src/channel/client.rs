@@ -35,6 +35,7 @@ impl Client {
                 Event::Change(change) if change.kind == ChangeKind::Trimmed => {
                     self.messages.retain(|seq, _| *seq >= change.seq);
                 }
+                Event::Change(change) if change.seq == 0 => {}
                 Event::Change(change) => self.change(change),
             }
         }
@@ -126,7 +127,9 @@ impl Client {
             ChangeKind::Interrupted { .. } => {
                 (details.is_streaming, details.is_interrupted) = (false, true)
             }
-            ChangeKind::Trimmed => unreachable!(),
+            ChangeKind::Trimmed | ChangeKind::State { .. } | ChangeKind::Snapshot(_) => {
+                unreachable!()
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the texts in the log that no read needs any more, and removes them (docs/adr/0038).
 //!
 //! To *blank* an entry is to encode it again with those texts empty. Every command keeps its slot and its other
-//! fields, so index rows stay valid.
+//! fields, so index rows stay valid. Transactions are always emptied, because the rows hold the state.
 //!
 //! Invariants:
 //! - The result depends only on the entry and the rows, and a text that is unneeded stays so. Replicas with the
@@ -33,6 +33,9 @@ const LOOKUP_BYTES: usize = 2 << 10;
 /// nothing if every command became a message, an append or a reaction.
 #[must_use]
 pub fn leaves_text(payload: &[u8], applied: &Applied) -> bool {
+    if applied.transaction_bytes > 0 {
+        return true;
+    }
     let committed = applied.committed.as_ref();
     let count = |is: fn(&ChangeKind) -> bool| {
         let changes = committed.iter().flat_map(|it| &it.changes);
@@ -414,7 +417,9 @@ fn blank(
         return Ok(None);
     };
     let is_needed = needed_slots(view, found, batch.slots())?;
-    if is_needed.iter().all(|is_needed| *is_needed) {
+    // A command whose message is needed may also hold a transaction.
+    let has_state = || Ok::<_, MachineError>(super::head(view)?.state.changed_at > Pos::default());
+    if is_needed.iter().all(|is_needed| *is_needed) && !has_state()? {
         return Ok(None);
     }
     Ok(encode_blanked(&batch, &is_needed).filter(|blanked| blanked != payload))
@@ -470,6 +475,7 @@ fn encode_blanked(batch: &Batch<'_>, is_needed: &[bool]) -> Option<Bytes> {
             if !*is_needed.next()? {
                 command.clear_text();
             }
+            command.clear_state();
             builder.push(&EncodedCommand::new(&command)).ok()?;
         }
         blanked.push(builder.finish().ok()?).ok()?;

@@ -8,6 +8,7 @@ use bincode::{Decode, Encode};
 
 use super::change_keys::ChangeKeys;
 use super::keys;
+use super::values::Totals;
 use crate::{DecodeError, MachineError, Pos, View, codec};
 
 const HEAD_VERSION: u8 = 1;
@@ -17,6 +18,8 @@ const AGENDA_HEAD_VERSION: u8 = 2;
 const BANS_HEAD_VERSION: u8 = 3;
 /// Adds the [`Extension`] to version 3.
 const EXTENDED_HEAD_VERSION: u8 = 4;
+/// Adds the totals of the state to version 4.
+const STATE_HEAD_VERSION: u8 = 5;
 
 /// A channel's last `seq`, its clock, and its row counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,9 +38,10 @@ pub struct Head {
     /// The number of banned users.
     pub(super) bans: u64,
     pub(super) extension: Extension,
+    pub(super) state: Totals,
 }
 
-/// The part of the head that only the commands of feature level 5 change.
+/// The part of the head that only commands from feature level 5 on change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Extension {
     /// The position of the last change.
@@ -101,6 +105,12 @@ impl Head {
         Pos::of(self.seq).max(self.extension.changed_at)
     }
 
+    /// Returns the position of the last change to the state, or 0 if there has been none.
+    #[must_use]
+    pub fn state_changed_at(&self) -> Pos {
+        self.state.changed_at
+    }
+
     /// Returns the lowest `seq` that retention has not removed.
     #[must_use]
     pub fn oldest(&self) -> u64 {
@@ -136,7 +146,10 @@ impl Head {
             oldest_key: self.oldest_key,
         };
         let counts = (self.jobs, self.scheduled);
-        if self.extension != Extension::default() {
+        if self.state != Totals::default() {
+            let fields = (plain, counts, self.bans, self.extension, self.state);
+            codec::encode_record(STATE_HEAD_VERSION, &fields)
+        } else if self.extension != Extension::default() {
             let fields = (plain, counts, self.bans, self.extension);
             codec::encode_record(EXTENDED_HEAD_VERSION, &fields)
         } else if self.bans > 0 {
@@ -149,8 +162,13 @@ impl Head {
     }
 
     pub(super) fn decode(row: &[u8]) -> Result<Self, DecodeError> {
-        let none = Extension::default();
+        let (none, mut state) = (Extension::default(), Totals::default());
         let (plain, (jobs, scheduled), bans, extension): (HeadV1, _, _, _) = match row.first() {
+            Some(&STATE_HEAD_VERSION) => {
+                let fields;
+                (fields, state) = codec::decode_record(STATE_HEAD_VERSION, row)?;
+                fields
+            }
             Some(&EXTENDED_HEAD_VERSION) => codec::decode_record(EXTENDED_HEAD_VERSION, row)?,
             Some(&BANS_HEAD_VERSION) => {
                 let (plain, counts, bans) = codec::decode_record(BANS_HEAD_VERSION, row)?;
@@ -170,6 +188,7 @@ impl Head {
             scheduled,
             bans,
             extension,
+            state,
         })
     }
 }

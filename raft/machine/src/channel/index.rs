@@ -64,16 +64,18 @@ pub enum RecordKind {
     Trimmed,
 }
 
-impl From<&ChangeKind> for RecordKind {
-    fn from(kind: &ChangeKind) -> RecordKind {
-        match *kind {
+impl RecordKind {
+    /// Returns `None` for a change to the state, which a replay finds without the index.
+    pub(super) fn of(kind: &ChangeKind) -> Option<RecordKind> {
+        Some(match *kind {
             ChangeKind::Edited { .. } => RecordKind::Edited,
             ChangeKind::Deleted => RecordKind::Deleted,
             ChangeKind::Reaction { count, .. } => RecordKind::Reaction { count },
             ChangeKind::Appended { index, is_end, .. } => RecordKind::Appended { index, is_end },
             ChangeKind::Interrupted { index } => RecordKind::Interrupted { index },
             ChangeKind::Trimmed => RecordKind::Trimmed,
-        }
+            ChangeKind::State { .. } | ChangeKind::Snapshot(_) => return None,
+        })
     }
 }
 

@@ -16,8 +16,10 @@
 //! | State | `0b` seq u64 BE, user | the keys of the user's reactions to the message |
 //! | State | `0c` root seq u64 BE, seq u64 BE | a reply in a thread: only a version byte |
 //! | State | `0d` seq u64 BE | the deadline of an open stream |
-//! | State | `0e` key hash (16 bytes) | stored result for the idempotency key of a change |
+//! | State | `0e` key hash (16 bytes) | stored result for the idempotency key of a change or a transaction |
 //! | State | `0f` number u64 BE | expiry index of those keys |
+//! | State | `10` key | the version of a state key and the size of its value, see `values/` |
+//! | State | `11` key | the version and the value of a state key |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -45,6 +47,8 @@ const REPLY_TAG: u8 = 0x0c;
 const STREAM_TAG: u8 = 0x0d;
 const CHANGE_KEY_TAG: u8 = 0x0e;
 const CHANGE_KEY_EXPIRY_TAG: u8 = 0x0f;
+const STATE_VERSION_TAG: u8 = 0x10;
+const STATE_VALUE_TAG: u8 = 0x11;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 4] = [TEXT_TAG, MESSAGE_TAG, USER_REACTIONS_TAG, REPLY_TAG];
@@ -184,6 +188,18 @@ pub(super) fn change_key(key_hash: &KeyHash) -> Vec<u8> {
 
 pub(super) fn change_key_expiry(number: u64) -> Vec<u8> {
     numbered(CHANGE_KEY_EXPIRY_TAG, number, &[])
+}
+
+pub(super) fn state_version(key: &str) -> Vec<u8> {
+    tagged(STATE_VERSION_TAG, key.as_bytes())
+}
+
+pub(super) fn state_value(key: &str) -> Vec<u8> {
+    tagged(STATE_VALUE_TAG, key.as_bytes())
+}
+
+pub(super) fn parse_state_key(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key.get(1..)?).ok()
 }
 
 /// Returns the key of the index row that starts at `first`.

@@ -4,6 +4,7 @@
 
 use bincode::{Decode, Encode};
 
+use super::values::StateSnapshot;
 use crate::{Pos, Text};
 
 /// A committed message.
@@ -102,7 +103,7 @@ impl Message {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Change {
     pub pos: Pos,
-    /// The message that changed. For [`ChangeKind::Trimmed`], the oldest message that remains.
+    /// The message that changed. For [`ChangeKind::Trimmed`], the oldest message that remains. 0 for the state.
     pub seq: u64,
     pub kind: ChangeKind,
 }
@@ -133,6 +134,15 @@ pub enum ChangeKind {
         index: u64,
     },
     Trimmed,
+    State {
+        /// The new value of each key, or `None` if it was deleted. In order of key.
+        writes: Vec<(Text, Option<Text>)>,
+        /// Whether the change is replayed and later ones exist. The replay may then have omitted values that
+        /// those overwrite.
+        is_partial: bool,
+    },
+    /// Replaces a subscriber's copy of the state. Its position is the subscriber's cursor.
+    Snapshot(Box<StateSnapshot>),
 }
 
 impl ChangeKind {
@@ -141,9 +151,11 @@ impl ChangeKind {
         match self {
             ChangeKind::Edited { .. } | ChangeKind::Deleted => true,
             ChangeKind::Appended { text, .. } => !text.as_bytes().is_empty(),
-            ChangeKind::Reaction { .. } | ChangeKind::Interrupted { .. } | ChangeKind::Trimmed => {
-                false
-            }
+            ChangeKind::Reaction { .. }
+            | ChangeKind::Interrupted { .. }
+            | ChangeKind::Trimmed
+            | ChangeKind::State { .. }
+            | ChangeKind::Snapshot(_) => false,
         }
     }
 }
@@ -157,6 +169,13 @@ impl Change {
             ChangeKind::Edited { text, data, .. } => size(text) + data.as_ref().map_or(0, size),
             ChangeKind::Reaction { key, username, .. } => size(key) + size(username),
             ChangeKind::Appended { text, .. } => size(text),
+            ChangeKind::State { writes, .. } => {
+                let sizes = writes
+                    .iter()
+                    .map(|(key, value)| size(key) + value.as_ref().map_or(0, size));
+                sizes.sum()
+            }
+            ChangeKind::Snapshot(snapshot) => snapshot.text_bytes(),
             ChangeKind::Deleted | ChangeKind::Interrupted { .. } | ChangeKind::Trimmed => 0,
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! Message bodies stay in the log. `Table::Index` has one [`IndexRow`] for each batch that added messages or
 //! changes, which points to the batch's log entry. `Table::State` holds the head, sessions, idempotency keys,
-//! bans, jobs, scheduled messages, and the current state of the messages that have changed (docs/adr/0037).
+//! bans, jobs, scheduled messages, the current form of the messages that have changed (docs/adr/0037), and the
+//! key-value state (docs/adr/0044). A change to that state has a position, but no index row.
 //!
 //! Invariants:
 //! - Messages are numbered 1, 2, 3 … in log order, without gaps. Timestamps never decrease.
@@ -26,11 +27,14 @@ mod logical_hash;
 mod message;
 mod message_row;
 mod ops;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 mod replay;
 mod restore;
 mod search;
 #[cfg(test)]
 mod tests;
+mod values;
 mod window;
 
 use accord_types::Table;
@@ -64,6 +68,11 @@ pub use ops::*;
 pub use replay::Included;
 pub use restore::adapt_restored;
 pub use search::SEARCH_SCAN_MAX;
+pub use values::{
+    InvalidTransaction, STATE_BYTES_MAX, STATE_KEY_BYTES_MAX, STATE_KEYS_MAX, StateEntry,
+    StateRejection, StateSnapshot, StateWrite, TOMBSTONES_KEPT, TRANSACTION_BYTES_MAX,
+    TRANSACTION_KEYS_MAX, Transaction,
+};
 pub use window::{KEY_AGE_MS_MAX, KEY_MESSAGES_MAX, KeyedRequest, find_stored_response};
 
 /// The state machine of a channel.
@@ -151,19 +160,21 @@ impl ChannelMachine {
         (head.jobs, head.scheduled) = (agenda.jobs.len(), agenda.scheduled.len());
         head.extension.streams = agenda.streams.len();
         overlay.put(Table::State, keys::head(), head.encode());
-        if let Some((first, row, committed)) =
-            applying.finish(log_index, head.clock_ms, applied.responses.len())
-        {
+        applied.transaction_bytes = applying.transaction_bytes;
+        let (row, committed) = applying.finish(log_index, head.clock_ms, applied.responses.len());
+        if let Some((first, row)) = row {
             overlay.put(Table::Index, keys::index(first), row.encode());
-            applied.committed = Some(committed);
         }
+        applied.committed = (committed.through > committed.after).then_some(committed);
         Ok(applied)
     }
 }
 
 /// Returns whether a command has an idempotency key.
 fn has_key(command: &Command<'_>) -> bool {
-    command
-        .keyed_post()
-        .is_some_and(|(post, _)| post.key.is_some())
+    let post = match command {
+        Command::Transact(transact) => transact.message.as_ref().map(|it| &it.post.base),
+        _ => command.keyed_post().map(|(post, _)| post),
+    };
+    post.is_some_and(|post| post.key.is_some())
 }

@@ -3,7 +3,8 @@
 //! A replay sends messages in their current form, and skips the changes that are superseded:
 //! - every change of a deleted message, except its deletion;
 //! - every edit and every appended text of an edited message, except its last edit;
-//! - every change of a trimmed message, and every trim except the last.
+//! - every change of a trimmed message, and every trim except the last;
+//! - every write to a state key, except its last.
 //!
 //! Invariants:
 //! - A replay contains no text that has been deleted, replaced or trimmed.
@@ -64,8 +65,7 @@ impl History<'_> {
         Ok(page)
     }
 
-    /// Returns one page of the messages and changes after `after`. A page may advance without any event.
-    /// `included` describes the earlier pages of the same replay.
+    /// Like [`History::replay_with`], for a client whose copy of the state is at `after`.
     ///
     /// # Errors
     /// If the rows or the log cannot be read.
@@ -73,8 +73,30 @@ impl History<'_> {
         &self,
         after: Pos,
         included: Option<Included>,
+        limit: PageLimit,
+    ) -> Result<Committed, MachineError> {
+        self.replay_with(after, included, after, limit)
+    }
+
+    /// Returns one page of the messages and changes after `after`. A page may advance without any event.
+    /// `included` describes the earlier pages of the same replay, and the client has the state at `state_at`. If
+    /// that is too old, the page holds only a snapshot, and does not advance.
+    ///
+    /// # Errors
+    /// If the rows or the log cannot be read.
+    pub fn replay_with(
+        &self,
+        after: Pos,
+        included: Option<Included>,
+        state_at: Pos,
         mut limit: PageLimit,
     ) -> Result<Committed, MachineError> {
+        if self.needs_snapshot(state_at) {
+            return Ok(Committed {
+                changes: vec![self.state("", after)?],
+                ..Committed::empty(after)
+            });
+        }
         let in_this_page = Included {
             after_seq: after.seq,
             through: self.head.pos(),
@@ -92,7 +114,12 @@ impl History<'_> {
             let from = all.through.next_change().max(self.head.floor());
             let rows = index_from(self.view, from, ROWS_PER_SCAN)?;
             if rows.is_empty() {
-                return Err(MachineError::Row("message index"));
+                // Only state changes have no index row.
+                if all.through.seq < self.head.seq || self.head.pos() != self.head.state.changed_at
+                {
+                    return Err(MachineError::Row("message index"));
+                }
+                all.through = self.head.pos();
             }
             examined += rows.len();
             for (first, row) in rows {
@@ -118,6 +145,7 @@ impl History<'_> {
                 }
             }
         }
+        self.add_state_changes(&mut all, state_at, limit)?;
         if let Some(count) = all.through.seq.checked_sub(first_seq) {
             let items = usize::try_from(count + 1)
                 .unwrap_or(usize::MAX)

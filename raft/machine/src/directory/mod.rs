@@ -76,6 +76,8 @@ pub const MEMBERSHIP_LEVEL: u32 = 6;
 pub const BACKUP_LEVEL: u32 = 7;
 /// The feature level that introduced private channels, members, read marks, display names and long user names.
 pub const MEMBERS_LEVEL: u32 = 8;
+/// The feature level that introduced channel state and signals.
+pub const STATE_LEVEL: u32 = 9;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

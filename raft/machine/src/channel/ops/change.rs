@@ -149,7 +149,7 @@ impl State<'_, '_> {
     }
 
     /// Advances the head to a new change. An operation calls this at most once.
-    pub(super) fn publish(&mut self, seq: u64, kind: ChangeKind) -> Changed {
+    pub(in crate::channel) fn publish(&mut self, seq: u64, kind: ChangeKind) -> Changed {
         let pos = self.head.pos().next_change();
         self.head.extension.changed_at = pos;
         let change = Change { pos, seq, kind };

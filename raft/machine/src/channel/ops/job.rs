@@ -85,15 +85,20 @@ impl ChannelOp for Reply<'_> {
 }
 
 impl Reply<'_> {
+    pub(super) fn check_running(&self, state: &State<'_, '_>) -> Result<(), JobRejection> {
+        match state.agenda.jobs.runs(&self.job, self.attempt, self.agent) {
+            true => Ok(()),
+            false => Err(state.agenda.jobs.stale_attempt_rejection(&self.job)),
+        }
+    }
+
     /// Adds the reply and ends the job, if the reply comes from the running attempt.
     fn end_job(
         &self,
         state: &mut State<'_, '_>,
         failure: Option<&str>,
     ) -> Result<Posted, JobRejection> {
-        if !state.agenda.jobs.runs(&self.job, self.attempt, self.agent) {
-            return Err(state.agenda.jobs.stale_attempt_rejection(&self.job));
-        }
+        self.check_running(state)?;
         let posted = state.add_message(self.id);
         let (reply, ended_ms) = (posted.seq, posted.timestamp_ms);
         let stage = match failure {

@@ -13,6 +13,7 @@ mod post;
 mod react;
 mod schedule;
 mod stream;
+mod transact;
 mod trim;
 
 pub use attempt::*;
@@ -26,6 +27,7 @@ pub use post::*;
 pub use react::*;
 pub use schedule::*;
 pub use stream::*;
+pub use transact::*;
 pub use trim::*;
 
 use bytes::Bytes;
@@ -66,6 +68,8 @@ commands! {
         ExtendedReply(Extended<'a, Reply<'a>>),
         ExtendedFail(Extended<'a, Fail<'a>>),
         GrantedSchedule(GrantedSchedule<'a>),
+        Transact(Transact<'a>),
+        ReplyWithState(ReplyWithState<'a>),
     }
 }
 
@@ -86,6 +90,9 @@ pub trait ChannelOp: Operation {
     /// Removes a message's text and data from the operation, for erasure. An operation that carries either must
     /// implement this.
     fn clear_text(&mut self) {}
+
+    /// Removes a transaction from the operation, for erasure.
+    fn clear_state(&mut self) {}
 }
 
 /// The state of a channel while an operation runs.
@@ -151,6 +158,10 @@ impl<'a> Command<'a> {
 
     pub(super) fn clear_text(&mut self) {
         dispatch!(self, operation => operation.clear_text());
+    }
+
+    pub(super) fn clear_state(&mut self) {
+        dispatch!(self, operation => operation.clear_state());
     }
 
     pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Response, MachineError> {

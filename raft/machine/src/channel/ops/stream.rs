@@ -43,7 +43,10 @@ impl ChannelOp for Append<'_> {
         let expected = stream.next_index;
         let is_repeated = self.index < expected;
         #[cfg(feature = "planted-bugs")]
-        if is_repeated && stream.stage == StreamStage::Open && planted::is_doubling() {
+        if is_repeated
+            && stream.stage == StreamStage::Open
+            && crate::channel::planted::is_doubling()
+        {
             stream.append(state.rows, self.seq, self.text);
             stream.next_index = expected;
             state.store_row(self.seq, &row);
@@ -158,22 +161,5 @@ impl State<'_, '_> {
         }
         self.agenda.streams.close(self.rows, seq);
         Ok(())
-    }
-}
-
-/// The planted bug `append_doubled`.
-#[cfg(feature = "planted-bugs")]
-pub mod planted {
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    static IS_DOUBLING: AtomicBool = AtomicBool::new(false);
-
-    /// Makes a repeated append add its text again.
-    pub fn double_appends() {
-        IS_DOUBLING.store(true, Ordering::SeqCst);
-    }
-
-    pub(super) fn is_doubling() -> bool {
-        IS_DOUBLING.load(Ordering::Relaxed)
     }
 }

@@ -1,0 +1,115 @@
+//! A channel's key-value state (docs/adr/0044).
+//!
+//! Each key has two rows. The *version row* is small, and answers conditions, quotas and replays. The *value
+//! row* holds the value. A deleted key keeps its version row as a tombstone, so that a replay can report the
+//! deletion.
+//!
+//! Invariants:
+//! - [`Totals`] counts exactly the rows that exist.
+//! - Every deletion after [`Totals::forgotten_at`] has a tombstone, unless its key was written again.
+//! - No read needs a value from the log, so erasure can blank every applied transaction.
+
+mod read;
+#[cfg(test)]
+mod tests;
+mod transaction;
+
+use std::ops::Bound;
+
+use accord_types::{Order, Table};
+use bincode::{Decode, Encode};
+
+pub use read::{StateEntry, StateSnapshot};
+pub use transaction::{InvalidTransaction, StateRejection, StateWrite, Transaction};
+
+use super::keys;
+use crate::{MachineError, Overlay, Pos, Row, View, codec};
+
+/// The maximum size of a key.
+pub const STATE_KEY_BYTES_MAX: usize = 256;
+/// The maximum number of different keys that a transaction names.
+pub const TRANSACTION_KEYS_MAX: usize = 128;
+/// The maximum size of a transaction's values. With its keys and its message, it then fits into one part.
+pub const TRANSACTION_BYTES_MAX: usize = 512 << 10;
+/// The limits of a channel's state. Every snapshot of a replica and every new subscriber copies all of it.
+pub const STATE_KEYS_MAX: u32 = 10_000;
+pub const STATE_BYTES_MAX: u64 = 8 << 20;
+/// The number of deletions that are always remembered. The older ones are dropped at twice this number.
+pub const TOMBSTONES_KEPT: u32 = 1_024;
+
+const ROW_VERSION: u8 = 1;
+
+/// The part of the head that describes the state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Totals {
+    /// The position of the last state change.
+    pub(super) changed_at: Pos,
+    /// The position of the last deletion whose tombstone was dropped.
+    forgotten_at: Pos,
+    keys: u32,
+    /// The size of all keys and their values.
+    bytes: u64,
+    tombstones: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+struct VersionRow {
+    /// The position of the key's last change.
+    version: Pos,
+    /// The size of the value, or `None` for a tombstone.
+    value_bytes: Option<u64>,
+}
+
+impl VersionRow {
+    fn find(view: &dyn View, key: &str) -> Result<Option<VersionRow>, MachineError> {
+        let row = view.get(Table::State, &keys::state_version(key))?;
+        row.map(|row| decode(&row)).transpose()
+    }
+}
+
+fn decode<T: Decode<()>>(row: &[u8]) -> Result<T, MachineError> {
+    codec::decode_record(ROW_VERSION, row).map_err(|_| MachineError::Row("state"))
+}
+
+/// Returns the value of a key that exists.
+fn value(view: &dyn View, key: &str) -> Result<crate::Text, MachineError> {
+    let row = view.get(Table::State, &keys::state_value(key))?;
+    let (_, value): (Pos, _) = decode(&row.ok_or(MachineError::Row("state"))?)?;
+    Ok(value)
+}
+
+/// Returns the rows whose keys start with `prefix`, in key order.
+fn scan(view: &dyn View, prefix: &[u8]) -> Result<Vec<Row>, MachineError> {
+    // 0xff never occurs in UTF-8.
+    let end = [prefix, &[0xff]].concat();
+    let (from, to) = (Bound::Included(prefix), Bound::Excluded(&end[..]));
+    let limit = (STATE_KEYS_MAX + 2 * TOMBSTONES_KEPT) as usize + TRANSACTION_KEYS_MAX;
+    Ok(view.scan(Table::State, from, to, Order::Ascending, limit)?)
+}
+
+/// Returns the state key in the key of a version row or a value row.
+fn key_of(row_key: &[u8]) -> Result<&str, MachineError> {
+    keys::parse_state_key(row_key).ok_or(MachineError::Row("state"))
+}
+
+/// Drops the oldest tombstones if there are too many.
+fn drop_tombstones(rows: &mut Overlay<'_>, totals: &mut Totals) -> Result<(), MachineError> {
+    if totals.tombstones < 2 * TOMBSTONES_KEPT {
+        return Ok(());
+    }
+    let mut tombstones = Vec::new();
+    for (key, row) in scan(rows, &keys::state_version(""))? {
+        let row: VersionRow = decode(&row)?;
+        if row.value_bytes.is_none() {
+            tombstones.push((row.version, key));
+        }
+    }
+    tombstones.sort_unstable();
+    tombstones.truncate(tombstones.len().saturating_sub(TOMBSTONES_KEPT as usize));
+    for (version, key) in tombstones {
+        rows.delete(Table::State, key);
+        totals.forgotten_at = version;
+    }
+    totals.tombstones = TOMBSTONES_KEPT;
+    Ok(())
+}
