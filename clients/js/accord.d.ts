@@ -3,9 +3,16 @@ type Problem = {
     status: number;
     problem?: string;
     message: string;
-    oldest?: number;
-    head?: number;
-    expected?: number;
+} & Partial<Pick<AccordError, "oldest" | "head" | "expected" | "versions">>;
+type StateFrame = {
+    type: "state";
+    pos: string;
+    set: Record<string, any>;
+    deleted: string[];
+} & {
+    snapshot?: boolean;
+    updated?: string;
+    versions?: Record<string, string>;
 };
 /**
  * A frame with a position.
@@ -61,7 +68,9 @@ type ServerFrame = {
     status?: undefined;
 })) | ({
     type: "error";
-} & Problem) | Entry | ({
+} & Problem) | Entry | StateFrame | ({
+    type: "signal";
+} & Signal) | ({
     type: "ack";
     pos?: string;
     index?: number;
@@ -96,6 +105,8 @@ declare class AccordError extends Error {
     head: number | undefined;
     /** @type {number | undefined} The index that the next append must have. */
     expected: number | undefined;
+    /** @type {Record<string, string | null> | undefined} With 412: the current version of each key in `if`. */
+    versions: Record<string, string | null> | undefined;
 }
 
 type Options = {
@@ -316,6 +327,67 @@ type StreamOptions = MessageOptions & {
     signal?: AbortSignal;
 };
 /**
+ * An atomic change of a channel's key-value state.
+ */
+type Transaction = {
+    /**
+     * The version that each key must have. With `null`
+     * or `undefined`, the key must not exist.
+     */
+    if?: Record<string, string | null | undefined> | undefined;
+    /**
+     * JSON values.
+     */
+    set?: Record<string, unknown> | undefined;
+    /**
+     * Integers to add. A missing key counts as 0.
+     */
+    add?: Record<string, number> | undefined;
+    delete?: readonly string[] | undefined;
+    /**
+     * Posted in the same step.
+     */
+    message?: string | (MessageOptions & {
+        message?: string;
+        reply_to?: string;
+    }) | undefined;
+};
+type TransactionResult = {
+    /**
+     * The new version of each key that was written.
+     */
+    pos: string;
+    /**
+     * The new total of each key in `add`.
+     */
+    sums: Record<string, number>;
+    message?: Message | undefined;
+};
+type ValuesChange = {
+    /**
+     * For a snapshot, the whole state.
+     */
+    set: Readonly<Record<string, any>>;
+    deleted: readonly string[];
+    pos: string;
+    snapshot: boolean;
+};
+type StateRead = {
+    pos: string;
+    values: Record<string, {
+        value: any;
+        version: string;
+    }>;
+};
+/**
+ * `session` identifies the sender's socket.
+ */
+type Signal = {
+    username: string;
+    session?: string;
+    data: any;
+};
+/**
  * A message that has no acknowledgement yet.
  */
 type Pending = {
@@ -370,6 +442,10 @@ type ChannelOptions = {
      * Bound of `state.messages`, which `loadOlder` raises. Default: 1,000.
      */
     keep?: number | undefined;
+    /**
+     * Keep the channel's key-value state in `channel.values`.
+     */
+    state?: boolean | undefined;
 };
 /**
  * Immutable; a field that did not change keeps its identity.
@@ -395,6 +471,10 @@ type ChannelState = {
      * Changes when a recovery may have reused numbers. Store it with `pos`.
      */
     era?: string | undefined;
+    /**
+     * Whether the history, the state and the replay of the latest join have arrived.
+     */
+    isCaughtUp: boolean;
     /**
      * Whether `loadOlder` has more.
      */
@@ -860,6 +940,7 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
      * @param {import("./marks.js").ReadMarks} host.marks
      * @param {() => boolean} host.release Whether that was the last holder.
      * @param {() => void} host.forget
+     * @param {ChannelLink} host.link Filled in by the channel.
      * @param {string} server
      * @param {string} id
      * @param {ChannelOptions} options
@@ -870,11 +951,50 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
         marks: ReadMarks;
         release: () => boolean;
         forget: () => void;
+        link: ChannelLink;
     }, server: string, id: string, options: ChannelOptions);
     /** @readonly */
     readonly server: string;
     /** @readonly */
     readonly id: string;
+    /**
+     * The key-value state, with the option `state`. A change replaces the object.
+     * @returns {Readonly<Record<string, any>>}
+     */
+    get values(): Readonly<Record<string, any>>;
+    /**
+     * The version of each key in `values`, for the `if` of a transaction.
+     * @returns {Readonly<Record<string, string>>}
+     */
+    get versions(): Readonly<Record<string, string>>;
+    /** Whether the history, the state and the replay of the latest join have arrived. */
+    get isCaughtUp(): boolean;
+    /** Resolves once `isCaughtUp` is true, at once if it is already. Rejects if the channel closes first. */
+    whenCaughtUp(): Promise<void>;
+    /**
+     * Changes the key-value state atomically and exactly once. Rejects with status 412 and the current `versions`
+     * if a condition fails.
+     * @param {Transaction} transaction
+     * @param {{key?: string}} [options] A user's transactions with the same `key` take effect once.
+     * @returns {Promise<TransactionResult>}
+     */
+    transact(transaction: Transaction, { key }?: {
+        key?: string;
+    }): Promise<TransactionResult>;
+    /**
+     * Reads the key-value state from the cluster. The result includes every acknowledged transaction.
+     * @param {{prefix?: string, signal?: AbortSignal}} [options]
+     * @returns {Promise<StateRead>}
+     */
+    readState({ prefix, signal }?: {
+        prefix?: string;
+        signal?: AbortSignal;
+    }): Promise<StateRead>;
+    /**
+     * Sends an unstored event, such as a cursor position, to the other listeners. It may be dropped.
+     * @param {unknown} data Up to 2 KiB of JSON.
+     */
+    signal(data: unknown): void;
     /**
      * Resolves once a majority has the message on disk, however often it had to be sent.
      * @param {string} text May be empty if there is `data`.
@@ -982,6 +1102,12 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
     leave(): void;
     #private;
 }
+/**
+ * How the client adds a further holder's options.
+ */
+type ChannelLink = {
+    widen(options: ChannelOptions): void;
+};
 type ChannelEvents = {
     /**
      * Each message once and in order: those of `history`, then all later ones.
@@ -996,6 +1122,18 @@ type ChannelEvents = {
      */
     change: Change;
     state: ChannelState;
+    /**
+     * Each change of `channel.values`.
+     */
+    values: ValuesChange;
+    /**
+     * A signal from another connection.
+     */
+    signal: Signal;
+    /**
+     * `isCaughtUp` has become true, as it does after each join.
+     */
+    caughtUp: undefined;
     /**
      * A send was given up, a restored one too.
      */
@@ -1047,7 +1185,8 @@ declare class Accord extends Emitter<{
     /** @returns {ConnectionState} Immutable; replaced at each change. */
     get state(): ConnectionState;
     /**
-     * Joins a channel. One that is open already is shared, with its first options, until each caller has left.
+     * Joins a channel. One that is open already is shared until each caller has left, and has the most
+     * `history`, `keep` and `state` that any caller asked for.
      * @param {string} serverId
      * @param {string} channelId
      * @param {ChannelOptions} [options]
@@ -1209,4 +1348,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Reaction, Receipt, RequestOptions, Retention, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Store, StreamOptions, ThreadState };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Reaction, Receipt, RequestOptions, Retention, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, ValuesChange };

@@ -20,26 +20,44 @@ export function useMemberships(accord: Accord | undefined): MembershipsState;
  */
 export function useChannel(accord: Accord | undefined, server: string | undefined, id: string | undefined, { history, keep }?: Pick<ChannelOptions, "history" | "keep">): ChannelState & ChannelActions;
 /**
+ * A channel's key-value state. Messages and signals cause no render. Nothing is joined while an argument is missing.
+ * @param {Accord | undefined} accord
+ * @param {string | undefined} server
+ * @param {string | undefined} id
+ * @returns {ValuesState & Pick<Channel, "transact">}
+ */
+export function useValues(accord: Accord | undefined, server: string | undefined, id: string | undefined): ValuesState & Pick<Channel, "transact">;
+/**
+ * Calls `listener` with each signal from another connection.
+ * @param {Accord | undefined} accord
+ * @param {string | undefined} server
+ * @param {string | undefined} id
+ * @param {(signal: Signal) => void} [listener] It may be a new function in each render.
+ * @returns {Channel["signal"]} Sends a signal.
+ */
+export function useSignals(accord: Accord | undefined, server: string | undefined, id: string | undefined, listener?: (signal: Signal) => void): Channel["signal"];
+/**
  * The state of the thread whose root is `seq`. Nothing is loaded while an argument is missing.
  * @param {Accord | undefined} accord
  * @param {string | undefined} server
  * @param {string | undefined} id
  * @param {number | undefined} seq
- * @param {Pick<ChannelOptions, "history" | "keep">} [options] The same as for `useChannel`: either hook may be
- *   the one that opens the channel.
+ * @param {Pick<ChannelOptions, "history" | "keep">} [options] The same as for `useChannel`.
  * @returns {ThreadState & Pick<Thread, "loadMore">}
  */
 export function useThread(accord: Accord | undefined, server: string | undefined, id: string | undefined, seq: number | undefined, { history, keep }?: Pick<ChannelOptions, "history" | "keep">): ThreadState & Pick<Thread, "loadMore">;
-export type ChannelActions = Pick<Channel, "send" | "edit" | "delete" | "react" | "stop" | "search" | "sendTyping" | "loadOlder"> & Pick<Channel, "markRead"> & {
+export type ChannelActions = Pick<Channel, "send" | "edit" | "delete" | "react" | "stop" | "search" | "sendTyping" | "loadOlder"> & Pick<Channel, "markRead" | "transact" | "signal"> & {
     stream(source: AsyncIterable<string> | Iterable<string>, options?: StreamOptions): Promise<Message>;
 };
+export type ValuesState = Pick<Channel, "values" | "versions" | "isCaughtUp"> & Pick<ChannelState, "error">;
 import type { Accord } from "./accord.js";
 import type { ConnectionState } from "./accord.js";
 import type { MembershipsState } from "./accord.js";
 import type { ChannelOptions } from "./accord.js";
 import type { ChannelState } from "./accord.js";
+import type { Channel } from "./accord.js";
+import type { Signal } from "./accord.js";
 import type { ThreadState } from "./accord.js";
 import type { Thread } from "./accord.js";
-import type { Channel } from "./accord.js";
 import type { StreamOptions } from "./accord.js";
 import type { Message } from "./accord.js";

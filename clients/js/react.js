@@ -1,22 +1,25 @@
 // React hooks. A channel is joined while a component that uses it is mounted.
 
-import { useCallback, useMemo, useSyncExternalStore } from "react";
+import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 
 /** @import { Accord, Channel, ChannelOptions, ChannelState, ConnectionState } from "./accord.js" */
-/** @import { MembershipsState, Message, StreamOptions, Thread, ThreadState } from "./accord.js" */
+/** @import { MembershipsState, Message, StreamOptions, Signal, Thread, ThreadState } from "./accord.js" */
 
 /**
  * @typedef {Pick<Channel, "send" | "edit" | "delete" | "react" | "stop" | "search" | "sendTyping" | "loadOlder">
- *   & Pick<Channel, "markRead">
+ *   & Pick<Channel, "markRead" | "transact" | "signal">
  *   & {stream(source: AsyncIterable<string> | Iterable<string>, options?: StreamOptions): Promise<Message>}
  * } ChannelActions
  */
+
+/** @typedef {Pick<Channel, "values" | "versions" | "isCaughtUp"> & Pick<ChannelState, "error">} ValuesState */
 
 /** @type {ConnectionState} */
 const CONNECTING = { status: "connecting" };
 /** @type {ChannelState} */
 const JOINING = {
   status: "joining",
+  isCaughtUp: false,
   messages: [],
   hasOlder: false,
   pending: [],
@@ -24,6 +27,8 @@ const JOINING = {
   typing: [],
   answers: [],
 };
+/** @type {ValuesState} */
+const NO_VALUES = { values: Object.create(null), versions: Object.create(null), isCaughtUp: false };
 /** @type {ThreadState} */
 const LOADING = { status: "loading", replies: [], hasMore: false };
 /** @type {MembershipsState} */
@@ -80,13 +85,55 @@ export function useChannel(accord, server, id, { history = 50, keep } = {}) {
 }
 
 /**
+ * A channel's key-value state. Messages and signals cause no render. Nothing is joined while an argument is missing.
+ * @param {Accord | undefined} accord
+ * @param {string | undefined} server
+ * @param {string | undefined} id
+ * @returns {ValuesState & Pick<Channel, "transact">}
+ */
+export function useValues(accord, server, id) {
+  const store = useMemo(
+    () => channelStore(() => (server && id ? accord?.channel(server, id, { state: true }) : undefined)),
+    [accord, server, id],
+  );
+  const state = useSyncExternalStore(store.subscribe, store.values, () => NO_VALUES);
+  return useMemo(() => ({ ...state, transact: store.actions.transact }), [state, store]);
+}
+
+/**
+ * Calls `listener` with each signal from another connection.
+ * @param {Accord | undefined} accord
+ * @param {string | undefined} server
+ * @param {string | undefined} id
+ * @param {(signal: Signal) => void} [listener] It may be a new function in each render.
+ * @returns {Channel["signal"]} Sends a signal.
+ */
+export function useSignals(accord, server, id, listener) {
+  const latest = useRef(listener);
+  const channel = useRef(/** @type {Channel | undefined} */ (undefined));
+  useEffect(() => {
+    latest.current = listener;
+  });
+  useEffect(() => {
+    const joined = server && id ? accord?.channel(server, id) : undefined;
+    const off = joined?.on("signal", (signal) => latest.current?.(signal));
+    channel.current = joined;
+    return () => {
+      channel.current = undefined;
+      off?.();
+      joined?.leave();
+    };
+  }, [accord, server, id]);
+  return useCallback((data) => channel.current?.signal(data), []);
+}
+
+/**
  * The state of the thread whose root is `seq`. Nothing is loaded while an argument is missing.
  * @param {Accord | undefined} accord
  * @param {string | undefined} server
  * @param {string | undefined} id
  * @param {number | undefined} seq
- * @param {Pick<ChannelOptions, "history" | "keep">} [options] The same as for `useChannel`: either hook may be
- *   the one that opens the channel.
+ * @param {Pick<ChannelOptions, "history" | "keep">} [options] The same as for `useChannel`.
  * @returns {ThreadState & Pick<Thread, "loadMore">}
  */
 export function useThread(accord, server, id, seq, { history = 50, keep } = {}) {
@@ -109,6 +156,7 @@ export function useThread(accord, server, id, seq, { history = 50, keep } = {}) 
 function channelStore(join) {
   /** @type {Channel | undefined} */
   let channel;
+  let values = NO_VALUES;
   /**
    * Holds the channel for one action: a child's effect runs before the parent has subscribed.
    * @template T
@@ -116,7 +164,7 @@ function channelStore(join) {
    */
   async function hold(action) {
     const held = join();
-    if (!held) throw new TypeError("useChannel has no channel to send to.");
+    if (!held) throw new TypeError("The hook has no channel to send to.");
     try {
       return await action(held);
     } finally {
@@ -135,6 +183,13 @@ function channelStore(join) {
       };
     },
     snapshot: () => channel?.state ?? JOINING,
+    values() {
+      if (!channel) return NO_VALUES;
+      const { isCaughtUp, error } = channel.state;
+      if (channel.values !== values.values || isCaughtUp !== values.isCaughtUp || error !== values.error)
+        values = { values: channel.values, versions: channel.versions, isCaughtUp, error };
+      return values;
+    },
     /** @type {ChannelActions} */
     actions: {
       send: (text, options) => hold((held) => held.send(text, options)),
@@ -145,6 +200,8 @@ function channelStore(join) {
       stop: (seq) => hold((held) => held.stop(seq)),
       search: (query, options) => hold((held) => held.search(query, options)),
       markRead: (seq) => hold((held) => held.markRead(seq)),
+      transact: (transaction, options) => hold((held) => held.transact(transaction, options)),
+      signal: (data) => channel?.signal(data),
       sendTyping: () => channel?.sendTyping(),
       loadOlder: async (limit) => channel?.loadOlder(limit) ?? [],
     },

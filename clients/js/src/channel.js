@@ -8,6 +8,7 @@ import {
   checkArgument,
   checkIntegers,
   checkText,
+  copyJson,
   parseData,
   parseId,
   parseSeq,
@@ -15,17 +16,23 @@ import {
 } from "./error.js";
 import { History, PAGE_MAX } from "./history.js";
 import { request, withQuery } from "./rest.js";
+import { backoffMs, isTransient, Timer } from "./retry.js";
 import { pipe, Stream } from "./stream.js";
 import { Subscription } from "./subscription.js";
 import { Thread } from "./thread.js";
+import { dictionary, parseTransaction, Values } from "./values.js";
 
 /** @import { Entry } from "./frames.js" */
 /** @import { Page } from "./history.js" */
 /** @import { CallOptions, Change, ChannelOptions, ChannelState, Data, Message, MessageOptions } from "./types.js" */
 /** @import { Pending, Receipt, RequestOptions, Scheduled, SendOptions, StreamOptions } from "./types.js" */
+/** @import { Signal, StateRead, Transaction, TransactionResult, ValuesChange } from "./types.js" */
+
+/** @typedef {{widen(options: ChannelOptions): void}} ChannelLink How the client adds a further holder's options. */
 
 /** A node scans a bounded part of the channel per request. One `search` makes at most so many. */
 const SEARCH_REQUESTS_MAX = 20;
+const SIGNAL_BYTES_MAX = 2_048;
 
 /**
  * @typedef {object} ChannelEvents
@@ -33,6 +40,9 @@ const SEARCH_REQUESTS_MAX = 20;
  * @property {Message} update The new form of a message in `state.messages`.
  * @property {Change} change Each change, also of a message that is not loaded, unless the loaded one has it.
  * @property {ChannelState} state
+ * @property {ValuesChange} values Each change of `channel.values`.
+ * @property {Signal} signal A signal from another connection.
+ * @property {undefined} caughtUp `isCaughtUp` has become true, as it does after each join.
  * @property {{pending: Pending, error: AccordError}} failed A send was given up, a restored one too.
  * @property {AccordError} gap Missed messages are no longer kept, or the channel was recovered
  *   (`/problems/era-changed`) and has lost some. `state.messages` begins anew.
@@ -47,6 +57,11 @@ export class Channel extends StateEmitter {
   #subscription;
   #history;
   #keep;
+  /** The most history that a further holder has asked for. */
+  #wanted = 0;
+  #isFilling = false;
+  #fillRetry = new Timer();
+  #values = new Values();
   /** The oldest retained message, as far as this client knows. */
   #oldest = 1;
   /** Counts gaps. A page that was requested before one is discarded. */
@@ -65,6 +80,7 @@ export class Channel extends StateEmitter {
    * @param {import("./marks.js").ReadMarks} host.marks
    * @param {() => boolean} host.release Whether that was the last holder.
    * @param {() => void} host.forget
+   * @param {ChannelLink} host.link Filled in by the channel.
    * @param {string} server
    * @param {string} id
    * @param {ChannelOptions} options
@@ -72,6 +88,7 @@ export class Channel extends StateEmitter {
   constructor(host, server, id, options) {
     super({
       status: "joining",
+      isCaughtUp: false,
       messages: [],
       hasOlder: false,
       pending: [],
@@ -92,12 +109,97 @@ export class Channel extends StateEmitter {
       update: (change) => this.#update(change),
       begin: (page) => this.#begin(page),
       apply: (frame, isNew) => this.#apply(frame, isNew),
+      applyState: (frame) => {
+        const change = !this.#isClosed && this.#values.apply(frame);
+        if (change) this.emit("values", change);
+      },
+      lacksState: () =>
+        this.readState({ prefix: "\u{10ffff}" }).then(
+          () => false,
+          (error) => error.status === 501,
+        ),
+      replayed: () => this.#catchUp(),
       activity: (frame) => this.#activity(frame),
       posted: (seq) => host.marks.posted(id, this.#path, seq),
       failed: (pending, error) => this.emit("failed", { pending, error }),
       gap: (error) => this.#gap(error),
     });
+    host.link.widen = (further) => this.#widen(further);
     this.#subscription.start();
+  }
+
+  /**
+   * The key-value state, with the option `state`. A change replaces the object.
+   * @returns {Readonly<Record<string, any>>}
+   */
+  get values() {
+    return this.#values.read().values;
+  }
+
+  /**
+   * The version of each key in `values`, for the `if` of a transaction.
+   * @returns {Readonly<Record<string, string>>}
+   */
+  get versions() {
+    return this.#values.read().versions;
+  }
+
+  /** Whether the history, the state and the replay of the latest join have arrived. */
+  get isCaughtUp() {
+    return this.state.isCaughtUp;
+  }
+
+  /** Resolves once `isCaughtUp` is true, at once if it is already. Rejects if the channel closes first. */
+  async whenCaughtUp() {
+    while (!this.isCaughtUp) {
+      this.#checkOpen();
+      await new Promise((resolve) => {
+        const remove = this.on("state", () => resolve(remove()));
+      });
+    }
+  }
+
+  /**
+   * Changes the key-value state atomically and exactly once. Rejects with status 412 and the current `versions`
+   * if a condition fails.
+   * @param {Transaction} transaction
+   * @param {{key?: string}} [options] A user's transactions with the same `key` take effect once.
+   * @returns {Promise<TransactionResult>}
+   */
+  async transact(transaction, { key } = {}) {
+    const parts = parseTransaction(transaction);
+    const message = transaction.message === undefined ? undefined : postOf(transaction.message);
+    checkKey(key);
+    this.#checkOpen();
+    const fields = { type: /** @type {const} */ ("transact"), nonce: key, ...parts, message };
+    const result = await this.#subscription.write(fields, parts.if || message?.thread);
+    if (result.message) this.#host.marks.posted(this.id, this.#path, result.message.seq);
+    return { ...result, sums: dictionary(result.sums) };
+  }
+
+  /**
+   * Reads the key-value state from the cluster. The result includes every acknowledged transaction.
+   * @param {{prefix?: string, signal?: AbortSignal}} [options]
+   * @returns {Promise<StateRead>}
+   */
+  async readState({ prefix, signal } = {}) {
+    if (prefix !== undefined) checkText(prefix);
+    const { pos, values } = await this.request(withQuery("/state", { prefix }), { signal }).catch((error) => {
+      throw error.status === 404 && !/unknown-(channel|server)$/.test(error.problem) ? unsupported() : error;
+    });
+    return { pos, values: dictionary(values) };
+  }
+
+  /**
+   * Sends an unstored event, such as a cursor position, to the other listeners. It may be dropped.
+   * @param {unknown} data Up to 2 KiB of JSON.
+   */
+  signal(data) {
+    const copy = copyJson(data);
+    const { length } = new TextEncoder().encode(JSON.stringify(copy));
+    checkArgument(length <= SIGNAL_BYTES_MAX, "A signal holds at most 2 KiB of JSON.");
+    if (this.state.status === "joined")
+      this.#host.connection.send({ type: "signal", channel: this.id, data: copy });
   }
 
   /**
@@ -111,8 +213,8 @@ export class Channel extends StateEmitter {
     checkText(text);
     checkIntegers({ ifMatch }, 0);
     checkIntegers({ timestamp }, 1);
-    for (const nonce of [key, follows])
-      checkArgument(nonce === undefined || isKey(nonce), "A key has 1 to 255 visible ASCII characters.");
+    checkKey(key);
+    checkKey(follows);
     this.#typedAt = 0;
     const fields = { ...fieldsOf(options), message: text };
     if (ifMatch === undefined) return this.#write({ ...fields, nonce: key, follows, posted_at: timestamp });
@@ -256,10 +358,7 @@ export class Channel extends StateEmitter {
 
   /** Prepends older messages to `state.messages` and returns them. Concurrent calls share one request. */
   loadOlder(limit = 50) {
-    this.#loading ??= this.#prepend(limit).finally(() => {
-      this.#loading = undefined;
-    });
-    return this.#loading;
+    return this.#load(limit, PAGE_MAX);
   }
 
   /**
@@ -371,12 +470,63 @@ export class Channel extends StateEmitter {
     return this.request(withQuery(`/messages/${seq}/stop`, { username, era }), { method: "POST" });
   }
 
-  /** @param {number} limit */
-  async #prepend(limit) {
+  /** @param {ChannelOptions} options Those of a further holder. */
+  #widen({ history = 0, keep = PAGE_MAX, state }) {
+    this.#keep = Math.max(this.#keep, keep);
+    this.#wanted = Math.max(this.#wanted, Math.min(history, keep));
+    if (state) this.#subscription.addState();
+    if (this.#missing > 0) this.#update({ isCaughtUp: false });
+    this.#catchUp();
+  }
+
+  /** The number of older messages that a further holder still needs. */
+  get #missing() {
+    return this.state.hasOlder ? this.#wanted - this.state.messages.length : 0;
+  }
+
+  /** Loads the history of further holders once the replay is complete, and then reports `caughtUp`. */
+  async #catchUp(failures = 0) {
+    if (!this.#subscription.isReplayed || this.isCaughtUp || this.#isClosed || this.#isFilling) return;
+    if (this.#missing <= 0) {
+      this.#update({ isCaughtUp: true });
+      return this.emit("caughtUp", undefined);
+    }
+    this.#isFilling = true;
+    try {
+      await this.#load(this.#missing, 0);
+      if (failures) this.#update({ error: undefined });
+    } catch (thrown) {
+      const error = /** @type {AccordError} */ (thrown);
+      this.#update({ error });
+      if (!isTransient(error)) this.#wanted = 0;
+      else if (!this.#isClosed)
+        return this.#fillRetry.set(backoffMs(failures), () => this.#catchUp(failures + 1));
+    } finally {
+      this.#isFilling = false;
+    }
+    this.#catchUp();
+  }
+
+  /**
+   * @param {number} limit
+   * @param {number} room How many later messages must fit beside the page.
+   */
+  #load(limit, room) {
+    this.#loading ??= this.#prepend(limit, room).finally(() => {
+      this.#loading = undefined;
+    });
+    return this.#loading;
+  }
+
+  /**
+   * @param {number} limit
+   * @param {number} room
+   */
+  async #prepend(limit, room) {
     checkIntegers({ limit }, 1, PAGE_MAX);
     if (!this.state.hasOlder) return [];
     // Raised first, so that new messages do not push out the one that the page must connect to.
-    this.#keep = Math.max(this.#keep, this.state.messages.length + limit + PAGE_MAX);
+    this.#keep = Math.max(this.#keep, this.state.messages.length + limit + room);
     const [before, gaps] = [this.#firstSeq, this.#gaps];
     const { era } = this.#subscription;
     /** @returns {Promise<Page>} */
@@ -391,7 +541,7 @@ export class Channel extends StateEmitter {
       let older = page.messages;
       for (const frame of frames) older = applyFrame(older, frame, this.#history.username);
       this.#noteOldest(page, before);
-      this.#update({ messages: [...older, ...this.state.messages] });
+      this.#update({ messages: [...older, ...this.state.messages].slice(-this.#keep) });
       return [...older];
     });
   }
@@ -475,6 +625,9 @@ export class Channel extends StateEmitter {
       this.#update({ presence: applyPresence(presence, frame) });
     } else if (frame.type === "occupancy") {
       this.#update({ presence: presenceOf(frame) });
+    } else if (frame.type === "signal") {
+      const { username, session, data } = frame;
+      if (!this.#isClosed) this.emit("signal", { username, session, data });
     } else if (frame.type === "typing") {
       if (frame.username !== this.#host.connection.state.username) this.#typists.add(frame.username);
     } else if (frame.type === "agent_delta") {
@@ -487,7 +640,9 @@ export class Channel extends StateEmitter {
   #update(change) {
     if (this.#isClosed) return;
     if (change.status === "closed") {
+      change = { ...change, isCaughtUp: false };
       this.#typists.clear();
+      this.#fillRetry.clear();
       this.#host.forget();
     }
     const { messages } = { ...this.state, ...change };
@@ -502,7 +657,17 @@ function fieldsOf({ replyTo, data, thread }) {
   return { reply_to: replyTo ? parseId(replyTo) : undefined, data: parseData(data), thread };
 }
 
+/** @param {NonNullable<Transaction["message"]>} post */
+function postOf(post) {
+  const { message = "", reply_to, ...options } = typeof post === "string" ? { message: post } : post;
+  checkText(message);
+  return { message, ...fieldsOf({ replyTo: reply_to, ...options }) };
+}
+
 /** @param {unknown} key */
-function isKey(key) {
-  return typeof key === "string" && /^[!-~]{1,255}$/.test(key);
+function checkKey(key) {
+  checkArgument(
+    key === undefined || (typeof key === "string" && /^[!-~]{1,255}$/.test(key)),
+    "A key has 1 to 255 visible ASCII characters.",
+  );
 }

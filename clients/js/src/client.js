@@ -13,6 +13,8 @@ import { Tokens } from "./tokens.js";
 /** @import { CallOptions, ChannelInfo, ChannelOptions, ConnectionState, Options } from "./types.js" */
 /** @import { Member, NewChannelOptions, PageOptions, RequestOptions, ServerInfo, SettingsChange } from "./types.js" */
 
+/** @typedef {{channel: Channel, link: import("./channel.js").ChannelLink, holders: number}} OpenChannel */
+
 /** Well below the delay at which timers overflow. */
 const TIMING_MS_MAX = 86_400_000;
 const POSITION = /^(0|[1-9]\d{0,14})(\.[1-9]\d{0,14})?$/;
@@ -27,7 +29,7 @@ export class Accord extends Emitter {
   #marks;
   /** @type {Memberships | undefined} */
   #memberships;
-  /** @type {Map<string, {channel: Channel, holders: number}>} */
+  /** @type {Map<string, OpenChannel>} */
   #open = new Map();
 
   /**
@@ -69,19 +71,21 @@ export class Accord extends Emitter {
   }
 
   /**
-   * Joins a channel. One that is open already is shared, with its first options, until each caller has left.
+   * Joins a channel. One that is open already is shared until each caller has left, and has the most
+   * `history`, `keep` and `state` that any caller asked for.
    * @param {string} serverId
    * @param {string} channelId
    * @param {ChannelOptions} [options]
    */
   channel(serverId, channelId, options = {}) {
     const [server, id] = [serverId, channelId].map(parseId);
-    const { after, era, history, keep } = options;
+    const { after, era, history, keep, state } = options;
     checkArgument(era === undefined || typeof era === "string", "era must be a string.");
     if (typeof after !== "string") checkIntegers({ after }, 0);
     else checkArgument(POSITION.test(after), 'after must be a seq or a position, such as "7.3".');
     checkIntegers({ history }, 0, PAGE_MAX);
     checkIntegers({ keep }, 1);
+    checkArgument(state === undefined || typeof state === "boolean", "state must be true or false.");
     const shared = this.#open.get(id);
     if (shared) {
       checkArgument(
@@ -89,6 +93,7 @@ export class Accord extends Emitter {
         "The channel is open already; leave it first.",
       );
       shared.holders++;
+      shared.link.widen(options);
       return shared.channel;
     }
     const host = {
@@ -97,9 +102,10 @@ export class Accord extends Emitter {
       marks: this.#marks,
       release: () => --entry.holders === 0,
       forget: () => this.#open.delete(id),
+      link: { widen() {} },
     };
-    /** @type {{channel: Channel, holders: number}} */
-    const entry = { channel: new Channel(host, server, id, options), holders: 1 };
+    /** @type {OpenChannel} */
+    const entry = { channel: new Channel(host, server, id, options), link: host.link, holders: 1 };
     if (this.state.status !== "closed") this.#open.set(id, entry);
     return entry.channel;
   }

@@ -22,12 +22,14 @@ export class AccordError extends Error {
     this.head = undefined;
     /** @type {number | undefined} The index that the next append must have. */
     this.expected = undefined;
+    /** @type {Record<string, string | null> | undefined} With 412: the current version of each key in `if`. */
+    this.versions = undefined;
   }
 }
 
 /** @param {import("./frames.js").Problem} frame */
-export function errorOf({ message, status, problem, oldest, head, expected }) {
-  return Object.assign(new AccordError(message, status, problem), { oldest, head, expected });
+export function errorOf({ message, status, problem, oldest, head, expected, versions }) {
+  return Object.assign(new AccordError(message, status, problem), { oldest, head, expected, versions });
 }
 
 /** An older node would silently ignore fields such as `data`, `thread` and `private`. */
@@ -63,7 +65,7 @@ export function checkIntegers(values, min, max = Number.MAX_SAFE_INTEGER) {
 export function checkText(text) {
   checkArgument(
     typeof text === "string" && !/\p{Surrogate}/u.test(text),
-    "A message must be well-formed text.",
+    "A message or key must be well-formed text.",
   );
 }
 
@@ -81,23 +83,32 @@ export function parseSeq(seq) {
 }
 
 /**
- * Copies `data` as JSON, so that every attempt sends the same.
  * @param {import("./types.js").Data | null | undefined} data
  * @returns {import("./types.js").Data | undefined}
  */
 export function parseData(data) {
   if (data === undefined || data === null) return undefined;
+  const copy = copyJson(data);
+  checkArgument(copy && typeof copy === "object" && !Array.isArray(copy), "data must be a JSON object.");
+  return copy;
+}
+
+/**
+ * Copies a value as JSON, so that every attempt sends the same.
+ * @param {unknown} original
+ */
+export function copyJson(original) {
   // A node cannot parse a frame with half a surrogate pair, or one that nests very deeply. Its error would then
   // lack the nonce, and the write would never be answered.
   /** @type {(value: unknown, depth: number) => void} */
   const check = (value, depth) => {
     if (typeof value === "string") checkText(value);
     if (typeof value !== "object" || !value) return;
-    checkArgument(depth <= DATA_DEPTH_MAX, `data nests at most ${DATA_DEPTH_MAX} levels deep.`);
+    checkArgument(depth <= DATA_DEPTH_MAX, `A value nests at most ${DATA_DEPTH_MAX} levels deep.`);
     for (const part of Object.entries(value).flat()) check(part, depth + 1);
   };
-  const json = JSON.stringify(data);
-  checkArgument(json?.[0] === "{", "data must be a JSON object.");
+  const json = JSON.stringify(original);
+  checkArgument(json, "Expected a JSON value, such as an object, a number or null.");
   const copy = JSON.parse(json);
   check(copy, 1);
   return copy;

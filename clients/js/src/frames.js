@@ -1,8 +1,15 @@
 // The frames of `/api/connect`, as docs/protocol.md describes them.
 
-/** @import { Answer, Change, Membership, Message, Presence } from "./types.js" */
+/** @import { Answer, Change, Membership, Message, Presence, Signal } from "./types.js" */
 
-/** @typedef {{status: number, problem?: string, message: string, oldest?: number, head?: number, expected?: number}} Problem */
+/**
+ * @typedef {{status: number, problem?: string, message: string}
+ *   & Partial<Pick<import("./error.js").AccordError, "oldest" | "head" | "expected" | "versions">>} Problem
+ */
+/**
+ * @typedef {{type: "state", pos: string, set: Record<string, any>, deleted: string[]}
+ *   & {snapshot?: boolean, updated?: string, versions?: Record<string, string>}} StateFrame
+ */
 /** @typedef {Change | {type: "message", pos?: string} & Message} Entry A frame with a position. */
 /** @typedef {Answer & {offset: number}} Delta */
 /** @typedef {{username: string, display_name?: string, event: "join" | "leave"}} PresenceChange */
@@ -24,6 +31,8 @@
  *   | {type: "left"} & (Problem | {status?: undefined})
  *   | {type: "error"} & Problem
  *   | Entry
+ *   | StateFrame
+ *   | {type: "signal"} & Signal
  *   | {type: "ack", pos?: string, index?: number} & Message
  *   | {type: "typing", username: string}
  *   | {type: "presence"} & PresenceChange

@@ -8,9 +8,9 @@ import { randomKey } from "./retry.js";
 
 /**
  * @typedef {object} Fields The fields of a write's frame.
- * @property {"edit" | "delete" | "react"} [type] Absent for a send.
+ * @property {"edit" | "delete" | "react" | "transact"} [type] Absent for a send.
  * @property {string} [nonce]
- * @property {string} [message]
+ * @property {string | object} [message] An object in a transaction.
  * @property {string} [reply_to]
  * @property {import("./types.js").Data | null} [data]
  * @property {number} [thread]

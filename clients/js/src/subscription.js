@@ -15,7 +15,7 @@ import { backoffMs, FAILURES_PER_NODE, mayHaveApplied, mayPass, randomKey, Timer
 import { Saved } from "./saved.js";
 
 /** @import { Appender } from "./appender.js" */
-/** @import { Entry, ServerFrame } from "./frames.js" */
+/** @import { Entry, ServerFrame, StateFrame } from "./frames.js" */
 /** @import { Page } from "./history.js" */
 /** @import { Fields, Write } from "./outbox.js" */
 /** @import { ChannelOptions, ChannelState, Message, Pending, Store } from "./types.js" */
@@ -26,13 +26,21 @@ import { Saved } from "./saved.js";
  * @property {(change: Partial<ChannelState>) => void} update
  * @property {(page: Page) => void} begin Takes the page of the `history` option.
  * @property {(frame: Entry, isNew: boolean) => void} apply `isNew` is true once for each message.
+ * @property {(frame: StateFrame) => void} applyState
+ * @property {() => Promise<boolean>} lacksState Asks whether the cluster is too old to have key-value state.
+ * @property {() => void} replayed Reports that `isReplayed` has become true.
  * @property {(frame: ServerFrame) => void} activity
  * @property {(seq: number) => void} posted Reports the acknowledgement of a message.
  * @property {(pending: Pending, error: AccordError) => void} failed
  * @property {(error: AccordError) => void} gap
  */
 
+/** A node of an older version ignores the request for a snapshot. The client checks that after this long. */
+const SNAPSHOT_WAIT_MS = 1_000;
+
 export class Subscription {
+  /** Whether everything that preceded the latest join has arrived. */
+  isReplayed = false;
   /** @type {string | undefined} The position of the last frame or page. */
   cursor;
   /** The last `seq` that was delivered or skipped. It is ahead of the cursor after an ack. */
@@ -45,8 +53,12 @@ export class Subscription {
   #last;
   /** The highest `writtenMs` of the delivered messages. */
   #newestMs = 0;
-  /** The channel's last `seq` at the latest join. */
-  #joinedSeq = 0;
+  /** The channel's position at the latest join. */
+  #joinedPos = "0";
+  /** Whether the owner has the key-value state up to the cursor. */
+  #hasState = false;
+  #awaitsSnapshot = false;
+  #snapshotWait = new Timer();
   #connection;
   #target;
   #owner;
@@ -88,9 +100,19 @@ export class Subscription {
     this.onState();
   }
 
-  /** @param {Fields} fields */
-  write(fields) {
-    const answered = this.#outbox.add({ ...fields, era: fields.seq || fields.thread ? this.era : undefined });
+  /** Adds the key-value state to a subscription that began without it. */
+  addState() {
+    if (this.#target.state) return;
+    this.#target.state = true;
+    if (this.#attempt) this.#rejoin();
+  }
+
+  /**
+   * @param {Fields} fields
+   * @param {unknown} [dependsOnEra] Whether it names a `seq` or a version, which a recovery may reuse.
+   */
+  write(fields, dependsOnEra = fields.seq || fields.thread) {
+    const answered = this.#outbox.add({ ...fields, era: dependsOnEra ? this.era : undefined });
     this.#flush();
     return answered;
   }
@@ -161,6 +183,7 @@ export class Subscription {
       case "reaction":
       case "appended":
       case "trimmed":
+      case "state":
         if (this.#isJoined) this.#advance(frame);
         return;
       default:
@@ -191,7 +214,9 @@ export class Subscription {
     const { cursor, era } = this;
     // Nodes of an older version accept only a number.
     const after = cursor === undefined || cursor.includes(".") ? cursor : Number(cursor);
-    this.#connection.send({ type: "join", server, channel, nonce, after, era, changes: true });
+    this.#awaitsSnapshot = Boolean(this.#target.state) && !this.#hasState;
+    const state = this.#awaitsSnapshot || undefined;
+    this.#connection.send({ type: "join", server, channel, nonce, after, era, changes: true, state });
   }
 
   /** @param {string} pos */
@@ -228,9 +253,9 @@ export class Subscription {
     // While the history is being read, this answers the join of a channel that was left.
     if (!this.#attempt || this.#needsHistory) return;
     this.era = era;
-    this.#joinedSeq = seq;
+    this.#joinedPos = pos ?? String(seq);
     this.hasPositions = pos !== undefined;
-    if (this.cursor === undefined) this.#beginAt(pos ?? String(seq));
+    if (this.cursor === undefined) this.#beginAt(this.#joinedPos);
     this.#isJoined = true;
     this.#owner.update({
       status: "joined",
@@ -241,7 +266,28 @@ export class Subscription {
       answers: [],
     });
     for (const appender of this.#appenders) appender.resume(era);
+    if (this.#awaitsSnapshot) this.#waitForSnapshot(SNAPSHOT_WAIT_MS);
+    this.#checkReplay();
     this.#flush();
+  }
+
+  /** @param {number} waitMs */
+  #waitForSnapshot(waitMs) {
+    const attempt = this.#attempt;
+    this.#snapshotWait.set(waitMs, async () => {
+      const isOlder = await this.#owner.lacksState();
+      if (attempt !== this.#attempt || !this.#awaitsSnapshot) return;
+      if (!isOlder) return this.#waitForSnapshot(5 * SNAPSHOT_WAIT_MS);
+      // No key can be written while an older node runs, so the empty state is correct.
+      this.#awaitsSnapshot = false;
+      this.#checkReplay();
+    });
+  }
+
+  #checkReplay() {
+    if (this.isReplayed || this.#awaitsSnapshot || isAfter(this.#joinedPos, this.cursor)) return;
+    this.isReplayed = true;
+    this.#owner.replayed();
   }
 
   #rejoin() {
@@ -250,20 +296,34 @@ export class Subscription {
     this.#join();
   }
 
-  /** @param {Entry} frame */
+  /** @param {Entry | StateFrame} frame */
   #advance(frame) {
     const isMessage = frame.type === "message";
     const pos = isMessage ? String(frame.seq) : frame.pos;
-    if (!isAfter(pos, this.cursor)) return;
+    const isSnapshot = frame.type === "state" && frame.snapshot;
+    if (!isAfter(pos, this.cursor) && !isSnapshot) return;
     const preceding = seqOf(pos) - Number(isMessage);
     if (preceding > this.seq) {
       // The beginning is the oldest retained message. Elsewhere, a message is missing.
       if (this.cursor !== "0") return this.#rejoin();
       this.seq = preceding;
     }
-    this.cursor = pos;
+    if (isAfter(pos, this.cursor)) this.cursor = pos;
     if (!this.#isSending) this.#failures = 0;
-    this.#apply(frame);
+    if (frame.type === "state") this.#applyState(frame);
+    else this.#apply(frame);
+    this.#checkReplay();
+  }
+
+  /** @param {StateFrame} frame */
+  #applyState(frame) {
+    if (frame.snapshot && this.#target.state) {
+      this.#snapshotWait.clear();
+      this.#awaitsSnapshot = false;
+      this.#hasState = true;
+    }
+    if (this.#target.state) this.#owner.applyState(frame);
+    this.#owner.update({ pos: this.cursor });
   }
 
   /** @param {Entry} frame */
@@ -282,7 +342,7 @@ export class Subscription {
     const { type, channel, nonce, ...answer } = frame;
     if (this.#outbox.writes[0].type) return this.#settle(answer);
     // The ack of a repeated nonce has the original text, even if the message was edited or deleted since.
-    const isCurrent = !this.#outbox.isRepeated && frame.seq > this.#joinedSeq;
+    const isCurrent = !this.#outbox.isRepeated && frame.seq > seqOf(this.#joinedPos);
     // The message leaves `pending` and enters `messages` in one step. Its own frame still follows.
     if (isCurrent && frame.seq === this.seq + 1) this.#apply({ ...frame, type: "message" });
     this.#owner.posted(frame.seq);
@@ -303,6 +363,7 @@ export class Subscription {
     // The beginning is the same in every era, and after retention it is the oldest retained message.
     const isFromBeginning = isRecovery ? this.cursor === "0" && !this.seq : error.oldest !== undefined;
     this.cursor = isFromBeginning && !this.#target.history ? "0" : undefined;
+    this.#hasState = false;
     if (!isRecovery) this.#last = undefined;
     if (isRecovery || !this.cursor) this.era = undefined;
     this.#owner.gap(error);
@@ -379,11 +440,13 @@ export class Subscription {
 
   #reset() {
     this.#retry.clear();
+    this.#snapshotWait.clear();
+    this.isReplayed = false;
     this.#attempt = undefined;
     this.#isJoined = false;
     this.#isSending = false;
     for (const appender of this.#appenders) appender.pause();
-    this.#owner.update({ status: "joining", pending: this.#outbox.pending });
+    this.#owner.update({ status: "joining", isCaughtUp: false, pending: this.#outbox.pending });
   }
 
   /**

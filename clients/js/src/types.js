@@ -91,6 +91,34 @@
 /** @typedef {MessageOptions & {signal?: AbortSignal}} StreamOptions `signal` stops the message. */
 
 /**
+ * @typedef {object} Transaction An atomic change of a channel's key-value state.
+ * @property {Record<string, string | null | undefined>} [if] The version that each key must have. With `null`
+ *   or `undefined`, the key must not exist.
+ * @property {Record<string, unknown>} [set] JSON values.
+ * @property {Record<string, number>} [add] Integers to add. A missing key counts as 0.
+ * @property {readonly string[]} [delete]
+ * @property {string | MessageOptions & {message?: string, reply_to?: string}} [message] Posted in the same step.
+ */
+
+/**
+ * @typedef {object} TransactionResult
+ * @property {string} pos The new version of each key that was written.
+ * @property {Record<string, number>} sums The new total of each key in `add`.
+ * @property {Message} [message]
+ */
+
+/**
+ * @typedef {object} ValuesChange
+ * @property {Readonly<Record<string, any>>} set For a snapshot, the whole state.
+ * @property {readonly string[]} deleted
+ * @property {string} pos
+ * @property {boolean} snapshot
+ */
+
+/** @typedef {{pos: string, values: Record<string, {value: any, version: string}>}} StateRead */
+/** @typedef {{username: string, session?: string, data: any}} Signal `session` identifies the sender's socket. */
+
+/**
  * @typedef {object} Pending A message that has no acknowledgement yet.
  * @property {string} nonce
  * @property {string} message
@@ -122,6 +150,7 @@
  * @property {number | string} [after] Begin after this `seq` or `state.pos`. Wins over `history`.
  * @property {string} [era] The `state.era` that `after` belongs to. If it has changed, `gap` is emitted.
  * @property {number} [keep] Bound of `state.messages`, which `loadOlder` raises. Default: 1,000.
+ * @property {boolean} [state] Keep the channel's key-value state in `channel.values`.
  */
 
 /**
@@ -131,6 +160,7 @@
  * @property {readonly Message[]} messages Oldest first, without gaps, each in its current form.
  * @property {string} [pos] The position up to which all messages and changes have arrived.
  * @property {string} [era] Changes when a recovery may have reused numbers. Store it with `pos`.
+ * @property {boolean} isCaughtUp Whether the history, the state and the replay of the latest join have arrived.
  * @property {boolean} hasOlder Whether `loadOlder` has more.
  * @property {readonly Pending[]} pending In sending order, with those restored from storage.
  * @property {Presence} presence
