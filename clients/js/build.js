@@ -1,4 +1,4 @@
-// Type-checks the source and makes accord.js, accord.d.ts and react.d.ts. They are committed, since the
+// Type-checks the source and makes accord.js and the .d.ts files. They are committed, since the
 // Rust build embeds them and has no Node. With `--check` it fails if they are stale, and changes none.
 
 import { execFileSync } from "node:child_process";
@@ -28,15 +28,20 @@ function tidy(declarations) {
   return declarations.replace(/^ *\/\*\*[\s*]*@(import|typedef)[\s\S]*?\*\/\n/gm, "");
 }
 
+async function bundleTypes(input) {
+  const types = await rollup({ input, external: [/accord\.js$/, /^y/], plugins: [dts()] });
+  return tidy((await types.generate({})).output[0].code);
+}
+
 process.chdir(import.meta.dirname);
 const folder = mkdtempSync(join(tmpdir(), "accord-types-"));
 try {
   declare("src", folder);
-  const types = await rollup({ input: join(folder, "index.d.ts"), plugins: [dts()] });
-  output("accord.d.ts", tidy((await types.generate({})).output[0].code));
-  // The hooks are checked against accord.d.ts, as an application is.
+  output("accord.d.ts", await bundleTypes(join(folder, "index.d.ts")));
+  // The hooks and the provider are checked against accord.d.ts, as an application is.
   declare(".", folder);
   output("react.d.ts", tidy(readFileSync(join(folder, "react.d.ts"), "utf8")));
+  output("yjs.d.ts", await bundleTypes(join(folder, "yjs.d.ts")));
 } finally {
   rmSync(folder, { recursive: true });
 }
