@@ -38,6 +38,7 @@ help: ## List the targets and variables
 	@echo "                    same-lives), accord bench (bench), criterion (bench-micro), accord-jepsen (jepsen),"
 	@echo "                    accord-load (bench-channels, -distance, -gap, -overload, -retention, -timers, -users)"
 	@echo "                    or benches/peers (bench-peers). With ARGS, make test runs only cargo test"
+	@echo "  NAME              tic-tac-toe or notes (example); ARGS passes its options"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
 	@echo "                    fault test options (jepsen) [random, all, 60s, 3, best]; bench-channels also uses SEED"
@@ -59,6 +60,12 @@ help: ## List the targets and variables
 run: setup ## Build with the quick profile and start a local three-node cluster (accord dev)
 	@$(WITH_ENV) cargo build --profile quick --no-default-features $(LOCKED) --bin accord
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/quick/accord" dev $(ARGS)
+
+NAME ?=
+.PHONY: example
+example: setup ## Build accord and run an example with its own cluster: make example NAME=notes; needs Node.js
+	@$(WITH_ENV) cargo build --profile quick --no-default-features $(LOCKED) --bin accord
+	@$(WITH_ENV) ACCORD="$$CARGO_TARGET_DIR/quick/accord" exec examples/run '$(NAME)' $(ARGS)
 
 .PHONY: install
 install: setup ## Build an optimised accord and install it on the PATH (cargo install)
@@ -142,7 +149,7 @@ check: setup ## Check formatting, lints, documentation and dependencies; changes
 	else \
 		echo "check: cargo-deny is not installed, so deny.toml was not checked (cargo install cargo-deny)"; \
 	fi
-	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run; fi
+	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run examples/run examples/check; fi
 
 .PHONY: fix
 fix: setup ## Format the code and apply clippy's automatic fixes

@@ -1,0 +1,121 @@
+// Runs an example with its real command, for the tests. EXAMPLE_SHOTS=DIR saves screenshots.
+
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import { AXE_PATH, launchBrowser } from "../../clients/js/test/support/browser.js";
+import { PATIENCE_MS, until } from "../../clients/js/test/support/until.js";
+
+const PORTS = 7;
+
+export async function startExample(name, env = {}) {
+  const folder = mkdtempSync(join(tmpdir(), "accord-example-"));
+  const port = await freePorts();
+  const url = `http://127.0.0.1:${port}`;
+  const child = spawn(join(import.meta.dirname, "../run"), [name, "--port", port, "--data-dir", folder], {
+    env: { ...process.env, ...env },
+  });
+  const closed = once(child, "close");
+  let output = "";
+  for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (output += text));
+  const printed = (text, from = 0) =>
+    until(`the output "${text}"`, () => {
+      assert.equal(child.exitCode, null, output);
+      return output.includes(text, from);
+    });
+  let browser;
+  const errors = [];
+
+  async function stop() {
+    child.kill();
+    await Promise.all([closed, browser?.close()]);
+    rmSync(folder, { recursive: true, force: true });
+    assert.deepEqual(errors, []);
+  }
+
+  try {
+    await printed(`Open ${url}/`);
+    browser = await launchBrowser();
+  } catch (error) {
+    await stop();
+    throw error;
+  }
+
+  return {
+    url,
+    folder,
+    stop,
+
+    /** Opens a page as a new guest. `prepare` runs before it loads. */
+    async open(t, address = url, prepare = () => {}) {
+      const page = await browser.newPage({ viewport: { width: 1000, height: 720 } });
+      t.after(() => page.close());
+      page.setDefaultTimeout(PATIENCE_MS);
+      page.on("pageerror", (error) => errors.push(error.stack));
+      await prepare(page);
+      await page.goto(address);
+      await page.waitForURL(/#./);
+      return page;
+    },
+
+    /** Returns the session of a page's guest. */
+    async session(page) {
+      const previous = await page.evaluate(() => sessionStorage.getItem("token"));
+      const body = JSON.stringify({ room: new URL(page.url()).hash.slice(1), previous });
+      return (await fetch(`${url}/session`, { method: "POST", body })).json();
+    },
+
+    /** Finds the leader of a page's room. Returns a function that kills it, and returns one that restarts it. */
+    async prepareKill(page) {
+      const { urls, channel } = await this.session(page);
+      const headers = { Authorization: `Bearer ${await operatorToken(folder)}` };
+      const group = () => fetch(`${urls[0]}/api/cluster/channels/${channel}`, { headers });
+      const leader = await until("a leader", async () => (await (await group()).json()).leader);
+      const toggle = (result) => {
+        child.stdin.write(`${leader}\n`);
+        return printed(`node ${leader} ${result}`, output.length);
+      };
+      return async () => {
+        await toggle("is down");
+        return () => toggle("is ready");
+      };
+    },
+  };
+}
+
+/** Checks the page's accessibility, and saves a screenshot if asked to. */
+export async function inspect(page, name) {
+  await page.evaluate(readFileSync(AXE_PATH, "utf8"));
+  const { violations } = await page.evaluate(() => axe.run());
+  if (process.env.EXAMPLE_SHOTS)
+    await page.screenshot({ path: join(process.env.EXAMPLE_SHOTS, `${name}.png`) });
+  assert.deepEqual(
+    violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`)),
+    [],
+  );
+}
+
+async function operatorToken(folder) {
+  const args = ["token", "--config", join(folder, "cluster.toml"), "--user", "operator", "--allow", "manage"];
+  return (await promisify(execFile)(process.env.ACCORD, args)).stdout.trim();
+}
+
+/** Returns the first of several consecutive free ports, below the ephemeral range. */
+function freePorts() {
+  const isFree = (port) =>
+    new Promise((resolve) => {
+      const server = createServer().on("error", () => resolve(false));
+      server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
+    });
+  return until("free ports", async () => {
+    const first = randomInt(12_000, 32_000);
+    const ports = await Promise.all(Array.from({ length: PORTS }, (_, index) => isFree(first + index)));
+    return ports.every(Boolean) && first;
+  });
+}
