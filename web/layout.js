@@ -1,7 +1,7 @@
 // What surrounds the chat and the cluster view: navigation, the user, and the state of the connection.
 
 import { directoryView, goneView, welcomeView } from "./chat/directory-view.js";
-import { openSearch } from "./chat/navigation.js";
+import { openPanel } from "./chat/navigation.js";
 import { openChannelSettings } from "./chat/settings.js";
 import { chatView } from "./chat/view.js";
 import { clusterView } from "./cluster/view.js";
@@ -59,7 +59,8 @@ function top(app) {
   const details = html`
     <button class="quiet square opens-details" popovertarget="details" aria-label="Details">${icon("panel")}</button>`;
   const { info } = room;
-  const search = iconButton("search", "Search messages", () => openSearch(room));
+  const search = iconButton("search", "Search messages", () => openPanel(room, "search"));
+  const state = iconButton("key", "Channel state", () => openPanel(room, "state"));
   const settings =
     info &&
     !info.direct &&
@@ -67,7 +68,7 @@ function top(app) {
     iconButton("settings", "Channel settings", () => openChannelSettings(app, info));
   const sign = info?.private ? html`${icon("lock")}<span class="unseen">Private</span>` : "#";
   const title = html`${info?.direct ? nothing : sign} <bdi>${room.name}</bdi> <small><bdi>${info?.topic ?? directory.serverInfo?.name}</bdi></small>`;
-  return bar(title, [connection, search, settings || nothing, details], hasUnread);
+  return bar(title, [connection, search, state, settings || nothing, details], hasUnread);
 }
 
 /** @param {App} app */

@@ -1,6 +1,6 @@
 // Writing: Enter sends, Shift+Enter breaks the line, Up edits the last message, a slash offers the agents' commands.
 
-import { drawNow, html, isEnter, nothing, submitted, typed } from "../ui/draw.js";
+import { drawKeystroke, drawNow, html, isEnter, nothing, submitted, typed } from "../ui/draw.js";
 import { minute } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { failure, isTouch } from "../ui/parts.js";
@@ -70,8 +70,7 @@ export function focusComposer(thread) {
  * @param {number} [thread]
  */
 export function setDraft(room, text, thread) {
-  if (text) room.unsent.drafts.set(thread, text);
-  else room.unsent.drafts.delete(thread);
+  room.setDraft(text, thread);
   drawNow();
   focusComposer(thread);
 }
@@ -88,7 +87,8 @@ function editor(room, placeholder, thread) {
   const onInput = (event) => {
     // The field may have grown already, which must not count as scrolling away from the end.
     if (!thread && !room.isScrolledUp) scrollToEnd();
-    setDraft(room, typed(event), thread);
+    room.setDraft(typed(event), thread);
+    drawKeystroke();
     if (room.draft(thread)) room.channel.sendTyping();
   };
   /** @param {KeyboardEvent} event */
@@ -148,8 +148,7 @@ function send(room, thread) {
   const text = room.draft(thread).trimEnd();
   if (!text) return;
   room.send(text, thread);
-  if (thread) scrollToEnd(thread);
-  else showNewest(room);
+  showNewest(room, thread);
   setDraft(room, "", thread);
 }
 

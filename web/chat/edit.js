@@ -32,6 +32,7 @@ export function isEditable(room, message) {
 export function startEdit(room, { seq, message }, thread) {
   const text = room.edits.get(seq)?.text ?? message;
   room.edits.set(seq, { text, thread, opener: document.activeElement, error: "", isSaving: false });
+  room.viewportOf(thread)?.moveTo(seq);
   drawNow();
   const field = /** @type {HTMLTextAreaElement | null} */ (findIn(thread, `[data-seq="${seq}"] textarea`));
   field?.focus();

@@ -1,9 +1,9 @@
 // One entry of a list of messages, with its data, reactions and link to a thread.
 
-import { html, nothing, repeat } from "../ui/draw.js";
+import { guard, html, nothing, repeat } from "../ui/draw.js";
 import { counted, duration, moment, number, time } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
-import { fenced } from "../ui/markup.js";
+import { markdown } from "../ui/markdown.js";
 import { avatar } from "../ui/parts.js";
 import { actionsButton, toggleReaction } from "./actions.js";
 import { editView } from "./edit.js";
@@ -15,8 +15,6 @@ import { openThread } from "./navigation.js";
 
 /** Of a quotation, and of `data` while it is folded. */
 const LINE_CHARS_MAX = 200;
-/** @type {WeakMap<Entry, {text: unknown, data: unknown}>} Each keystroke draws all messages, but need not parse them. */
-const parsed = new WeakMap();
 
 /**
  * Renders a committed message.
@@ -44,10 +42,11 @@ export function messageView(room, message, { isFirst, thread, quoted }) {
 export function entryView(room, entry, { isFirst, state, isTarget, above = [], editor, below }) {
   const { username, timestamp, agent, seq, streaming, edited_at } = entry;
   const author = agent ? username : room.session.names.author(entry);
-  const { text, data } = parse(entry);
+  const text = entry.deleted ? html`<em class="muted">Message deleted</em>` : markdown(entry.message);
+  const data = guard([entry.data], () => entry.data && dataView(entry.data));
   const edited = edited_at && html`<small class="edited" title="Edited ${moment(edited_at)}"> (edited)</small>`;
   const body = html`
-    <div class="row wrap"><div class="text ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
+    <div class="row wrap"><div class="text markdown ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
   return html`
     <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""}" data-seq=${seq ?? nothing}
       tabindex=${seq ? -1 : nothing}>
@@ -72,17 +71,6 @@ export function threadLink(room, root) {
     <button class="quiet small thread-link" @click=${() => openThread(room, root)}>${icon("chat")}In a thread</button>`;
 }
 
-/** @param {Entry} entry */
-function parse(entry) {
-  const { message, data, deleted } = entry;
-  const parts = parsed.get(entry) ?? {
-    text: deleted ? html`<em class="muted">Message deleted</em>` : fenced(message),
-    data: data && dataView(data),
-  };
-  parsed.set(entry, parts);
-  return parts;
-}
-
 /** @param {object} data */
 function dataView(data) {
   /** @param {Event} event */
@@ -96,9 +84,9 @@ function dataView(data) {
 
 /**
  * @param {Room} room
- * @param {Message} quoted
+ * @param {Pick<Message, "username" | "message" | "deleted">} quoted
  */
-function quote({ session }, quoted) {
+export function quote({ session }, quoted) {
   const { message, deleted } = quoted;
   const text = deleted ? html`<em>Message deleted</em>` : message.slice(0, LINE_CHARS_MAX);
   return html`<small class="quote clip"><bdi>${session.names.author(quoted)}</bdi>: ${text}</small>`;
@@ -118,7 +106,7 @@ function stateView(room, { id, seq, streaming, interrupted, deleted }) {
   }
   const ms = room.timings.get(id);
   if (ms === undefined || deleted) return nothing;
-  return html`<span class="state" title="Acknowledged in ${duration(ms)}">${icon("check")}On a majority</span>`;
+  return html`<span class="state" title="Stored on a majority of the nodes in ${duration(ms)}">${icon("check")}Saved</span>`;
 }
 
 /**

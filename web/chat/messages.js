@@ -1,53 +1,55 @@
-// The entries of a channel or a thread: committed messages, then growing answers, then what is not committed.
+// The entries of a channel or a thread: committed messages, then agents' unfinished answers, then unsent messages.
 
 import { html, nothing, repeat } from "../ui/draw.js";
 import { day, isSameDay } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { setDraft } from "./composer.js";
-import { entryView, messageView, threadLink } from "./message.js";
+import { findLoaded } from "./copies.js";
+import { entryView, messageView, quote, threadLink } from "./message.js";
 import { openThread } from "./navigation.js";
 
-/** @import { Answer, Message } from "../../accord.js" */
+/** @import { Message } from "../../accord.js" */
 /** @import { Entry } from "./message.js" */
-/** @import { Refused, Room } from "./room.js" */
+/** @import { OpenThread, Refused, Room } from "./room.js" */
 
 /** Messages of one user within this time stand under one name. */
 const GROUP_MS = 5 * 60_000;
 
 /** @param {Room} room */
 export function messagesView(room) {
-  const { answers } = room.channel.state;
-  const { timeline, excerpt } = room;
+  const { timeline, excerpt, viewport } = room;
   return [
-    notesBetween(room, -1, excerpt ? 0 : (timeline[0]?.seq ?? Infinity)),
-    committed(room, excerpt?.messages ?? timeline),
-    excerpt ? nothing : answers.map((answer) => growing(room, answer)),
-    excerpt ? nothing : uncommitted(room, answers.length > 0 ? undefined : timeline.at(-1)),
+    viewport.hidesOlder ? nothing : notesBetween(room, -1, excerpt ? 0 : (timeline[0]?.seq ?? Infinity)),
+    committed(room, excerpt?.messages ?? timeline, viewport),
+    excerpt || viewport.hidesNewer ? nothing : uncommitted(room, timeline.at(-1)),
   ];
 }
 
 /**
  * @param {Room} room
- * @param {number} thread
- * @param {{root?: Message, replies: readonly Message[]}} loaded
+ * @param {OpenThread} thread
  * @param {unknown} divider Shown between the root and the replies.
  */
-export function threadMessagesView(room, thread, { root, replies }, divider) {
+export function threadMessagesView(room, { seq, view, viewport }, divider) {
+  const { root, replies } = view.state;
   return [
-    root && [messageView(room, root, { isFirst: true, thread }), divider],
-    committed(room, replies, thread, root),
-    uncommitted(room, replies.at(-1), thread),
+    root && !viewport.hidesOlder ? [messageView(room, root, { isFirst: true, thread: seq }), divider] : nothing,
+    committed(room, replies, viewport, seq, root),
+    viewport.hidesNewer ? nothing : uncommitted(room, replies.at(-1), seq),
   ];
 }
 
 /**
  * @param {Room} room
  * @param {readonly Message[]} messages
+ * @param {import("./viewport.js").Viewport} viewport
  * @param {number} [thread]
  * @param {Message} [root]
  */
-function committed(room, messages, thread, root) {
-  const byId = new Map([...room.channel.state.messages, ...messages].map((message) => [message.id, message]));
+function committed(room, messages, viewport, thread, root) {
+  const { start, end } = viewport.range;
+  const drawn = messages.slice(start, end);
+  const byId = findQuoted(drawn, [room.channel.state.messages, messages]);
   const hasNotes = !thread && !room.excerpt;
   const firstNew = hasNotes ? findFirstNew(room, messages) : undefined;
   /**
@@ -56,7 +58,7 @@ function committed(room, messages, thread, root) {
    */
   const row = (message, index) => {
     /** @type {Message | undefined} */
-    const before = messages[index - 1];
+    const before = messages[start + index - 1];
     const isNewDay = !isSameDay((before ?? root)?.timestamp ?? 0, message.timestamp);
     const notes = hasNotes && before ? notesBetween(room, before.seq, message.seq) : [];
     const isFirst = isNewDay || notes.length > 0 || message === firstNew || beginsGroup(message, before);
@@ -68,8 +70,19 @@ function committed(room, messages, thread, root) {
       messageView(room, message, { isFirst, thread, quoted }),
     ];
   };
-  const last = messages.at(-1);
-  return [repeat(messages, ({ id }) => id, row), hasNotes && last ? notesBetween(room, last.seq, Infinity) : nothing];
+  const last = viewport.hidesNewer ? undefined : drawn.at(-1);
+  return [repeat(drawn, ({ id }) => id, row), hasNotes && last ? notesBetween(room, last.seq, Infinity) : nothing];
+}
+
+/**
+ * Returns the loaded messages that `replies` quote, by id.
+ * @param {Message[]} replies
+ * @param {(readonly Message[])[]} lists
+ */
+function findQuoted(replies, lists) {
+  const ids = new Set(replies.flatMap(({ reply_to }) => reply_to ?? []));
+  const quoted = ids.size > 0 ? lists.flatMap((list) => list.filter(({ id }) => ids.has(id))) : [];
+  return new Map(quoted.map((message) => [message.id, message]));
 }
 
 /**
@@ -78,12 +91,13 @@ function committed(room, messages, thread, root) {
  * @param {readonly Message[]} timeline
  */
 function findFirstNew(room, timeline) {
-  const { line = Infinity, needsOlder } = room.reading;
-  return needsOlder ? undefined : timeline.find((message) => message.seq > line && !room.isOwn(message));
+  const { line, needsOlder } = room.reading;
+  if (line === undefined || needsOlder) return undefined;
+  return timeline.find((message) => message.seq > line && !room.isOwn(message));
 }
 
 /**
- * Renders the pending and the refused messages of a pane. The channel's pane also has those of closed threads.
+ * Renders the jobs and the pending and refused messages of a pane. The channel's pane also has those of closed threads.
  * @param {Room} room
  * @param {Message | undefined} last The committed message above them.
  * @param {number} [thread]
@@ -94,9 +108,23 @@ function uncommitted(room, last, thread) {
   const pending = room.pending.filter(isHere).map((entry) => ({ ...entry, username: room.session.username }));
   const state = html`<span class="state warn">${icon("clock")}On its way</span>`;
   const isAfterNote = !thread && last && notesBetween(room, last.seq, Infinity).length > 0;
+  const jobs = room.jobs.unfinished
+    .map((work) => ({ ...work, thread: work.command && findLoaded(room.channel, work.command.seq)?.thread }))
+    .filter(isHere);
+  /** @param {(typeof jobs)[number]} work */
+  const job = (work) => {
+    const { command } = work;
+    const isBelowCommand = jobs.length === 1 && work.id === last?.id;
+    const above = [
+      !thread && threadLink(room, work.thread),
+      command?.message && !isBelowCommand && quote(room, command),
+    ];
+    return working(room, work, above);
+  };
   return [
+    repeat(jobs, ({ id }) => id, job),
     pending.map((entry, index) => {
-      const isFirst = beginsGroup(entry, pending[index - 1] ?? (isAfterNote ? undefined : last));
+      const isFirst = beginsGroup(entry, pending[index - 1] ?? (isAfterNote || jobs.length > 0 ? undefined : last));
       return entryView(room, entry, { isFirst, state, above: [!thread && threadLink(room, entry.thread)] });
     }),
     room.unsent.refused.filter((entry) => isHere(entry.pending)).map((entry) => refused(room, entry, thread)),
@@ -105,15 +133,14 @@ function uncommitted(room, last, thread) {
 
 /**
  * @param {Room} room
- * @param {Answer} answer
+ * @param {import("./jobs.js").Work} work
+ * @param {unknown[]} above
  */
-function growing(room, { job, agent, text, ended }) {
-  const { session, channel } = room;
-  const stop = () => session.attempt(() => channel.request(`/jobs/${job}`, { method: "DELETE" }));
-  const state = html`
-    <span class="state info">${ended === "retry" ? "Trying again…" : "Answering…"}</span>
-    <button class="small" @click=${stop}>Stop</button>`;
-  return entryView(room, { username: agent, agent, message: text, timestamp: Date.now() }, { isFirst: true, state });
+function working(room, { id, agent, text, status }, above) {
+  const stop = html`<button class="small" @click=${() => room.session.attempt(() => room.jobs.stop(id))}>Stop</button>`;
+  const state = html`<span class="row"><span class="state info">${status}</span>${room.mayWrite ? stop : nothing}</span>`;
+  const entry = { username: agent, agent, message: text, timestamp: Date.now(), streaming: true };
+  return entryView(room, entry, { isFirst: true, state, above });
 }
 
 /**

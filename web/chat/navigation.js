@@ -10,12 +10,17 @@ import { findIn, reveal, scrollToEnd } from "./scroll.js";
 /** @type {Element | null} Gets the focus back when the panel closes. */
 let opener = null;
 
-/** @param {Room} room */
-export function openSearch(room) {
+/**
+ * @param {Room} room
+ * @param {"search" | "state"} panel
+ */
+export function openPanel(room, panel) {
   rememberOpener();
-  room.closeThread();
-  room.isSearchOpen = true;
+  room.openPanel(panel);
   drawNow();
+  // A phone's keyboard would cover the keys.
+  if (panel === "state" && isTouch())
+    return /** @type {HTMLElement | null} */ (document.querySelector(".keys"))?.focus();
   /** @type {HTMLInputElement | null} */
   const field = document.querySelector(".panel input");
   field?.focus();
@@ -34,14 +39,14 @@ export function openThread(room, root) {
 }
 
 /**
- * Closes the thread or the search. A thread that covers the search gives way to it.
+ * Closes the side panel. Closing a thread uncovers the panel below it.
  * @param {Room} room
  */
 export function closePanel(room) {
   if (room.thread) room.closeThread();
-  else room.isSearchOpen = false;
+  else room.panel = undefined;
   drawNow();
-  const candidates = room.isSearchOpen
+  const candidates = room.panel
     ? [document.querySelector('.result[aria-current="true"]'), document.querySelector(".panel input")]
     : [opener, findIn(undefined, ".log")];
   /** @type {HTMLElement | undefined} */ (candidates.find((element) => element?.isConnected))?.focus();
@@ -60,6 +65,7 @@ export async function jumpTo(room, { seq, thread: root }) {
     while (view.state.status === "loading") await nextState(view);
     if (room.thread?.view !== view || !room.isShown) return;
     const { status, replies } = view.state;
+    room.thread.viewport.moveTo(seq);
     drawNow();
     if (status === "ready" && replies.some((reply) => reply.seq === seq)) return reveal(seq, root);
     // The root is trimmed, or the reply is beyond the thread's first page.
@@ -77,17 +83,22 @@ export function showInChannel(room, seq) {
     await room.locate(seq);
     if (room.target !== seq || !room.isShown) return;
     // On a narrow screen the panel covers the channel.
-    if (!findIn(undefined, ".log")?.checkVisibility({ visibilityProperty: true })) room.isSearchOpen = false;
+    if (!findIn(undefined, ".log")?.checkVisibility({ visibilityProperty: true })) room.panel = undefined;
+    room.viewport.moveTo(seq);
     drawNow();
     reveal(seq);
   });
 }
 
-/** @param {Room} room */
-export function showNewest(room) {
-  room.closeExcerpt();
+/**
+ * @param {Room} room
+ * @param {number} [thread]
+ */
+export function showNewest(room, thread) {
+  if (!thread) room.closeExcerpt();
+  room.viewportOf(thread)?.moveTo(undefined);
   drawNow();
-  scrollToEnd();
+  scrollToEnd(thread);
 }
 
 /** @param {OpenThread["view"]} view */

@@ -2,7 +2,7 @@
 //
 // Invariant: the mark advances only to a message that is scrolled into view in a visible tab.
 
-import { redraw } from "../ui/draw.js";
+import { drawNow, redraw } from "../ui/draw.js";
 import { findLastSeen, isLogVisible, revealNewLine } from "./scroll.js";
 
 export class Reading {
@@ -49,13 +49,18 @@ export class Reading {
     this.#mustReveal = true;
   }
 
-  /** Runs after each draw of the shown channel. */
+  /**
+   * Runs after each draw of the shown channel.
+   * @returns {void}
+   */
   drawn() {
     const room = this.#room;
     if (!this.#isReadable) return;
     if (this.#isOpening && this.#placeLine()) return;
     if (this.#mustReveal) {
       if (this.needsOlder && room.isLoadingOlder) return;
+      // The line may be above the drawn messages. The new draw calls this method again.
+      if (!room.isScrolledUp && !this.needsOlder && room.viewport.moveTo(this.line)) return drawNow();
       this.#mustReveal = false;
       if (!room.isScrolledUp) revealNewLine();
     }

@@ -5,14 +5,17 @@ import { reason } from "../ui/format.js";
 import { forgetPending } from "../ui/storage.js";
 import { Announcer } from "./announcer.js";
 import { Excerpt } from "./excerpt.js";
+import { Jobs } from "./jobs.js";
+import { Keys } from "./keys.js";
 import { Members } from "./members.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
+import { Viewport } from "./viewport.js";
 
 /** @import { Channel, ChannelInfo, Message, Pending, Scheduled } from "../../accord.js" */
 /** @typedef {{after: number, icon: import("../ui/icons.js").IconName, text: string}} Note */
 /** @typedef {{pending: Pending, error: Error, username: string, verdict: string}} Refused */
-/** @typedef {{seq: number, view: ReturnType<Channel["thread"]>}} OpenThread */
+/** @typedef {{seq: number, view: ReturnType<Channel["thread"]>, viewport: Viewport}} OpenThread */
 /**
  * @typedef {object} Unsent What the user wrote in a channel. It outlives the session.
  * @property {Map<number | undefined, string>} drafts By the root of the thread. The channel's own has no root.
@@ -52,13 +55,19 @@ export class Room {
   edits = new Map();
   /** @type {OpenThread | undefined} */
   thread;
-  isSearchOpen = false;
+  /** @type {"search" | "state" | undefined} The open side panel. An open thread covers it. */
+  panel;
+  /** @type {Keys | undefined} Set once the State panel has been opened. */
+  keys;
   /** @type {Search | undefined} */
   search;
   /** @type {number | undefined} The highlighted message, which the user jumped to. */
   target;
   /** @type {Excerpt | undefined} The history around `target`. It is shown instead of the timeline. */
   excerpt;
+  viewport = new Viewport(() => this.excerpt?.messages ?? this.timeline);
+  /** @type {{messages?: readonly Message[], hasOlder?: boolean, timeline: Message[]}} */
+  #filtered = { timeline: [] };
   #announcer;
   /** @type {import("../../accord.js").Presence | undefined} */
   #presence;
@@ -79,6 +88,7 @@ export class Room {
     this.#announcer = new Announcer(this);
     this.reading = new Reading(this);
     this.members = new Members(this);
+    this.jobs = new Jobs(this.channel);
     this.channel.on("state", ({ pending, presence }) => {
       if (presence !== this.#presence) session.names.learnAll(presence);
       this.#presence = presence;
@@ -132,7 +142,11 @@ export class Room {
   /** The loaded messages without replies. A reply whose root is trimmed is included: no thread leads to it. */
   get timeline() {
     const { messages, hasOlder } = this.channel.state;
-    return messages.filter(({ thread }) => !thread || (!hasOlder && thread < messages[0].seq));
+    if (this.#filtered.messages !== messages || this.#filtered.hasOlder !== hasOlder) {
+      const timeline = messages.filter(({ thread }) => !thread || (!hasOlder && thread < messages[0].seq));
+      this.#filtered = { messages, hasOlder, timeline };
+    }
+    return this.#filtered.timeline;
   }
 
   /** Without the message that has been delivered ahead of its acknowledgement, which would show twice. */
@@ -151,11 +165,13 @@ export class Room {
       this.missed = 0;
       this.reading.open();
       this.isScrolledUp = false;
+      this.viewport.moveTo(undefined);
       this.closeExcerpt();
       // Not polled: the read would keep the channel awake. If it fails, so does the join, which says why.
       this.#loadScheduled().catch(() => {});
     }
     this.isShown = isShown;
+    this.jobs.show(isShown);
     this.members.joinOnVisit();
   }
 
@@ -172,6 +188,20 @@ export class Room {
   /** @param {number} [thread] */
   draft(thread) {
     return this.unsent.drafts.get(thread) ?? "";
+  }
+
+  /**
+   * @param {string} text
+   * @param {number} [thread]
+   */
+  setDraft(text, thread) {
+    if (text) this.unsent.drafts.set(thread, text);
+    else this.unsent.drafts.delete(thread);
+  }
+
+  /** @param {number | undefined} thread */
+  viewportOf(thread) {
+    return thread ? this.thread?.viewport : this.viewport;
   }
 
   /** @param {Message} message */
@@ -238,13 +268,21 @@ export class Room {
   openThread(seq) {
     if (this.thread?.seq === seq && this.thread.view.state.status !== "closed") return;
     this.closeThread();
-    this.thread = { seq, view: this.channel.thread(seq) };
-    this.thread.view.on("state", redraw);
+    const view = this.channel.thread(seq);
+    this.thread = { seq, view, viewport: new Viewport(() => view.state.replies) };
+    view.on("state", redraw);
   }
 
   closeThread() {
     this.thread?.view.close();
     this.thread = undefined;
+  }
+
+  /** @param {"search" | "state"} panel */
+  openPanel(panel) {
+    this.closeThread();
+    this.panel = panel;
+    if (panel === "state") this.keys ??= new Keys(this.session.client, this.channel);
   }
 
   /** @param {string} query An empty one clears the results. */
@@ -351,6 +389,7 @@ export class Room {
     this.closeThread();
     this.find("");
     this.reading.reset();
+    this.viewport.moveTo(undefined);
     this.#announcer.retract();
   }
 

@@ -1,5 +1,8 @@
 // Each list of messages stays at its end, or else on the message that the user reads.
 
+import { redraw } from "../ui/draw.js";
+import { partitionPoint } from "./viewport.js";
+
 /** Closer to the end than this counts as at the end. */
 const END_PX = 40;
 /** A message counts as seen once this much of it is in view. */
@@ -81,12 +84,26 @@ export function findLastSeen() {
   const log = findIn(undefined, ".log");
   if (!log) return undefined;
   const edge = isAtEnd(log) ? Infinity : log.getBoundingClientRect().bottom - SEEN_PX;
-  const last = [...log.querySelectorAll("[data-seq]")].findLast((message) => top(message) < edge);
+  const messages = log.querySelectorAll("[data-seq]");
+  const last = messages[countAbove(messages, edge) - 1];
   return last && Number(last.getAttribute("data-seq"));
+}
+
+/**
+ * Moves the drawn part of a list to the place that the user has scrolled to.
+ * @param {Element} log
+ * @param {import("./viewport.js").Viewport} viewport
+ */
+export function trackScroll(log, viewport) {
+  const messages = log.querySelectorAll("[data-seq]");
+  const middle = messages[Math.max(countAbove(messages, top(log) + log.clientHeight / 2) - 1, 0)];
+  const seq = middle && !isAtEnd(log) ? Number(middle.getAttribute("data-seq")) : undefined;
+  if (viewport.moveTo(seq)) redraw();
 }
 
 /** @param {Element} log */
 export function isAtEnd(log) {
+  if (log.hasAttribute("data-hides-newer")) return false;
   return log.scrollHeight - log.scrollTop - log.clientHeight < END_PX;
 }
 
@@ -102,9 +119,18 @@ function follow(log) {
  */
 function findAnchor(log) {
   if (isAtEnd(log)) return undefined;
-  const texts = [...log.querySelectorAll(".text")];
-  const text = texts.find((candidate) => top(candidate) > 0) ?? texts.at(-1);
+  const texts = log.querySelectorAll(".text");
+  const text = texts[Math.min(countAbove(texts, 0), texts.length - 1)];
   return { text, top: text ? top(text) : 0 };
+}
+
+/**
+ * Counts the elements that begin above `edge`.
+ * @param {NodeListOf<Element>} elements From top to bottom.
+ * @param {number} edge
+ */
+function countAbove(elements, edge) {
+  return partitionPoint(elements, (element) => top(element) < edge);
 }
 
 /** @param {Element} element */

@@ -2,8 +2,8 @@
 
 import { mapView } from "../cluster/map.js";
 import { nodeList } from "../cluster/nodes.js";
-import { html, nothing, redraw, repeat } from "../ui/draw.js";
-import { minute, number } from "../ui/format.js";
+import { html, nothing, redraw, repeat, unlessTyping } from "../ui/draw.js";
+import { minute } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { closeDrawer, failure, iconButton } from "../ui/parts.js";
 import { composerView, focusComposer } from "./composer.js";
@@ -12,7 +12,7 @@ import { messagesView } from "./messages.js";
 import { showInChannel } from "./navigation.js";
 import { panelView } from "./panel.js";
 import { describe } from "./retention.js";
-import { isAtEnd } from "./scroll.js";
+import { isAtEnd, trackScroll } from "./scroll.js";
 
 /** @import { App } from "../app.js" */
 /** @import { Room } from "./room.js" */
@@ -25,13 +25,15 @@ const AHEAD_PX = 300;
  * @param {Room} room
  */
 export function chatView(app, room) {
+  const { viewport } = room;
   /** @param {Event} event */
   const onScroll = (event) => {
     const log = /** @type {Element} */ (event.target);
     const wasScrolledUp = room.isScrolledUp;
     room.isScrolledUp = !isAtEnd(log);
     if (room.isScrolledUp !== wasScrolledUp) redraw();
-    const mayLoad = room.channel.state.hasOlder && !room.historyError && !room.excerpt;
+    const mayLoad = room.channel.state.hasOlder && !room.historyError && !room.excerpt && !viewport.hidesOlder;
+    trackScroll(log, viewport);
     if (log.scrollTop < AHEAD_PX && mayLoad) room.loadOlder();
     room.reading.advance();
   };
@@ -42,9 +44,10 @@ export function chatView(app, room) {
     <div class="chat">
       <div class="conversation grow">
         ${room.mayWrite ? skip : nothing}
-        <div class="log scroll" role="log" aria-label="Messages" aria-live="off" tabindex="0" @scroll=${onScroll}>
+        <div class="log scroll" role="log" aria-label="Messages" aria-live="off" tabindex="0" @scroll=${onScroll}
+          ?data-hides-newer=${viewport.hidesNewer}>
           <div class="log-start stack">${room.excerpt ? older : start(app, room)}</div>
-          <div>${messagesView(room)}</div>
+          <div>${unlessTyping(() => messagesView(room))}</div>
           ${newer}
         </div>
         ${warning(room)}${composerView(app, room)}
@@ -52,7 +55,7 @@ export function chatView(app, room) {
       ${panelView(room)}
       <section id="details" class="details drawer" popover aria-label="About this channel" tabindex="0">
         ${closeDrawer("details")}${about(room)}${nodes(app)}
-        ${presenceView(app, room)}${membersView(app, room)}${scheduled(room)}
+        ${presenceView(app, room)}${unlessTyping(() => membersView(app, room))}${scheduled(room)}
       </section>
     </div>`;
 }
@@ -63,6 +66,7 @@ export function chatView(app, room) {
  */
 function start({ session, directory, monitor }, room) {
   const { hasOlder, status, messages } = room.channel.state;
+  if (room.viewport.hidesOlder) return nothing;
   if (hasOlder) {
     return html`
       ${failure(room.historyError)}

@@ -2,9 +2,9 @@
 
 import { html, mount, nothing, redraw, repeat, typed } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
-import { inline, prose } from "../ui/markup.js";
+import { markdown } from "../ui/markdown.js";
 import { bar, failure, navLink, shell } from "../ui/parts.js";
-import { referenceView, schemaView } from "./reference.js";
+import { prose, referenceView, schemaView } from "./reference.js";
 import { Spec } from "./spec.js";
 import { Trial } from "./trial.js";
 import { trialView } from "./trial-view.js";
@@ -56,7 +56,7 @@ function overview({ info, tags, operations }) {
     ({ name, description = "" }) => html`
     <div class="card">
       <h3><a href="#${operations.find((operation) => operation.tags.includes(name))?.operationId}">${name}</a></h3>
-      <small>${inline(description)}</small>
+      <small>${markdown(description ?? "")}</small>
     </div>`,
   );
   return html`

@@ -1,7 +1,7 @@
 // What an operation takes and answers, and what a schema holds. Named schemas inside others are links.
 
 import { html, nothing } from "../ui/draw.js";
-import { inline, prose } from "../ui/markup.js";
+import { markdown } from "../ui/markdown.js";
 
 /** @import { Body, Operation, Schema, Spec, Value } from "./spec.js" */
 
@@ -24,7 +24,7 @@ export function referenceView(spec, { description, parameters, requestBody, resp
     const body = spec.resolve(response);
     return html`
       <details class="response" ?open=${index === 0}>
-        <summary>${statusBadge(status)} ${inline(body.description ?? "")}</summary>
+        <summary>${statusBadge(status)} ${markdown(body.description ?? "")}</summary>
         <div class="stack">${bodyView(spec, body)}</div>
       </details>`;
   });
@@ -119,4 +119,9 @@ function typeOf(spec, schema) {
   const types = values?.map((value) => JSON.stringify(value)) ?? [flat.type ?? "any"].flat();
   const bounds = BOUNDS.filter(([key]) => key in flat).map(([key, label]) => `${label} ${flat[key]}`);
   return [types.join(" or "), flat.format, ...bounds].filter(Boolean).join(", ");
+}
+
+/** @param {string} [text] */
+export function prose(text) {
+  return text && html`<div class="prose markdown">${markdown(text)}</div>`;
 }

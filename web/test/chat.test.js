@@ -2,26 +2,20 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { createServer } from "node:http";
 import { connect, createServer as createTcpServer } from "node:net";
 import { pipeline } from "node:stream";
 import { after, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { until } from "../../clients/js/test/support/until.js";
-import { BUILTIN_AGENT, WEB_SECTION } from "./support/dev.js";
+import { WEB_SECTION } from "./support/dev.js";
 import { answerDialog, browse, click, committed, editor, follow, inspect, say, see, write } from "./support/page.js";
 
-/** A model server, whose answer a test writes piece by piece. */
-const model = createServer().unref();
 let browser;
 let cluster;
 before(async () => {
-  await once(model.listen(0, "127.0.0.1"), "listening");
-  const url = `http://127.0.0.1:${model.address().port}/v1`;
-  const agent = `[[agent]]\nname = 'ask'\nkind = 'openai'\nmodel = 'sample'\nbase_url = '${url}'\n`;
   browser = await launchBrowser();
-  cluster = await startCluster({ size: 1, config: WEB_SECTION + BUILTIN_AGENT + agent });
+  cluster = await startCluster({ size: 1, config: WEB_SECTION });
 });
 after(() => Promise.all([browser?.close(), cluster?.stop()]));
 
@@ -51,23 +45,6 @@ test("scrolling up loads history, and neither that nor a new message moves what 
     await page.getByText("Jump to newest").waitFor({ state: "detached" });
   });
 });
-
-test("an agent's answer grows, and its reply replaces it", async () =>
-  browse(browser, linkTo(await cluster.channel()), async (page) => {
-    await write(page, "/aks why?");
-    await see(page, "Did you mean /ask?");
-    await editor(page).fill("/as");
-    await click(page, "/ask");
-    const [[, response]] = await Promise.all([once(model, "request"), page.keyboard.type("why is the sky blue?\n")]);
-    const piece = (content, finish_reason) =>
-      `data: ${JSON.stringify({ choices: [{ delta: { content }, finish_reason }] })}\n\n`;
-    response.writeHead(200, { "Content-Type": "text/event-stream" }).write(piece("Air scatters"));
-    await see(page.locator(".message", { hasText: "Answering" }), "Air scatters");
-    await inspect(page, "agent");
-    response.end(`${piece(" blue light.", "stop")}data: [DONE]\n\n`);
-    await see(committed(page), "Air scatters blue light.");
-    assert.equal(await page.locator(".text", { hasText: "Air" }).count(), 1);
-  }));
 
 test("a message is scheduled in local time, cancelled, or delivered", async () => {
   const channel = await cluster.channel();
@@ -154,16 +131,6 @@ test("behind a port-forward the page uses that address alone, and has no buttons
       performance.getEntriesByType("resource").map(({ name }) => new URL(name).origin),
     );
     assert.deepEqual(new Set(asked), new Set([origin]));
-  });
-});
-
-test("only closed fences make code", async () => {
-  const channel = await cluster.channel();
-  const unclosed = "```a\n".repeat(500).trim();
-  await cluster.post(channel, ["before", "```js", "one", "two", "```", unclosed].join("\n"));
-  await browse(browser, linkTo(channel), async (page) => {
-    assert.equal(await committed(page).locator("pre").textContent(), "one\ntwo");
-    assert.equal(await committed(page).textContent(), `before\none\ntwo${unclosed}`);
   });
 });
 

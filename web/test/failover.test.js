@@ -58,7 +58,7 @@ test("two windows chat on while nodes are killed by their buttons", () =>
 
     const lines = ["Hello from node 1.", "Shall I kill it?", "Go on.", "Still here.", "This one has to wait."];
     await say(ada, lines[0]);
-    await see(ada, "On a majority");
+    await see(ada, "Saved");
     await until("typing to be shown", async () => {
       await editor(bea).press("a");
       return ada.getByText("bea is typing").isVisible();

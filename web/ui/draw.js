@@ -1,12 +1,14 @@
 // Views are functions of the state. Code that changes the state calls `redraw`.
 
-import { render } from "../vendor/lit-html/lit-html.js";
+import { noChange, render } from "../vendor/lit-html/lit-html.js";
 
+export { guard } from "../vendor/lit-html/directives/guard.js";
 export { repeat } from "../vendor/lit-html/directives/repeat.js";
 export { html, nothing, render, svg } from "../vendor/lit-html/lit-html.js";
 
 let draw = () => {};
 let isDue = false;
+let isKeystroke = false;
 
 /**
  * Makes `view` the content of the page.
@@ -31,6 +33,21 @@ export function redraw() {
 /** Draws at once, for a caller that goes on to use the elements. */
 export function drawNow() {
   draw();
+}
+
+/** Draws at once after a change to a draft, and skips the views inside `unlessTyping`. */
+export function drawKeystroke() {
+  isKeystroke = true;
+  try {
+    draw();
+  } finally {
+    isKeystroke = false;
+  }
+}
+
+/** @param {() => unknown} view A long list that does not depend on a draft. */
+export function unlessTyping(view) {
+  return isKeystroke ? noChange : view();
 }
 
 /**

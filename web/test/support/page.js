@@ -25,10 +25,13 @@ export async function browse(browser, url, body) {
       throw new Error(`CSP: ${violatedDirective} ${blockedURI}`);
     }),
   );
-  // `[web] dir` does not replace the embedded client.
+  // `[web] dir` neither replaces the embedded client nor adds files.
   if (process.env.WEB_LIVE) {
     const path = join(import.meta.dirname, "../../../clients/js/accord.js");
     await context.route("**/accord.js", (route) => route.fulfill({ path }));
+    await context.route(/\/web\/.*\.(js|css)$/, (route) =>
+      route.fulfill({ path: join(import.meta.dirname, "../../..", new URL(route.request().url()).pathname) }),
+    );
   }
   const page = await context.newPage();
   try {
