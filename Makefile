@@ -149,7 +149,7 @@ check: setup ## Check formatting, lints, documentation and dependencies; changes
 	else \
 		echo "check: cargo-deny is not installed, so deny.toml was not checked (cargo install cargo-deny)"; \
 	fi
-	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run examples/run examples/check; fi
+	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run examples/run examples/check web/check web/vendor/sync; fi
 
 .PHONY: fix
 fix: setup ## Format the code and apply clippy's automatic fixes
