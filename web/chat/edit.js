@@ -1,6 +1,6 @@
 // Editing a message in place: Enter saves, Escape cancels.
 
-import { drawNow, html, isEnter, redraw, submitted, typed } from "../ui/draw.js";
+import { drawKeystroke, drawNow, html, isEnter, redraw, submitted, typed } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
 import { failure } from "../ui/parts.js";
 import { findIn } from "./scroll.js";
@@ -50,7 +50,7 @@ export function editView(room, message, edit) {
   /** @param {Event} event */
   const onInput = (event) => {
     edit.text = typed(event);
-    drawNow();
+    drawKeystroke();
   };
   /** @param {KeyboardEvent} event */
   const onKey = (event) => {

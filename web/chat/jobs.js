@@ -17,9 +17,9 @@ import { redraw } from "../ui/draw.js";
  */
 /** @typedef {{id: string, agent: string, text: string, status: string, command?: Job}} Work */
 
-const POLL_MS = 3_000;
-/** A burst of commands causes one read per interval. */
-const BURST_MS = 300;
+/** The time between two reads. It doubles while nothing happens, because most jobs start at once. */
+const INTERVAL_MS_MIN = 400;
+const INTERVAL_MS_MAX = 3_000;
 const STATUS = new Map([
   ["pending", "Waiting to start…"],
   ["running", "Thinking…"],
@@ -36,6 +36,7 @@ export class Jobs {
   #isStale = true;
   #isReading = false;
   #readAt = -Infinity;
+  #intervalMs = INTERVAL_MS_MIN;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
   #channel;
@@ -113,6 +114,7 @@ export class Jobs {
 
   #invalidate() {
     this.#isStale = true;
+    this.#intervalMs = INTERVAL_MS_MIN;
     this.#schedule();
   }
 
@@ -120,14 +122,13 @@ export class Jobs {
     clearTimeout(this.#timer);
     if (!this.#isShown || !this.#isJoined || this.#isReading) return;
     if (!this.#isStale && this.unfinished.length === 0) return;
-    const dueAt = this.#readAt + (this.#isStale ? BURST_MS : POLL_MS);
-    this.#timer = setTimeout(() => this.#read(), dueAt - performance.now());
+    this.#timer = setTimeout(() => this.#read(), this.#readAt + this.#intervalMs - performance.now());
   }
 
   async #read() {
     this.#isReading = true;
     this.#isStale = false;
-    let pauseMs = 0;
+    this.#intervalMs = Math.min(2 * this.#intervalMs, INTERVAL_MS_MAX);
     try {
       /** @type {Job[]} */
       const jobs = await this.#channel.request("/jobs");
@@ -135,11 +136,10 @@ export class Jobs {
     } catch {
       // The connection's own notice explains an outage.
       this.#isStale = true;
-      pauseMs = POLL_MS;
     }
     this.#ended.clear();
     this.#isReading = false;
-    this.#readAt = performance.now() + pauseMs;
+    this.#readAt = performance.now();
     this.#schedule();
     redraw();
   }

@@ -83,7 +83,7 @@ test("HTML and unsafe links stay text, and an image is a link that loads nothing
   return show([...unchanged, `${links} https://xn--e1a.example/a_b_c. [empty]()`], async (page) => {
     assert.deepEqual((await committed(page).allTextContents()).slice(0, -1), unchanged);
     const elements = await page
-      .locator(".text :not(p, span)")
+      .locator(".text :not(span)")
       .evaluateAll((all) => all.map((a) => [a.text, a.href, a.rel]));
     assert.deepEqual(elements, [
       ["cat", "https://example.com/cat.png", "noopener noreferrer"],

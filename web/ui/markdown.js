@@ -44,7 +44,7 @@ class Markdown extends Directive {
   }
 }
 
-/** Renders a text inside an element of the class `markdown`. It parses the text only when that changes. */
+/** Renders a text. Its blocks need a parent of the class `markdown`. It parses the text only when that changes. */
 export const markdown = directive(Markdown);
 
 function createParser() {
@@ -84,9 +84,9 @@ function toNodes(text) {
   // The last paragraph is no block, so that a caret or "(edited)" can follow on its line.
   const last = root.lastElementChild;
   if (last?.matches("p")) {
-    last.removeAttribute("dir");
-    last.className = "last";
-    if (last.childElementCount === 0) last.replaceWith(last.textContent ?? "");
+    const span = document.createElement("span");
+    span.append(...last.childNodes);
+    last.replaceWith(span.childElementCount > 0 ? span : (span.textContent ?? ""));
   }
   return [...root.childNodes];
 }
