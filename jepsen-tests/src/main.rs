@@ -123,7 +123,7 @@ struct RunOptions {
     /// Repeats the choices of an earlier run; chosen if it is not given
     #[arg(long)]
     seed: Option<u64>,
-    /// Names of workloads with commas between them, or all, which is all but commands
+    /// Names of workloads with commas between them, or all, which is all but commands and tally
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Workloads,
     /// best, namespaces, proxy or plain

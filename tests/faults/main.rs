@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use accord_jepsen::history::state::Kind;
 use accord_jepsen::nemesis::FaultKind;
 use accord_jepsen::run::Verdict;
 use accord_jepsen::run::episode::{self, Episode};
@@ -43,6 +44,8 @@ const DOZING_RATE: f64 = 12.0;
 const MEMBERSHIP_RATE: f64 = 30.0;
 /// For episodes that run only the `changes` workload, which uses a quarter of it.
 const CHANGES_RATE: f64 = 240.0;
+/// For episodes that run only the state workloads. `churn` has its highest rate.
+const STATE_RATE: f64 = 200.0;
 /// A bound on one episode with all its waits.
 const EPISODE_WITHIN: Duration = Duration::from_secs(240);
 
@@ -151,6 +154,27 @@ fn changes_through_nodes_without_a_replica() {
     survives_as(&settings, &[Kill, PartitionOne], NetworkKind::Proxy, 12);
 }
 
+/// Two of the five nodes have no replica of a channel. The other episodes run these workloads without `tally`.
+#[test]
+fn state_and_a_serial_agent_on_five_nodes() {
+    use FaultKind::{Kill, PartitionOne};
+    use Kind::{Bank, Churn, Counter, Register, Tally};
+    let settings = Settings {
+        nodes: 5,
+        workloads: [Register, Counter, Bank, Churn, Tally]
+            .map(Workload::State)
+            .to_vec(),
+        channels_asked: Some(1),
+        rate: STATE_RATE,
+        ..Settings::new(151)
+    };
+    let episode = survives_as(&settings, &[Kill, PartitionOne], NetworkKind::Proxy, 12);
+    let operations = &episode.report.figures.operations;
+    for name in ["state_mismatch", "state_repeat", "state_tally"] {
+        assert!(operations[name].ok > 0, "{operations:?}");
+    }
+}
+
 /// A node is cut off for longer than it may serve private channels, while members are removed.
 #[test]
 fn private_channels_on_a_partitioned_node() {
@@ -199,7 +223,13 @@ fn backups_during_faults_restore_to_a_prefix() {
     use FaultKind::{Kill, PartitionOne, ReplaceNode};
     let settings = Settings {
         backups: true,
-        workloads: vec![Workload::Append, Workload::Listing, Workload::Changes],
+        workloads: vec![
+            Workload::Append,
+            Workload::Listing,
+            Workload::Changes,
+            Workload::State(Kind::Counter),
+            Workload::State(Kind::Bank),
+        ],
         channels_asked: Some(3),
         rate: MEMBERSHIP_RATE,
         ..Settings::new(131)
@@ -208,6 +238,7 @@ fn backups_during_faults_restore_to_a_prefix() {
     let episode = survives_as(&settings, &kinds, NetworkKind::Proxy, 15);
     let figures = episode.report.figures.backups;
     assert!(figures.moves > 0, "{figures}");
+    assert!(episode.report.figures.operations["state_bank"].ok > 0);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use accord_jepsen::checker::Property;
+use accord_jepsen::history::state::Kind;
 use accord_jepsen::nemesis::{self, FaultKind};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::run::episode::{self, Episode};
@@ -13,7 +14,7 @@ use accord_jepsen::run::settings::{Nemesis, Settings};
 use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
 
-use super::{CHANGES_RATE, EPISODE_WITHIN, TURN};
+use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, TURN};
 
 /// Seeds that are tried until the bug is seen. Whether it can be depends on what clients do in the
 /// moment of a fault, which no seed decides.
@@ -122,6 +123,18 @@ fn planted_revival_of_deleted_messages_by_a_snapshot_is_caught() {
     .is_failed(|settings| snapshots_often(settings) && one_lasts(settings, AWAY_MIN));
 }
 
+#[test]
+fn planted_lost_updates_are_caught() {
+    Trial {
+        bug: "state_lost_update",
+        kinds: &[],
+        seed: 181,
+        seconds: 3,
+        expected: &[Property::P32],
+    }
+    .is_failed(|_| true);
+}
+
 /// Whether a node that was away is likely to get a snapshot.
 fn snapshots_often(settings: &Settings) -> bool {
     settings.raft().snapshot_after_entries == Some(40)
@@ -176,19 +189,29 @@ impl Trial<'_> {
 
     fn settings(&self, seed: u64) -> Settings {
         // Only the workloads that the expected properties check.
-        let needs_changes = self
-            .expected
-            .iter()
-            .any(|property| *property >= Property::P18);
-        let mut workloads = Workload::USUAL.to_vec();
-        workloads.retain(|workload| (*workload == Workload::Changes) == needs_changes);
-        workloads.retain(|workload| *workload != Workload::Members);
+        let (workloads, rate) = match self.expected[0] {
+            property if property >= Property::P32 => {
+                let kinds = [Kind::Register, Kind::Bank];
+                (kinds.map(Workload::State).to_vec(), STATE_RATE)
+            }
+            property if property >= Property::P18 => (vec![Workload::Changes], CHANGES_RATE),
+            _ => {
+                let mut workloads = Workload::USUAL.to_vec();
+                workloads.retain(|it| {
+                    !matches!(
+                        it,
+                        Workload::Changes | Workload::Members | Workload::State(_)
+                    )
+                });
+                (workloads, 100.0)
+            }
+        };
         Settings {
             workloads,
             nemesis: Nemesis::These(self.kinds.to_vec()),
             time: Duration::from_secs(self.seconds),
             network: NetworkKind::Best,
-            rate: if needs_changes { CHANGES_RATE } else { 100.0 },
+            rate,
             out: std::env::temp_dir().join("accord-planted"),
             binary: option_env!("CARGO_BIN_EXE_accord").map(PathBuf::from),
             environment: vec![("ACCORD_PLANTED".to_owned(), self.bug.to_owned())],

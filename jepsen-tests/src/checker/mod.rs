@@ -1,7 +1,7 @@
 //! Decides whether a history keeps the promises.
 //!
-//! One file for each property, P1 to P17, `changes/` for P18 to P24, `backups/` for P25 to P27, and `members/` for
-//! P28 to P31. [`Property::statement`] says them in words. `F` is the
+//! One file for each property, P1 to P17, `changes/` for P18 to P24, `backups/` for P25 to P27, `members/` for
+//! P28 to P31, and `state/` for P32 to P39. [`Property::statement`] says them in words. `F` is the
 //! final log of a channel, as read from every node after healing.
 //!
 //! Invariants:
@@ -36,6 +36,7 @@ mod p15_answered;
 mod p16_asked;
 mod p17_live;
 mod report;
+mod state;
 
 pub use backups::BackupFigures;
 pub use changes::View;
@@ -93,7 +94,8 @@ pub fn check(history: &History) -> Report {
     p16_asked::check(&facts, &mut report);
     p17_live::check(&facts, &mut report);
     changes::check(history, &mut report);
-    backups::check(&facts, &mut report);
+    let state_channels = state::check(history, &mut report);
+    backups::check(&facts, &state_channels, &mut report);
     members::check(history, &mut report);
     report
 }

@@ -143,10 +143,18 @@ pub enum Property {
     P29,
     P30,
     P31,
+    P32,
+    P33,
+    P34,
+    P35,
+    P36,
+    P37,
+    P38,
+    P39,
 }
 
 impl Property {
-    pub const ALL: [Property; 31] = [
+    pub const ALL: [Property; 39] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -178,6 +186,14 @@ impl Property {
         Property::P29,
         Property::P30,
         Property::P31,
+        Property::P32,
+        Property::P33,
+        Property::P34,
+        Property::P35,
+        Property::P36,
+        Property::P37,
+        Property::P38,
+        Property::P39,
     ];
 
     /// The promise in words.
@@ -226,6 +242,16 @@ impl Property {
             Property::P29 => "a member is admitted, and linearizable lists show the members",
             Property::P30 => "a read mark is never lost, moved back or invented",
             Property::P31 => "after healing all nodes and `me` sockets show the same lists",
+            Property::P32 => "a transaction commits only if its conditions hold",
+            Property::P33 => "a transaction applies at most once, and has one correct result",
+            Property::P34 => "transactions and reads of the state follow real time",
+            Property::P35 => "a read returns the whole state at its position, on every node",
+            Property::P36 => "a rejection is true of the state at some time during its request",
+            Property::P37 => "a transaction's message and its state commit together",
+            Property::P38 => "a listener misses no write, and ends with the state",
+            Property::P39 => {
+                "a serial agent answers in log order, and its count equals its replies"
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::Nanos;
 use super::changes::{Message, Pos};
+use super::state::State;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
@@ -82,6 +83,9 @@ pub struct ChannelContents {
     pub pos: Pos,
     /// Oldest first. Only the channels to which the workloads write are read.
     pub messages: Vec<Message>,
+    /// Read only in the channels of the state workloads.
+    #[serde(default)]
+    pub state: Option<State>,
     pub replicas: Vec<Replica>,
     /// The `seq` of a post to the restored channel, after everything else was read.
     pub posted: Option<u64>,

@@ -13,6 +13,7 @@ pub mod members;
 pub mod recorder;
 #[cfg(test)]
 mod sample;
+pub mod state;
 
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +52,9 @@ pub struct History {
     pub members: Vec<members::Entry>,
     #[serde(default)]
     pub members_snapshot: Option<members::Snapshot>,
+    /// The records of the workloads on channel state.
+    #[serde(default)]
+    pub state: Vec<state::Entry>,
     /// Absent if the run took no backups.
     #[serde(default)]
     pub backups: Option<backups::Backups>,

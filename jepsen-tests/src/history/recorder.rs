@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
     Action, ChannelIx, Ending, FaultRecord, History, Operation, Outcome, RunClock, Seen, Stream,
-    StreamEnd, StreamEvent, Via, changes, members,
+    StreamEnd, StreamEvent, Via, changes, members, state,
 };
 
 /// Why an operation is unknown that has no answer when the run ends.
@@ -37,6 +37,7 @@ struct Record {
     faults: Vec<FaultRecord>,
     changes: Vec<changes::Entry>,
     members: Vec<members::Entry>,
+    state: Vec<state::Entry>,
     processes: u32,
     subscribers: u32,
 }
@@ -188,6 +189,11 @@ impl Recorder {
         self.record().members.push(entry);
     }
 
+    /// Adds a record of a workload on channel state.
+    pub fn state(&self, entry: state::Entry) {
+        self.record().state.push(entry);
+    }
+
     /// How many operations have begun.
     pub fn operations(&self) -> u64 {
         self.record().operations.len() as u64
@@ -208,6 +214,7 @@ impl Recorder {
             ending,
             changes: std::mem::take(&mut record.changes),
             members: std::mem::take(&mut record.members),
+            state: std::mem::take(&mut record.state),
             ..History::default()
         }
     }

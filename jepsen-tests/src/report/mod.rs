@@ -3,7 +3,9 @@
 pub mod svg;
 pub mod timeline;
 
-use crate::checker::{Anomaly, Report};
+use std::collections::BTreeMap;
+
+use crate::checker::{Anomaly, Counts, Report};
 use crate::history::{Bite, History};
 use crate::run::totals::{Percentiles, Totals};
 use timeline::Mark;
@@ -41,16 +43,7 @@ pub fn lines(history: &History, report: &Report) -> Vec<String> {
         "streams: {} with {} messages; state hashes compared: {}",
         figures.streams, figures.stream_events, figures.state_hashes_compared
     ));
-    for workload in ["changes", "members"] {
-        let succeeded = figures.operations.iter().filter_map(|(name, counts)| {
-            let name = name.strip_prefix(workload)?.strip_prefix('_')?;
-            Some(format!("{name} {}", counts.ok))
-        });
-        let succeeded: Vec<String> = succeeded.collect();
-        if !succeeded.is_empty() {
-            lines.push(format!("successes of {workload}: {}", succeeded.join(", ")));
-        }
-    }
+    lines.extend(successes(&figures.operations));
     if !figures.backups.is_empty() {
         lines.push(figures.backups.to_string());
     }
@@ -99,6 +92,20 @@ pub fn lines(history: &History, report: &Report) -> Vec<String> {
     lines
 }
 
+/// One line for each workload that counts its own kinds of operation.
+fn successes(operations: &BTreeMap<String, Counts>) -> impl Iterator<Item = String> {
+    ["changes", "members", "state"]
+        .into_iter()
+        .filter_map(|workload| {
+            let succeeded = operations.iter().filter_map(|(name, counts)| {
+                let name = name.strip_prefix(workload)?.strip_prefix('_')?;
+                Some(format!("{name} {}", counts.ok))
+            });
+            let succeeded = succeeded.collect::<Vec<_>>().join(", ");
+            (!succeeded.is_empty()).then(|| format!("successes of {workload}: {succeeded}"))
+        })
+}
+
 /// A few lines about a campaign.
 pub fn campaign_lines(totals: &Totals) -> Vec<String> {
     let mut lines = vec![
@@ -125,6 +132,7 @@ pub fn campaign_lines(totals: &Totals) -> Vec<String> {
             }
         ),
     ];
+    lines.extend(successes(&totals.operations));
     if !totals.backups.is_empty() {
         lines.push(totals.backups.to_string());
     }

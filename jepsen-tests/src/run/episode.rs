@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use super::backups::BackupClient;
 use super::ending::membership::addresses;
-use super::settings::{Nemesis, Settings};
+use super::settings::{Nemesis, Settings, shares_loopback};
 use super::{Say, Verdict, artifacts, ending};
+use crate::agents::tally::Webhook;
 use crate::agents::{Endpoint, Script};
 use crate::checker::{self, Report};
 use crate::client::access::Access;
@@ -26,7 +27,7 @@ use crate::workload::commands::agent_section;
 use crate::workload::context::{Context, NodeAddress, Oddities};
 use crate::workload::rest::Rest;
 use crate::workload::{self, Clients, Phase, Workload, members};
-use crate::world::{NetworkKind, World, WorldError, WorldOptions};
+use crate::world::{World, WorldError, WorldOptions};
 
 /// Load before the first fault may strike, so that there is something to lose.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -83,8 +84,14 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
         true => Some(start_endpoint(settings).await?),
         false => None,
     };
+    let webhook = match settings.has_serial_agent() {
+        true => Some(start_webhook(settings).await?),
+        false => None,
+    };
+    let agents = endpoint.iter().map(agent_section);
+    let agents = agents.chain(webhook.iter().map(Webhook::agent_section));
     let world = World::start(WorldOptions {
-        extra: endpoint.as_ref().map(agent_section).unwrap_or_default(),
+        extra: agents.collect(),
         ..world_options(settings)
     })
     .await?;
@@ -160,7 +167,17 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     world.heal().await?;
     let ending = ending::look(&world, &context, healed, settings.seed, say).await;
     reasons.extend(drained(&mut finishers, "a writer").await);
-    Box::pin(ending::changes::look(&context, &ending, settings.seed)).await;
+    tokio::join!(
+        Box::pin(ending::changes::look(&context, &ending, settings.seed)),
+        Box::pin(ending::state::look(&context, &ending, settings.seed)),
+    );
+    for workload in &settings.workloads {
+        if matches!(workload, Workload::State(kind) if context.state.channel(*kind).is_none()) {
+            say(&format!(
+                "the {workload} workload did not run: the program has no channel state"
+            ));
+        }
+    }
     let members_snapshot = Box::pin(ending::members::look(&context, &ending)).await;
     if members_snapshot.is_none() && settings.workloads.contains(&Workload::Members) {
         say("the members workload did not run: it could not create private channels");
@@ -220,11 +237,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
 
 /// The agent's server of a run with commands. It must be reachable for the nodes.
 async fn start_endpoint(settings: &Settings) -> Result<Endpoint, RunError> {
-    if !matches!(settings.network, NetworkKind::Plain | NetworkKind::Proxy) {
-        let why = "commands need the network to be plain or proxy: in a namespace of its own a node \
-                   does not reach the agent's server";
-        return Err(RunError::Setup(why.to_owned()));
-    }
+    require_loopback(settings)?;
     let script = Script::Seeded {
         seed: settings.seed,
         failing: FAILING_PERCENT,
@@ -234,6 +247,24 @@ async fn start_endpoint(settings: &Settings) -> Result<Endpoint, RunError> {
         what: "starting the agent's server".to_owned(),
         source,
     })
+}
+
+async fn start_webhook(settings: &Settings) -> Result<Webhook, RunError> {
+    require_loopback(settings)?;
+    let started = Webhook::start(settings.seed).await;
+    started.map_err(|source| RunError::Io {
+        what: "starting the serial agent's webhook".to_owned(),
+        source,
+    })
+}
+
+fn require_loopback(settings: &Settings) -> Result<(), RunError> {
+    let why = "commands and tally need --network plain or proxy, because a node in a network \
+               namespace cannot reach the agent's server";
+    match shares_loopback(settings.network) {
+        true => Ok(()),
+        false => Err(RunError::Setup(why.to_owned())),
+    }
 }
 
 fn report_calls(endpoint: &Endpoint, say: Say<'_>) {

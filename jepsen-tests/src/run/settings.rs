@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::reshape::Reshape;
 use super::upgrade::Upgrade;
 use crate::cluster::config::{MoveOptions, RaftOptions};
+use crate::history::state::Kind;
 use crate::nemesis::{FaultKind, plan, time_needed};
 use crate::rng::Rng;
 use crate::workload::Workload;
@@ -202,6 +203,10 @@ impl Settings {
         self.workloads.contains(&Workload::Commands)
     }
 
+    pub fn has_serial_agent(&self) -> bool {
+        self.workloads.contains(&Workload::State(Kind::Tally))
+    }
+
     /// Whether the cluster begins below the current feature level.
     pub fn begins_with_old_binary(&self) -> bool {
         self.upgrade.is_some() || self.reshape.as_ref().is_some_and(|it| it.old.is_some())
@@ -262,7 +267,8 @@ impl Settings {
     /// The `number`th episode of a campaign that was asked for with these settings: its seed, time,
     /// size and faults follow from the campaign's seed. `possible` says which faults a network
     /// allows. If the campaign names changes of the membership, every episode has some besides its other faults.
-    /// Every episode with such changes takes backups, so that replicas move between increments.
+    /// Every episode with such changes takes backups, so that replicas move between increments. A campaign with the
+    /// `counter` workload adds `tally` whenever the network allows it.
     pub fn of_campaign<'a>(
         &self,
         number: u64,
@@ -289,9 +295,15 @@ impl Settings {
             kinds.extend(mixed(&changes, &mut rng));
         }
         let seconds = seconds.max(time_needed(&kinds).as_secs() + 1);
+        let mut workloads = self.workloads.clone();
+        let has_counter = workloads.contains(&Workload::State(Kind::Counter));
+        if has_counter && shares_loopback(network) && !self.has_serial_agent() {
+            workloads.push(Workload::State(Kind::Tally));
+        }
         Self {
             seed,
             nodes,
+            workloads,
             backups: self.backups || kinds.iter().any(|kind| kind.changes_membership()),
             nemesis: Nemesis::These(kinds),
             time: Duration::from_secs(seconds),
@@ -312,6 +324,11 @@ fn mixed(possible: &[FaultKind], rng: &mut Rng) -> Vec<FaultKind> {
         kinds.push(left.swap_remove(place));
     }
     kinds
+}
+
+/// Whether the nodes can reach an agent's server in this process.
+pub(super) fn shares_loopback(network: NetworkKind) -> bool {
+    matches!(network, NetworkKind::Plain | NetworkKind::Proxy)
 }
 
 pub fn network_name(kind: NetworkKind) -> &'static str {
@@ -370,6 +387,10 @@ mod tests {
             assert!((1..=4).contains(&others.count()));
             assert!((3..=9).contains(&episode.channels()));
             assert_eq!(episode.backups, episode.spares() > 0);
+            assert_eq!(
+                episode.has_serial_agent(),
+                episode.network == NetworkKind::Proxy
+            );
             assert_eq!(episode.backups, episode.replay().contains("--backups"));
         }
         assert!(all.iter().any(|it| it.spares() == 0) && all.iter().any(|it| it.spares() > 0));

@@ -22,6 +22,7 @@ pub mod rest;
 pub mod retries;
 pub mod sessions;
 pub mod sockets;
+pub mod state;
 pub mod streams;
 
 use std::fmt;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::history::state::Kind;
 use crate::rng::Rng;
 use context::Context;
 
@@ -91,10 +93,12 @@ pub enum Workload {
     Changes,
     /// Private channels whose members change, and their read marks.
     Members,
+    /// Transactions on the state of one channel. [`Kind::Tally`] is not among the usual ones, like `Commands`.
+    State(Kind),
 }
 
 impl Workload {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 16] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -106,9 +110,14 @@ impl Workload {
         Self::Commands,
         Self::Changes,
         Self::Members,
+        Self::State(Kind::Register),
+        Self::State(Kind::Counter),
+        Self::State(Kind::Bank),
+        Self::State(Kind::Churn),
+        Self::State(Kind::Tally),
     ];
     /// Those of an episode for which none are named.
-    pub const USUAL: [Self; 10] = [
+    pub const USUAL: [Self; 14] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -119,6 +128,10 @@ impl Workload {
         Self::Linearizable,
         Self::Changes,
         Self::Members,
+        Self::State(Kind::Register),
+        Self::State(Kind::Counter),
+        Self::State(Kind::Bank),
+        Self::State(Kind::Churn),
     ];
 
     pub fn name(self) -> &'static str {
@@ -134,6 +147,7 @@ impl Workload {
             Self::Commands => "commands",
             Self::Changes => "changes",
             Self::Members => "members",
+            Self::State(kind) => kind.name(),
         }
     }
 
@@ -148,7 +162,7 @@ impl Workload {
             Self::Conditional | Self::Listing => 2,
             Self::Commands => commands::CLIENTS,
             // These start several kinds of client.
-            Self::Changes | Self::Members => 1,
+            Self::Changes | Self::Members | Self::State(_) => 1,
         }
     }
 
@@ -165,7 +179,8 @@ impl Workload {
             | Self::Listing
             | Self::Linearizable
             | Self::Changes
-            | Self::Members => 0.0,
+            | Self::Members
+            | Self::State(_) => 0.0,
         }
     }
 }
@@ -240,6 +255,15 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
                 }
                 Workload::Members => {
                     members::start(context, client.rng, &mut clients);
+                    continue;
+                }
+                Workload::State(kind) => {
+                    let seeds = Rng::new(kind_seeds.next_u64());
+                    state::start(context, kind, rate, seeds, &mut clients);
+                    // Erasure covers the whole cluster, and the `changes` workload requests it already.
+                    if kind.has_retention() && !workloads.contains(&Workload::Changes) {
+                        clients.askers.spawn(changes::erase(client));
+                    }
                     continue;
                 }
             };

@@ -441,6 +441,7 @@ fn restored(at: &str, messages: Vec<Message>) -> ChannelContents {
         era: "new".into(),
         pos,
         messages,
+        state: None,
         replicas: replicas("cafe"),
         posted: Some(pos.seq + 1),
     }

@@ -10,3 +10,4 @@ mod planted;
 mod random;
 mod simulated;
 mod sketch;
+mod state;

@@ -8,9 +8,9 @@ mod state;
 
 pub use figures::BackupFigures;
 
-use super::changes;
 use super::facts::Facts;
 use super::report::{Anomaly, Property, Report};
+use super::{changes, state::Channel as StateChannel};
 use crate::history::backups::{Backups, Source};
 use crate::history::{History, Nanos};
 
@@ -32,7 +32,7 @@ pub struct Cut {
     pub timestamp_max: u64,
 }
 
-pub fn check(facts: &Facts<'_>, report: &mut Report) {
+pub fn check(facts: &Facts<'_>, state_channels: &[StateChannel<'_>], report: &mut Report) {
     let history = facts.history;
     let Some(backups) = &history.backups else {
         return;
@@ -57,6 +57,9 @@ pub fn check(facts: &Facts<'_>, report: &mut Report) {
                 prefix::check(facts, contents, cut, &mut add_prefix);
                 for channel in &changing {
                     channel.check(contents, cut, &mut add_prefix);
+                }
+                for channel in state_channels {
+                    channel.check_restore(contents, cut, &mut add_prefix);
                 }
                 state::check(backups, restore, contents, &mut add);
             }

@@ -20,8 +20,12 @@ use crate::workload::rest::PAGE_MAX;
 /// The time for a channel's replicas to apply the same entries.
 const HASHES_WITHIN: Duration = Duration::from_secs(15);
 
-/// Reads the messages only of the channels in `with_messages`. The nodes and the readers take turns.
-pub async fn read(context: &Context, with_messages: &[ChannelRef]) -> Result<Contents, String> {
+/// Reads messages and state only in the given channels. The nodes and the readers take turns.
+pub async fn read(
+    context: &Context,
+    with_messages: &[ChannelRef],
+    with_state: &[ChannelRef],
+) -> Result<Contents, String> {
     let nodes = context.nodes().into_iter();
     let apis: Vec<Api> = nodes.map(|node| context.api(node)).collect();
     let mut contents = Contents::default();
@@ -40,6 +44,11 @@ pub async fn read(context: &Context, with_messages: &[ChannelRef]) -> Result<Con
         if with_messages.contains(&channel) {
             found.reader = (*reader).to_owned();
             found.messages = read_messages(api, &channel, reader).await?;
+        }
+        if with_state.contains(&channel) {
+            let target = format!("{}/state", channel.path());
+            let state = get(api, &target).await?.json();
+            found.state = Some(state.map_err(|error| format!("{target}: {error}"))?);
         }
         found.replicas = read_replicas(context, &channel).await;
         let is_complete = found.replicas.iter().all(|it| it.logical_hash.is_some());

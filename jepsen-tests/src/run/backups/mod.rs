@@ -88,7 +88,7 @@ impl<'a> BackupClient<'a> {
     pub async fn take_last(&mut self) {
         self.survey().await;
         self.record.last = Some(self.create(RETRIES_AFTER_HEALING, STEP_WITHIN).await);
-        match Box::pin(contents::read(self.context, &[])).await {
+        match Box::pin(contents::read(self.context, &[], &[])).await {
             Ok(contents) => self.record.original = Some(contents),
             Err(error) => self.record.errors.push(format!("the original: {error}")),
         }

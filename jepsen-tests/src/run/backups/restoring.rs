@@ -83,9 +83,11 @@ impl BackupClient<'_> {
         ids.iter().try_for_each(|node| cluster.start_node(*node))?;
         cluster.wait_all_ready().await?;
 
-        let channels = self.workload_channels();
+        let targets = self.context.state.channels();
+        let with_state: Vec<_> = targets.iter().map(|it| it.channel.clone()).collect();
+        let channels = [self.workload_channels(), with_state.clone()].concat();
         let context = self.context_of(&cluster);
-        let mut contents = Box::pin(contents::read(&context, &channels)).await?;
+        let mut contents = Box::pin(contents::read(&context, &channels, &with_state)).await?;
         let mut apis = cluster.apis(&ids);
         for channel in &channels {
             if let Some(found) = contents.channels.get_mut(&channel.channel) {

@@ -257,7 +257,10 @@ pub(in crate::run) fn unix_ms() -> u64 {
     u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-async fn eventually<F: Future<Output = bool>>(within: Duration, holds: impl Fn() -> F) -> bool {
+pub(super) async fn eventually<F: Future<Output = bool>>(
+    within: Duration,
+    holds: impl Fn() -> F,
+) -> bool {
     let waiting = wait_until("a condition", within, || async {
         holds().await.then_some(()).ok_or_else(String::new)
     });

@@ -208,7 +208,11 @@ impl Follower<'_> {
     }
 
     fn advance(&mut self, pos: Pos, era: Option<String>) {
-        self.cursor = Some(Cursor { pos, era });
+        self.cursor = Some(Cursor {
+            pos,
+            era,
+            state: None,
+        });
         lock(&self.target.cursors).insert(self.client.name.clone(), pos);
     }
 }

@@ -29,6 +29,15 @@ pub struct Link {
 pub struct Cursor {
     pub pos: Pos,
     pub era: Option<String>,
+    pub state: Option<StateRequest>,
+}
+
+/// A request for a snapshot of the channel's state, by where the subscription starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateRequest {
+    AtCursor,
+    /// The cursor is not sent.
+    AtHead,
 }
 
 enum Stream {
@@ -103,8 +112,17 @@ impl Link {
 
     /// The next frame, or the reason why the subscription has ended. Cancelling this ends an event stream.
     pub async fn next(&mut self) -> Result<Value, Failure> {
-        let frame = match &mut self.stream {
-            Stream::Socket(socket) => next_frame(socket).await?,
+        let frame = self.next_raw().await?;
+        if frame["type"] == "left" || (frame["type"] == "error" && frame["nonce"].is_null()) {
+            return Err(failure(&frame));
+        }
+        Ok(frame)
+    }
+
+    /// Like `next`, but also returns `left` frames and errors without a nonce.
+    pub async fn next_raw(&mut self) -> Result<Value, Failure> {
+        match &mut self.stream {
+            Stream::Socket(socket) => next_frame(socket).await,
             Stream::Events(events) => {
                 let event = events.next().await.map_err(|_| Failure::LOST)?;
                 let frame = event.frame.raw;
@@ -117,13 +135,9 @@ impl Link {
                         event.raw_id
                     )));
                 }
-                frame
+                Ok(frame)
             }
-        };
-        if frame["type"] == "left" || (frame["type"] == "error" && frame["nonce"].is_null()) {
-            return Err(failure(&frame));
         }
-        Ok(frame)
     }
 
     async fn read_greeting(&mut self) -> Result<(), Failure> {
@@ -144,10 +158,15 @@ impl Link {
 
 impl Cursor {
     fn query(&self) -> String {
-        match &self.era {
-            Some(era) => format!("after={}&era={era}", self.pos),
-            None => format!("after={}", self.pos),
-        }
+        let after = self.after().map(|pos| format!("after={pos}"));
+        let era = self.era.as_ref().map(|era| format!("era={era}"));
+        let state = self.state.map(|_| "state=true".to_owned());
+        let parameters: Vec<String> = [after, era, state].into_iter().flatten().collect();
+        parameters.join("&")
+    }
+
+    fn after(&self) -> Option<Pos> {
+        (self.state != Some(StateRequest::AtHead)).then_some(self.pos)
     }
 }
 
@@ -194,7 +213,12 @@ async fn join(
     let mut socket = open_socket(access, node, &format!("/api/connect?username={user}")).await?;
     let mut join = json!({"type": "join", "server": channel.server, "channel": channel.channel, "changes": true});
     if let Some(cursor) = cursor {
-        join["after"] = json!(cursor.pos);
+        if let Some(after) = cursor.after() {
+            join["after"] = json!(after);
+        }
+        if cursor.state.is_some() {
+            join["state"] = json!(true);
+        }
         if let Some(era) = &cursor.era {
             join["era"] = json!(era);
         }
@@ -211,11 +235,13 @@ async fn open_events(
     user: &str,
     cursor: Option<&Cursor>,
 ) -> Result<Stream, Failure> {
-    let path = format!(
-        "{}/events?username={user}&changes=true&after=0",
-        channel.path()
-    );
-    let id = cursor.and_then(|cursor| Some(format!("{}:{}", cursor.era.as_ref()?, cursor.pos)));
+    let start = Cursor {
+        state: cursor.and_then(|cursor| cursor.state),
+        ..Cursor::default()
+    };
+    let (path, query) = (channel.path(), start.query());
+    let path = format!("{path}/events?username={user}&changes=true&{query}");
+    let id = cursor.and_then(|it| Some(format!("{}:{}", it.era.as_ref()?, it.after()?)));
     let header = id.as_deref().map(|id| ("Last-Event-ID", id));
     match Events::open_with(access, node.api, &path, header.as_slice()).await {
         Ok(events) => Ok(Stream::Events(Box::new(events))),

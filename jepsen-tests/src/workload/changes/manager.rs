@@ -54,7 +54,7 @@ pub(super) async fn run(client: Client, slot: Slot) {
 }
 
 /// Requests erasure every few seconds, so that it runs during faults, replays and snapshots.
-pub(super) async fn erase(mut client: Client) {
+pub async fn erase(mut client: Client) {
     let context = Arc::clone(&client.context);
     if !enabled(&context).await {
         return;

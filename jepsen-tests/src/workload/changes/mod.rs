@@ -27,6 +27,7 @@ use super::{Client, Clients, load_ended};
 use crate::client::wire::ChannelRef;
 use crate::history::changes::{Entry, Event, Pos};
 use crate::rng::Rng;
+pub(super) use manager::erase;
 pub(crate) use sender::Sender;
 
 /// The feature level that has these routes.
@@ -115,9 +116,7 @@ pub(super) fn start(context: &Arc<Context>, rate: f64, mut seeds: Rng, clients: 
                 .spawn(follower::run(client(index, slot), slot));
         }
     }
-    clients
-        .askers
-        .spawn(manager::erase(client(0, Slot::Permanent)));
+    clients.askers.spawn(erase(client(0, Slot::Permanent)));
 }
 
 impl Default for Board {

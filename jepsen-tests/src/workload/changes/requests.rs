@@ -162,6 +162,18 @@ impl Requests {
             }
         }
     }
+
+    /// Creates a server or channel, with its name as the idempotency key, and returns its id.
+    pub async fn create(&self, collection: &str, body: Value, rng: &mut Rng) -> Option<String> {
+        let request = Request {
+            method: "POST",
+            target: collection.to_owned(),
+            key: body["name"].as_str().map(str::to_owned),
+            body: Some(body),
+        };
+        let created: Value = self.persist(&request, rng).await?.json().ok()?;
+        created["id"].as_str().map(str::to_owned)
+    }
 }
 
 /// Returns the last part of a problem's type, and its detail.

@@ -1,6 +1,6 @@
 //! The client that creates the private channels, and adds and removes their members.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::session::{Attempt, Session};
 use super::{CHANNELS, USERS};
@@ -54,19 +54,14 @@ async fn is_supported(session: &Session, rng: &mut Rng) -> bool {
 async fn create(session: &Session, rng: &mut Rng) -> Option<Vec<ChannelRef>> {
     // The `listing` workload ignores servers whose names begin like this.
     let body = json!({"name": format!("{PROBE_SERVER} members")});
-    let server = create_at(session, "/api/servers".to_owned(), body, rng).await?;
+    let server = session.requests.create("/api/servers", body, rng).await?;
     let mut channels = Vec::new();
     for number in 0..CHANNELS {
         let invoked = session.context.clock.now();
         let body =
             json!({"name": format!("private {number}"), "private": true, "members": FOUNDERS});
-        let channel = create_at(
-            session,
-            format!("/api/servers/{server}/channels"),
-            body,
-            rng,
-        )
-        .await?;
+        let path = format!("/api/servers/{server}/channels");
+        let channel = session.requests.create(&path, body, rng).await?;
         for user in FOUNDERS {
             let channel = channel.clone();
             // The creation may have gone through several nodes, so the entry names none.
@@ -76,20 +71,4 @@ async fn create(session: &Session, rng: &mut Rng) -> Option<Vec<ChannelRef>> {
         channels.push(ChannelRef { server, channel });
     }
     Some(channels)
-}
-
-async fn create_at(
-    session: &Session,
-    target: String,
-    body: Value,
-    rng: &mut Rng,
-) -> Option<String> {
-    let request = Request {
-        method: "POST",
-        target,
-        key: body["name"].as_str().map(str::to_owned),
-        body: Some(body),
-    };
-    let created: Value = session.requests.persist(&request, rng).await?.json().ok()?;
-    created["id"].as_str().map(str::to_owned)
 }
