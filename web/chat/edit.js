@@ -1,6 +1,6 @@
 // Editing a message in place: Enter saves, Escape cancels.
 
-import { drawNow, html, isEnter, redraw, submitted, typed } from "../ui/draw.js";
+import { drawKeystroke, drawNow, html, isEnter, redraw, submitted, typed } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
 import { failure } from "../ui/parts.js";
 import { findIn } from "./scroll.js";
@@ -32,6 +32,7 @@ export function isEditable(room, message) {
 export function startEdit(room, { seq, message }, thread) {
   const text = room.edits.get(seq)?.text ?? message;
   room.edits.set(seq, { text, thread, opener: document.activeElement, error: "", isSaving: false });
+  room.viewportOf(thread)?.moveTo(seq);
   drawNow();
   const field = /** @type {HTMLTextAreaElement | null} */ (findIn(thread, `[data-seq="${seq}"] textarea`));
   field?.focus();
@@ -49,7 +50,7 @@ export function editView(room, message, edit) {
   /** @param {Event} event */
   const onInput = (event) => {
     edit.text = typed(event);
-    drawNow();
+    drawKeystroke();
   };
   /** @param {KeyboardEvent} event */
   const onKey = (event) => {
