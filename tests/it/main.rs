@@ -70,6 +70,7 @@ mod scripts;
 mod sizes;
 mod snapshots;
 mod socket_survival;
+mod state;
 mod stopping;
 mod troubles;
 mod unwritten_log;

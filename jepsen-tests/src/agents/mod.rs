@@ -9,7 +9,7 @@
 mod behaviour;
 mod dialect;
 mod endpoint;
-mod http;
+pub mod http;
 pub mod tally;
 
 pub use behaviour::{Behaviour, Script};

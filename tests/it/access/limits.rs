@@ -91,3 +91,47 @@ fn appends_count_only_against_their_own_limit() {
         assert!(first_other(&stranger, 401).await.contains("requests"));
     });
 }
+
+#[test]
+fn signals_count_only_against_their_own_limit_and_never_close_a_socket() {
+    run(120, async {
+        let more = "authenticated = 'write'\n[rates]\nuser_signals_per_second = 4\nuser_messages_per_second = 1\n\
+                    user_requests_per_second = 1\n";
+        let it = Guarded::start(1, more).await;
+        let (ada, target) = (it.user(1, "ada"), format!("{}/signal", it.channel.path()));
+        let signal = async || {
+            ada.post_json(&target, &json!({"data": 1}), &[])
+                .await
+                .unwrap()
+        };
+        for _ in 0..12 {
+            assert_eq!(signal().await.status, 204);
+        }
+        while signal().await.status != 429 {}
+        let mut socket = it.socket(&ada).await;
+        for data in ["small".to_owned(), "x".repeat(3_000)] {
+            let frame = json!({"type": "signal", "data": data}).to_string();
+            socket.send_copies(&frame, 500).await.unwrap();
+        }
+        socket.send_rich("last", "hello").await.unwrap();
+        let answer = socket.find(|frame| (frame.raw["nonce"] == "last").then(|| frame.raw.clone()));
+        assert_eq!(answer.await.unwrap()["type"], "ack");
+        let (target, body) = (
+            format!("{}/state", it.channel.path()),
+            json!({"add": {"n": 1}}),
+        );
+        let mut socket = it.socket(&ada).await;
+        let frame = json!({"type": "transact", "add": {"n": 1}}).to_string();
+        socket.send_copies(&frame, 20).await.unwrap();
+        assert!(
+            socket
+                .refusal()
+                .await
+                .unwrap()
+                .1
+                .detail
+                .contains("messages")
+        );
+        while ada.post_json(&target, &body, &[]).await.unwrap().status != 429 {}
+    });
+}

@@ -431,3 +431,42 @@ fn a_grant_on_a_channel_reveals_only_that_channel_s_server() {
         assert_eq!(status(&other).await, 403);
     });
 }
+
+#[test]
+fn only_managers_write_keys_that_begin_with_an_underscore() {
+    run(120, async {
+        let it = Guarded::start(1, &format!("authenticated = 'write'\n{NO_RATES}")).await;
+        let (ada, target) = (it.user(1, "ada"), format!("{}/state", it.channel.path()));
+        let status =
+            async |api: &Api, body: &Value| api.post_json(&target, body, &[]).await.unwrap().status;
+        let mut socket = it.socket(&ada).await;
+        for mut body in [
+            json!({"set": {"_a": 1, "b": 1}}),
+            json!({"add": {"_a": 1}}),
+            json!({"delete": ["_a"]}),
+        ] {
+            assert_eq!(
+                (status(&ada, &body).await, status(&it.admin, &body).await),
+                (403, 200)
+            );
+            body["type"] = json!("transact");
+            socket.send_json(&body).await.unwrap();
+            assert_eq!(socket.refusal().await.unwrap().1.status, 403);
+        }
+        assert_eq!(
+            status(&ada, &json!({"if": {"_a": null}, "set": {"a_": 1}})).await,
+            200
+        );
+        assert_eq!(
+            status(
+                &ada,
+                &json!({"message": {"username": "bea", "message": "hi"}})
+            )
+            .await,
+            403
+        );
+        it.rule("PUT", &format!("{}/bans/ada", it.channel.path()), &[])
+            .await;
+        assert_eq!(status(&ada, &json!({"set": {"a": 1}})).await, 403);
+    });
+}

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use accord_jepsen::{ChannelRef, Cluster, post_until_acknowledged, wait_until};
+use accord_jepsen::{Api, ChannelRef, Cluster, post_until_acknowledged, wait_until};
 use serde_json::{Value, json};
 
 use crate::changes::{call, column, connect, get, ok, until};
@@ -30,6 +30,13 @@ const LEVEL_5: &str = concat!(
 const LEVEL_8: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/it/formats/level-8.tar.gz"
+);
+
+/// A killed node at feature level 9. Its transactions set and deleted 2,048 keys, were erased, and then left a
+/// message, a counter, a tombstone, and the stored results of the keys `added` and `rejected`.
+const LEVEL_9: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/it/formats/level-9.tar.gz"
 );
 
 async fn start_from(fixture: &str) -> Cluster {
@@ -293,4 +300,92 @@ fn members_at_level_8_open_whole() {
             assert_eq!(column(&channels, "name"), json!(["general"]));
         }
     });
+}
+
+#[test]
+fn state_at_level_9_opens_whole() {
+    run(120, async {
+        let cluster = start_nodes_from(1, LEVEL_9).await;
+        let api = cluster.api(1);
+        let channel = first_channel(&api).await;
+        let expected = json!({"pos": "1.1", "values": {
+            "kept": {"value": [1], "version": "0.1"}, "n": {"value": 2, "version": "1.1"}}});
+        assert_eq!(get(&api, &channel, "state").await, expected);
+        for (after, snapshot, deleted) in [
+            ("0.33", json!(null), json!(["gone"])),
+            ("0.1", json!(true), json!([])),
+        ] {
+            let (mut socket, _) = connect(
+                &api,
+                &channel,
+                &format!("username=ada&changes=true&after={after}"),
+            )
+            .await;
+            let frames = until(&mut socket, "1.1").await;
+            let first = frames
+                .iter()
+                .find(|frame| frame["type"] == "state")
+                .unwrap();
+            assert_eq!(
+                (&first["snapshot"], &first["deleted"]),
+                (&snapshot, &deleted)
+            );
+            assert!(frames.iter().any(|frame| frame["message"] == "hello"));
+        }
+        // This decodes the stored result, whether or not its key has expired.
+        let (target, body) = (
+            format!("{}/state", channel.path()),
+            json!({"add": {"n": 1}}),
+        );
+        let added = api
+            .post_json(&target, &body, &[("idempotency-key", "rejected")])
+            .await;
+        assert_eq!(
+            added.unwrap().json::<Value>().unwrap()["sums"],
+            json!({"n": 3})
+        );
+    });
+}
+
+#[test]
+fn state_and_signals_wait_for_the_upgrade() {
+    run(120, async {
+        let cluster = start_nodes_from(1, LEVEL_8).await;
+        let api = cluster.api(1);
+        let channel = first_channel(&api).await;
+        let (mut socket, _) = connect(&api, &channel, "username=ada&state=true&after=2").await;
+        assert_eq!(
+            column(&until(&mut socket, "3").await, "set"),
+            json!([{}, null])
+        );
+        let body = json!({"username": "ada", "set": {"a": 1}, "data": 1});
+        for (method, path) in [("POST", "state"), ("POST", "signal"), ("GET", "state")] {
+            assert_problem(&call(&api, &channel, method, path, body.clone()).await, 501);
+        }
+        for kind in ["transact", "signal"] {
+            socket
+                .send_json(&json!({"type": kind, "set": {"a": 1}, "data": 1}))
+                .await
+                .unwrap();
+            assert_eq!(socket.refusal().await.unwrap().1.status, 501);
+        }
+        assert_eq!(
+            api.send("POST", "/api/cluster/upgrade", &[], "")
+                .await
+                .unwrap()
+                .status,
+            200
+        );
+        ok(&api, &channel, "POST", "state", body).await;
+        assert_eq!(
+            column(&until(&mut socket, "3.1").await, "set"),
+            json!([{"a": 1}])
+        );
+    });
+}
+
+async fn first_channel(api: &Api) -> ChannelRef {
+    let server = api.servers().await.unwrap().remove(0).id;
+    let channel = api.channels(&server).await.unwrap().remove(0).id;
+    ChannelRef { server, channel }
 }
