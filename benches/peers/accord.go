@@ -10,12 +10,17 @@ import (
 	"time"
 )
 
-// Accord measures itself.
+// Accord runs `accord bench`. In the compare-and-set cases, it gets the same load generator as etcd.
 type Accord struct{ binary string }
 
 func (Accord) Name() string { return "Accord" }
 
+func (Accord) Supports(Case) bool { return true }
+
 func (a Accord) Measure(c Case, dir string, measured time.Duration) (Result, error) {
+	if c.IsCompareAndSet {
+		return Peer{a.Name(), a.binary, func() kind { return &accordState{} }}.Measure(c, dir, measured)
+	}
 	results := filepath.Join(dir, "results.jsonl")
 	seconds := strconv.Itoa(int(measured.Seconds()))
 	bench := command(a.binary, "bench", c.Letter, "--rounds", "1", "--seconds", seconds, "--data-dir", dir, "--json", results)

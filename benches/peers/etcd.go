@@ -53,7 +53,7 @@ func (e *etcd) close() {
 	}
 }
 
-func (e *etcd) open(clients [nodes]string, count int) ([]Channel, error) {
+func (e *etcd) findLeader(clients [nodes]string) (int, error) {
 	e.clients = clients
 	ctx, cancel := context.WithTimeout(context.Background(), answerWithin)
 	defer cancel()
@@ -61,18 +61,26 @@ func (e *etcd) open(clients [nodes]string, count int) ([]Channel, error) {
 	for i, address := range clients {
 		connection, err := e.connect(i)
 		if err != nil {
-			return nil, err
+			return 0, err
 		}
 		status, err := connection.Status(ctx, address)
 		if err != nil {
-			return nil, err
+			return 0, err
 		}
 		if status.Leader == status.Header.MemberId {
 			leader = i
 		}
 	}
 	if leader < 0 {
-		return nil, fmt.Errorf("there is no leader yet")
+		return 0, fmt.Errorf("there is no leader yet")
+	}
+	return leader, nil
+}
+
+func (e *etcd) open(clients [nodes]string, count int) ([]Channel, error) {
+	leader, err := e.findLeader(clients)
+	if err != nil {
+		return nil, err
 	}
 	channels := make([]Channel, count)
 	for i := range channels {
@@ -93,7 +101,7 @@ func (p *etcdPrefix) Leader() int { return p.leader }
 func (p *etcdPrefix) Connect(node int) (func([]byte) error, error) {
 	connection, err := p.connect(node)
 	return func(message []byte) error {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
 		defer cancel()
 		_, err := connection.Put(ctx, fmt.Sprintf("%s%012d", p.prefix, p.last.Add(1)), string(message))
 		return err
@@ -113,4 +121,57 @@ func (p *etcdPrefix) Subscribe(node int, heard func([]byte)) error {
 		}
 	}()
 	return nil
+}
+
+func (e *etcd) openStore(clients [nodes]string) (Store, error) {
+	leader, err := e.findLeader(clients)
+	return etcdStore{e, leader}, err
+}
+
+// etcdStore uses a key's modification revision as its version.
+type etcdStore struct {
+	*etcd
+	leader int
+}
+
+func (s etcdStore) Leader() int { return s.leader }
+
+func (s etcdStore) Connect(node int) (CompareAndSet, error) {
+	connection, err := s.connect(node)
+	return func(key, expected, value string) (string, error) {
+		// A key that does not exist has the revision 0.
+		revision, err := strconv.ParseInt("0"+expected, 10, 64)
+		if err != nil {
+			return "", err
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
+		defer cancel()
+		condition := client.Compare(client.ModRevision(key), "=", revision)
+		response, err := connection.Txn(ctx).If(condition).Then(client.OpPut(key, value)).Commit()
+		if err != nil {
+			return "", err
+		}
+		if !response.Succeeded {
+			return "", errMismatch
+		}
+		return strconv.FormatInt(response.Header.Revision, 10), nil
+	}, err
+}
+
+func (s etcdStore) Read() (map[string]Versioned, error) {
+	connection, err := s.connect(s.leader)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
+	defer cancel()
+	response, err := connection.Get(ctx, "", client.WithPrefix())
+	if err != nil {
+		return nil, err
+	}
+	stored := map[string]Versioned{}
+	for _, pair := range response.Kvs {
+		stored[string(pair.Key)] = Versioned{string(pair.Value), strconv.FormatInt(pair.ModRevision, 10)}
+	}
+	return stored, nil
 }

@@ -13,17 +13,20 @@ const (
 	messageBytes = 128
 	warmUp       = 2 * time.Second
 	nodes        = 3
+	writeWithin  = time.Minute
 )
 
-// Case is one of those of `accord bench`.
+// Case is a case of `accord bench`, or a compare-and-set case.
 type Case struct {
 	Name     string
-	Letter   string // an alias of the name
+	Letter   string // an alias of the name, for the cases of `accord bench`
 	Channels int
 	Senders  int           // on each channel, with a connection each
 	InFlight int           // of each sender, when it has no rate
 	Every    time.Duration // between the messages of a sender with a rate
 	Readers  int           // on each node; then the time is that until receipt on another one
+	// IsCompareAndSet makes each write in flight a client that updates its own key.
+	IsCompareAndSet bool
 }
 
 var allCases = []Case{
@@ -31,6 +34,9 @@ var allCases = []Case{
 	{Name: "pipelined-writes", Letter: "f", Channels: 1, Senders: 4, InFlight: 64},
 	{Name: "pipelined-channels", Letter: "g", Channels: 100, Senders: 1, InFlight: 8},
 	{Name: "small-channel", Letter: "j", Channels: 1, Senders: 1, Every: 2 * time.Millisecond, Readers: 2},
+	{Name: "cas-1", Senders: 1, InFlight: 1, IsCompareAndSet: true},
+	{Name: "cas-256", Senders: 256, InFlight: 1, IsCompareAndSet: true},
+	{Name: "cas-256-pipelined", Senders: 4, InFlight: 64, IsCompareAndSet: true},
 }
 
 // Channel is an ordered log with a leader.
@@ -45,6 +51,19 @@ type Channel interface {
 
 // span is the part of a run that counts.
 type span struct{ from, to time.Time }
+
+func spanAfterWarmUp(begin time.Time, measured time.Duration) span {
+	return span{begin.Add(warmUp), begin.Add(warmUp + measured)}
+}
+
+// usage waits until the span ends, and returns the CPU time that the servers used during it.
+func (s span) usage(processorTime func() (time.Duration, error)) (time.Duration, error) {
+	time.Sleep(time.Until(s.from))
+	before, errBefore := processorTime()
+	time.Sleep(time.Until(s.to))
+	after, errAfter := processorTime()
+	return after - before, errors.Join(errBefore, errAfter)
+}
 
 func (s span) holds(at time.Time) bool { return !at.Before(s.from) && at.Before(s.to) }
 
@@ -94,7 +113,7 @@ func load(c Case, channels []Channel, measured time.Duration, processorTime func
 	}
 
 	begin := time.Now()
-	counted := span{begin.Add(warmUp), begin.Add(warmUp + measured)}
+	counted := spanAfterWarmUp(begin, measured)
 	acked.span, received.span = counted, counted
 	failures := make(chan error, 1)
 	var running sync.WaitGroup
@@ -128,24 +147,24 @@ func load(c Case, channels []Channel, measured time.Duration, processorTime func
 		}
 	}
 
-	time.Sleep(time.Until(counted.from))
-	before, errBefore := processorTime()
-	time.Sleep(time.Until(counted.to))
-	after, errAfter := processorTime()
+	used, err := counted.usage(processorTime)
 	running.Wait()
 	select {
 	case err := <-failures:
 		return Result{}, fmt.Errorf("a message was refused: %w", err)
 	default:
 	}
-	if err := errors.Join(errBefore, errAfter); err != nil {
+	if err != nil {
 		return Result{}, err
 	}
-
-	timed := acked
 	if c.Readers > 0 {
-		timed = received
+		return result(acked, received, used)
 	}
+	return result(acked, acked, used)
+}
+
+// result takes the rate from acked, and the latencies from timed.
+func result(acked, timed *tally, used time.Duration) (Result, error) {
 	timed.mu.Lock()
 	defer timed.mu.Unlock()
 	if len(timed.took) == 0 || len(acked.took) == 0 {
@@ -154,8 +173,8 @@ func load(c Case, channels []Channel, measured time.Duration, processorTime func
 	slices.Sort(timed.took)
 	count := float64(len(acked.took))
 	return Result{
-		AckedPerSecond: count / measured.Seconds(),
-		ServerMicros:   float64((after - before).Microseconds()) / count,
+		AckedPerSecond: count / acked.span.to.Sub(acked.span.from).Seconds(),
+		ServerMicros:   float64(used.Microseconds()) / count,
 		P50:            timed.took[len(timed.took)/2],
 		P99:            timed.took[len(timed.took)*99/100],
 	}, nil

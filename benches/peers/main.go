@@ -3,6 +3,9 @@
 // bytes. It makes its clusters itself and removes their data.
 //
 // The peers get what favours them: no socket checks what it receives, and single-sender has no receiver.
+//
+// The compare-and-set cases run Accord and etcd under the same load generator. Each client updates
+// its own key on the condition that the key still has the version of the client's last write.
 package main
 
 import (
@@ -25,6 +28,7 @@ type Result struct {
 // System is a program that is measured.
 type System interface {
 	Name() string
+	Supports(c Case) bool
 	// Measure runs a case on a new cluster whose data is in dir, for a time that begins two seconds
 	// after the load.
 	Measure(c Case, dir string, measured time.Duration) (Result, error)
@@ -38,7 +42,9 @@ func main() {
 	measured := flag.Duration("measured", 10*time.Second, "time to measure each case")
 	flag.Usage = func() {
 		fmt.Fprintln(flag.CommandLine.Output(), "usage: peers [flags] [CASE]...")
-		fmt.Fprintln(flag.CommandLine.Output(), "cases, described by `accord bench --help`:", caseList())
+		fmt.Fprintln(flag.CommandLine.Output(), "cases:", caseList())
+		fmt.Fprintln(flag.CommandLine.Output(), "`accord bench --help` describes those with a letter. The cas cases are compare-and-set on")
+		fmt.Fprintln(flag.CommandLine.Output(), "one key per client. Each client has its own connection, or shares one of four if pipelined.")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -65,6 +71,9 @@ func main() {
 		for _, c := range cases {
 			for turn := range systems {
 				system := systems[(turn+round)%len(systems)]
+				if !system.Supports(c) {
+					continue
+				}
 				result, err := measure(system, c, *data, *measured)
 				if err != nil {
 					log.Fatalf("%s, case %s: %v", system.Name(), c.Name, err)
@@ -89,7 +98,11 @@ func measure(system System, c Case, data string, measured time.Duration) (Result
 func caseList() string {
 	var names []string
 	for _, c := range allCases {
-		names = append(names, fmt.Sprintf("%s (%s)", c.Name, c.Letter))
+		if c.Letter == "" {
+			names = append(names, c.Name)
+		} else {
+			names = append(names, fmt.Sprintf("%s (%s)", c.Name, c.Letter))
+		}
 	}
 	return strings.Join(names, ", ")
 }
@@ -102,7 +115,7 @@ func casesNamed(names []string) ([]Case, error) {
 	for _, name := range names {
 		found := false
 		for _, c := range allCases {
-			if wanted := strings.ToLower(name); wanted == c.Name || wanted == c.Letter {
+			if wanted := strings.ToLower(name); wanted == c.Name || (wanted == c.Letter && wanted != "") {
 				chosen, found = append(chosen, c), true
 			}
 		}

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"time"
 
 	client "github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -80,7 +79,7 @@ func (s natsStream) Leader() int { return s.leader }
 func (s natsStream) Connect(node int) (func([]byte) error, error) {
 	js, err := s.connect(node)
 	return func(message []byte) error {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
 		defer cancel()
 		_, err := js.Publish(ctx, s.name, message)
 		return err

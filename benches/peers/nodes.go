@@ -16,7 +16,7 @@ import (
 // startWithin bounds how long a cluster may take until it can be written to.
 const startWithin = time.Minute
 
-// Peer is another system, of which three nodes are started.
+// Peer is a system whose three nodes this program starts and loads.
 type Peer struct {
 	name   string
 	binary string
@@ -27,13 +27,28 @@ type Peer struct {
 type kind interface {
 	// arguments of node i of a cluster; it may write files to the node's directory.
 	arguments(i int, dir string, clients, peers [nodes]string) ([]string, error)
-	// open makes channels, or tells why the cluster cannot yet.
-	open(clients [nodes]string, count int) ([]Channel, error)
 	// close ends all connections.
 	close()
 }
 
+// logKind is a kind that runs the cases of `accord bench`.
+type logKind interface {
+	// open creates channels. It fails while the cluster is starting.
+	open(clients [nodes]string, count int) ([]Channel, error)
+}
+
+// storeKind is a kind that runs the compare-and-set cases.
+type storeKind interface {
+	// openStore fails while the cluster is starting.
+	openStore(clients [nodes]string) (Store, error)
+}
+
 func (p Peer) Name() string { return p.name }
+
+func (p Peer) Supports(c Case) bool {
+	_, hasStore := p.kind().(storeKind)
+	return hasStore || !c.IsCompareAndSet
+}
 
 func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error) {
 	clients, peers, err := freeAddresses()
@@ -66,16 +81,26 @@ func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error
 	}
 
 	var channels []Channel
+	var store Store
 	err = eventually(func() (err error) {
-		if err = listening(clients); err == nil {
-			channels, err = kind.open(clients, c.Channels)
+		if err = listening(clients); err != nil {
+			return err
+		}
+		if c.IsCompareAndSet {
+			store, err = kind.(storeKind).openStore(clients)
+		} else {
+			channels, err = kind.(logKind).open(clients, c.Channels)
 		}
 		return err
 	})
 	if err != nil {
 		return Result{}, fmt.Errorf("the cluster did not start: %w", err)
 	}
-	return load(c, channels, measured, func() (time.Duration, error) { return processorTime(started) })
+	used := func() (time.Duration, error) { return processorTime(started) }
+	if c.IsCompareAndSet {
+		return loadStore(c, store, measured, used)
+	}
+	return load(c, channels, measured, used)
 }
 
 // command is a program that does not outlive this one.

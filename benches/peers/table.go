@@ -22,6 +22,9 @@ func (t Table) Print(to io.Writer, cases []Case, systems []System) {
 	fmt.Fprintln(to, "| ---- | ------ | ------- | ------------- | ------ | ------ |")
 	for _, c := range cases {
 		for _, system := range systems {
+			if !system.Supports(c) {
+				continue
+			}
 			results := t[key(c, system)]
 			column := func(format string, figure func(Result) float64) string {
 				figures := make([]float64, len(results))
