@@ -1,36 +1,49 @@
 #!/usr/bin/env bash
-# Installs the tools that only tests need: Chromium as a system package, and nginx and SeaweedFS under
-# $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached. Tests that need a missing tool report that they
-# are skipped.
+# Installs the tools that only tests need: Chromium as a system package, and nginx, SeaweedFS, Docker Compose and
+# promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached. Tests that need a missing tool
+# report that they are skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 # shellcheck source=scripts/apt.sh
 . scripts/apt.sh
+# shellcheck source=scripts/conda.sh
+. scripts/conda.sh
 
 say() { echo "test-tools: $*"; }
 have() { command -v "$1" >/dev/null; }
 
-folder="$ACCORD_CACHE/tools/nginx"
-lacks_nginx() { ! have nginx && [[ ! -x "$folder/usr/sbin/nginx" ]]; }
+tools="$ACCORD_CACHE/tools"
+lacks_nginx() { ! have nginx && [[ ! -x "$tools/nginx/usr/sbin/nginx" ]]; }
+lacks_promtool() { ! have promtool && [[ ! -x "$tools/prometheus/usr/bin/promtool" ]]; }
 lacks_browser() { ! have chromium && ! have google-chrome; }
 
-# The S3 server for the backup tests. Debian has no package of it. The version is fixed, because its flags change.
-seaweedfs="$ACCORD_CACHE/tools/seaweedfs"
-lacks_seaweedfs() { ! have weed && [[ ! -x "$seaweedfs/bin/weed" ]]; }
+# from_conda NAME PROGRAM PACKAGE: installs a package's statically linked program as tools/NAME/bin/PROGRAM.
+from_conda() {
+    local target="$tools/$1"
+    [[ ! -x "$target/bin/$2" ]] || return 0
+    if [[ "$(uname -sm)" != "Linux x86_64" ]] || ! conda_tool >/dev/null; then
+        say "$2 is not installed. Downloading it needs x86-64 Linux, and micromamba or python3 with venv."
+        return
+    fi
+    say "installing $2 in $target"
+    rm -rf "$target"
+    mkdir -p "$target/bin" "$target/work"
+    if conda_fetch "$target/work" "$3" >"$target/log" 2>&1; then
+        find "$target/work" -type f -path "*/$1-[0-9]*/bin/$2" -exec mv {} "$target/bin" \;
+    fi
+    rm -rf "$target/work"
+    [[ -x "$target/bin/$2" ]] || say "$2 could not be downloaded (see $target/log)"
+}
 
-if lacks_seaweedfs && have micromamba; then
-    say "installing SeaweedFS in $seaweedfs"
-    rm -rf "$seaweedfs"
-    micromamba create --quiet --yes --prefix "$seaweedfs" --override-channels --channel conda-forge seaweedfs=4.18 \
-        </dev/null >/dev/null || true
-fi
-if lacks_seaweedfs; then
-    say "SeaweedFS is not installed, so the S3 test is skipped. This script installs it if micromamba is on the PATH."
-fi
+# SeaweedFS is the S3 server for the backup tests. Docker Compose reads deploy/compose.yaml.
+have weed || from_conda seaweedfs weed \
+    "9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 linux-64/seaweedfs-4.18-hfc2019e_0.conda"
+from_conda docker-compose docker-compose \
+    "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0 linux-64/docker-compose-5.5.1-hfc2019e_0.conda"
 
-if ! have apt-get || { ! lacks_nginx && ! lacks_browser; }; then
+if ! have apt-get || { ! lacks_nginx && ! lacks_promtool && ! lacks_browser; }; then
     exit 0
 fi
 
@@ -38,7 +51,7 @@ confirm_changes() {
     if lacks_browser; then
         confirm_install chromium
     else
-        confirm "Run apt-get update as root, to download nginx to $folder?"
+        confirm "Run apt-get update as root, to download nginx and promtool to $tools?"
     fi
 }
 
@@ -50,15 +63,18 @@ if [[ -n "$prefix" ]]; then
     # A new machine's package lists are empty.
     apt "$prefix" update -qq || true
 fi
-if lacks_nginx; then
-    # Only unpack the package: installing it would start a server on port 80.
-    rm -rf "$folder"
-    mkdir -p "$folder"
-    (cd "$folder" && apt-get download -qq nginx && dpkg-deb -x nginx_*.deb .) >/dev/null 2>&1 || true
-    if lacks_nginx; then
-        say "nginx could not be downloaded, so its tests are skipped. Run this, then try again:  sudo apt-get update"
+
+# Only unpacks a Debian package, because installing it would start a server.
+unpack() {
+    rm -rf "${tools:?}/$1"
+    mkdir -p "$tools/$1"
+    if ! (cd "$tools/$1" && apt-get download -qq "$1" && dpkg-deb -x "$1"_*.deb .) >/dev/null 2>&1; then
+        say "$1 could not be downloaded, so its tests are skipped. Run this, then try again:  sudo apt-get update"
     fi
-fi
+}
+
+if lacks_nginx; then unpack nginx; fi
+if lacks_promtool; then unpack prometheus; fi
 if lacks_browser; then
     if [[ -n "$prefix" ]]; then
         say "apt-get install chromium"

@@ -228,6 +228,6 @@ fn declining_a_test_tool_continues_and_prints_the_command() {
     assert!(run.asked_about("chromium"), "{run:?}");
     assert!(run.succeeded, "{run:?}");
     // This needs no root privileges, and writes only to the cache.
-    assert_eq!(run.apt_log, "download -qq nginx\n");
+    assert_eq!(run.apt_log, "download -qq nginx\ndownload -qq prometheus\n");
     assert!(run.printed_command_for("chromium"), "{run:?}");
 }
