@@ -115,15 +115,6 @@ impl From<ReadError> for Refusal {
 impl AccessFiles {
     /// Loads the token verification keys and opens the audit log.
     pub fn open(config: &AccessConfig) -> Result<AccessFiles, ConfigError> {
-        if config
-            .jwks
-            .as_ref()
-            .is_some_and(|url| !url.tls && !url.is_loopback())
-        {
-            tracing::warn!(
-                "auth.jwks_url is not https: an attacker who can modify its responses can impersonate any user"
-            );
-        }
         let audit = Audit::start(config.audit_file.as_deref(), config.has_credentials());
         Ok(AccessFiles {
             keyring: Keyring::load(config)?,

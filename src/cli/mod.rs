@@ -1,6 +1,7 @@
 //! The command line: one module for each subcommand.
 
 mod bench;
+mod check;
 mod client;
 mod confirm;
 mod credentials;
@@ -16,6 +17,8 @@ mod target;
 
 use std::ffi::OsStr;
 use std::io::Write as _;
+use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
@@ -70,9 +73,19 @@ enum Command {
     /// duplicate or reordered message. Prints the median and range of all rounds. Without --urls, starts a
     /// temporary three-node cluster and deletes its data afterwards.
     Bench(Box<bench::Options>),
-    /// Write an example cluster.toml for three nodes on this machine, with every setting explained.
+    /// Write a configuration: an example for this machine, or with --hosts one folder per machine.
+    ///
+    /// The example describes three nodes and explains every setting. Each machine's folder holds a configuration
+    /// that requires TLS and tokens, the node's certificate and key, and the token secret.
     Init(init::Options),
+    /// Validate a configuration and its keys, certificates and data directories, without starting a node.
+    ///
+    /// Changes nothing, and is safe while the node runs. Exits with status 1 if there is an error. Unsafe settings,
+    /// and addresses or directories that do not work on this machine, are warnings.
+    Check(Box<check::Options>),
     /// Sign a token with the cluster's shared secret, creating the secret file if it is missing.
+    ///
+    /// In the configuration of `accord dev`, the first run also enables tokens.
     Token(credentials::token::Options),
     /// Create API keys for backends.
     #[command(subcommand)]
@@ -84,6 +97,12 @@ enum Command {
     ///
     /// For bash: accord completions bash > ~/.local/share/bash-completion/completions/accord
     Completions { shell: clap_complete::Shell },
+    /// Write the man pages of all commands.
+    Man {
+        /// Directory for the pages, such as ~/.local/share/man/man1
+        #[arg(value_parser = crate::config::path::parser())]
+        dir: PathBuf,
+    },
 }
 
 /// Parses the process's arguments and runs the subcommand.
@@ -95,11 +114,13 @@ pub fn run() -> ExitCode {
         Command::Dev(options) => run_dev(options),
         Command::Client(command) => return client::run(command),
         Command::Bench(options) => run_bench(*options),
-        Command::Init(options) => init::run(&options).map_err(Into::into),
+        Command::Init(options) => init::run(&options),
+        Command::Check(options) => check::run(&options),
         Command::Token(options) => credentials::token::run(options),
         Command::Key(command) => credentials::key::run(command),
         Command::Cert(command) => credentials::cert::run(command),
         Command::Completions { shell } => complete(shell),
+        Command::Man { dir } => write_man_pages(&dir),
     };
     let code = match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -142,6 +163,12 @@ fn complete(shell: clap_complete::Shell) -> Result<(), Box<dyn std::error::Error
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "accord", &mut script);
     Ok(std::io::stdout().write_all(&script)?)
+}
+
+fn write_man_pages(dir: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    std::fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(Cli::command(), dir))
+        .map_err(|error| format!("cannot write to {}: {error}", dir.display()).into())
 }
 
 fn run_dev(options: dev::Options) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,5 +1,6 @@
 //! The flags that select a configuration file and a node.
 
+use std::path::Path;
 use std::path::PathBuf;
 
 use crate::config::Config;
@@ -25,6 +26,36 @@ impl ConfigFile {
     /// Loads the configuration without selecting a node.
     pub fn load(&self) -> Result<Config, ConfigError> {
         Config::load_common(&self.config)
+    }
+}
+
+/// The configuration in the working directory.
+const LOCAL_CONFIG: &str = "cluster.toml";
+/// The configuration of `accord dev` with its default data directory.
+pub const DEV_CONFIG: &str = "data/dev/cluster.toml";
+/// The configuration of the Debian package and the container image.
+const SYSTEM_CONFIG: &str = "/etc/accord/cluster.toml";
+
+/// A configuration file that is looked for in the usual places.
+#[derive(Debug, clap::Args)]
+pub struct FoundConfig {
+    /// The cluster's configuration file [default: cluster.toml, data/dev/cluster.toml (from `accord dev`) or
+    /// /etc/accord/cluster.toml]
+    #[arg(long, env = "ACCORD_CONFIG", value_name = "FILE", value_parser = path::parser())]
+    pub config: Option<PathBuf>,
+}
+
+impl FoundConfig {
+    /// Returns the given path, or else the first usual one that exists.
+    pub fn path(&self) -> PathBuf {
+        // Test only the system's directory, because this user may not be allowed to look inside it.
+        let has_system = || Path::new(SYSTEM_CONFIG).with_file_name("").is_dir();
+        let usual = [LOCAL_CONFIG, DEV_CONFIG]
+            .into_iter()
+            .find(|path| Path::new(path).exists())
+            .or_else(|| has_system().then_some(SYSTEM_CONFIG));
+        let default = || usual.unwrap_or(LOCAL_CONFIG).into();
+        self.config.clone().unwrap_or_else(default)
     }
 }
 

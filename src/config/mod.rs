@@ -132,7 +132,12 @@ impl Config {
 
     /// Reads `path` without selecting a node, for commands that may run on any machine.
     pub fn load_common(path: &Path) -> Result<Config, ConfigError> {
-        let mut file = File::parse(&read(path)?, &path.display().to_string())?;
+        Config::parse_common(&read(path)?, path)
+    }
+
+    /// Like [`Config::load_common`], with the file's text given.
+    pub fn parse_common(text: &str, path: &Path) -> Result<Config, ConfigError> {
+        let mut file = File::parse(text, &path.display().to_string())?;
         file.expand_paths(None, path)?;
         file.check()
     }

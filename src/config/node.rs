@@ -42,6 +42,13 @@ pub fn is_wildcard(address: &str) -> bool {
         .is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
 
+/// Returns whether the address is `localhost`, a name below it, or a loopback IP address.
+pub fn is_loopback(address: &str) -> bool {
+    let host = host_of(address);
+    host.rsplit('.').next() == Some("localhost")
+        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
 /// Returns the host of `host:port`, without IPv6 brackets.
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

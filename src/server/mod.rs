@@ -12,9 +12,11 @@
 //! reloads the certificates.
 
 mod browsers;
+pub mod check;
 mod guard;
 pub mod listen;
 mod memory;
+mod notify;
 mod roster;
 mod router;
 mod routes;
@@ -67,8 +69,10 @@ use crate::ops::app::SocketSlots;
 use crate::ops::drain::CloseSignals;
 use crate::ops::me::Watchers;
 use crate::presence::Presence;
+use crate::server::check::Exposure;
 use crate::server::listen::address;
 use crate::server::listen::address::ListenError;
+use crate::server::notify::Notifier;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::logging;
 
@@ -160,28 +164,14 @@ pub async fn serve(
     // Bind before opening the store, so that a second process on the same address fails early.
     let listeners = address::for_clients(&config, &own).await?;
     let peer_listen = address::for_peers(&config, &own).await?;
-    let is_exposed = listeners
-        .iter()
-        .any(|listener| !listener.local_addr().is_ok_and(|at| at.ip().is_loopback()));
-    if let Some(exposure_warning) = config
-        .access
-        .exposure_warning(tls.clients.is_some())
-        .filter(|_| is_exposed)
-    {
-        tracing::warn!(
-            "this node listens beyond loopback, and {exposure_warning} (docs/security.md)"
-        );
-    }
-    if let Some(browser_warning) = config.access.browser_warning() {
-        tracing::warn!("{browser_warning} (docs/security.md)");
-    }
-    if config.access.has_credentials()
-        && config.tls.peer.is_none()
-        && !peer_listen.ip().is_loopback()
-    {
-        tracing::warn!(
-            "there is no [tls.peer] section: a client that reaches the peer port needs no token (docs/security.md)"
-        );
+    let exposure = Exposure {
+        api: listeners
+            .iter()
+            .any(|listener| !listener.local_addr().is_ok_and(|at| at.ip().is_loopback())),
+        peer: !peer_listen.ip().is_loopback(),
+    };
+    for warning in check::security_warnings(&config, exposure) {
+        tracing::warn!("{warning}");
     }
     let counters = Arc::<Counters>::default();
     let presence = Presence::new(memory.joins + sockets_max);
@@ -273,6 +263,7 @@ pub async fn serve(
     });
     readiness.abort();
     tidying.abort();
+    Notifier::from_environment().stopping();
     stop(&app, &phase, result.is_err()).await;
     accepting.abort();
     guarding.abort();
@@ -360,12 +351,14 @@ async fn evict_idle_tails(app: Arc<App>) {
     }
 }
 
-/// Logs changes in readiness. Also notifies the supervisor the first time that the node is ready.
+/// Logs changes in readiness. Also reports them to systemd, and the first one to `accord dev`.
 async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) {
     let mut was: Option<Result<(), String>> = None;
     let mut logged_at = Instant::now();
+    let mut notifier = Notifier::from_environment();
     loop {
         let is = app.ready();
+        notifier.report(&is);
         // The reason may include a progress count that changes on every poll, so rate-limit those lines.
         let is_transition = is.is_ok() || was.as_ref().is_none_or(Result::is_ok);
         if was.as_ref() != Some(&is) && (is_transition || logged_at.elapsed() >= LOG_INTERVAL) {

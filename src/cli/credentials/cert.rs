@@ -39,6 +39,8 @@ use crate::telemetry::logging;
 const CURVE: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
+/// The default validity of a node's certificate.
+pub const NODE_DAYS: u32 = 2 * 365;
 /// Certificates are backdated, so that machines with slow clocks accept them.
 const BACKDATED_DAYS: u32 = 2;
 
@@ -65,7 +67,7 @@ pub struct Options {
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     host: Vec<String>,
     /// Validity of the node certificates, in days
-    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3_650))]
+    #[arg(long, default_value_t = NODE_DAYS, value_parser = clap::value_parser!(u32).range(1..=3_650))]
     days: u32,
 }
 
@@ -78,31 +80,32 @@ pub fn run(Command::New(options): Command) -> Result<(), Box<dyn Error>> {
     let authority = authority(&out)?;
     let is_selected = |node: &&NodeConfig| options.node.is_none_or(|id| id == node.id);
     for node in config.nodes.iter().filter(is_selected) {
-        let mut params = params(
-            hosts(node, &options.host),
-            &format!("Accord node {}", node.id),
-            options.days,
-        )?;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
-        params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate_for(CURVE)?;
-        let certificate = params.signed_by(&key, &authority)?;
-        write(
-            &out.join(format!("node-{}.key", node.id)),
-            &key.serialize_pem(),
-            PRIVATE,
-        )?;
-        write(
-            &out.join(format!("node-{}.pem", node.id)),
-            &certificate.pem(),
-            PUBLIC,
-        )?;
+        issue(&authority, node, &options.host, options.days, &out)?;
     }
     print_sections(&options.file.config, &out)
+}
+
+/// Writes a node's key and certificate to `out`. The certificate names the node's hosts and `more_hosts`.
+pub fn issue(
+    authority: &Issuer<'_, KeyPair>,
+    node: &NodeConfig,
+    more_hosts: &[String],
+    days: u32,
+    out: &Path,
+) -> Result<(), Box<dyn Error>> {
+    let name = format!("Accord node {}", node.id);
+    let mut params = params(hosts(node, more_hosts), &name, days)?;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    params.use_authority_key_identifier_extension = true;
+    let key = KeyPair::generate_for(CURVE)?;
+    let certificate = params.signed_by(&key, authority)?;
+    let path = |extension| out.join(format!("node-{}.{extension}", node.id));
+    write(&path("key"), &key.serialize_pem(), PRIVATE)?;
+    Ok(write(&path("pem"), &certificate.pem(), PUBLIC)?)
 }
 
 /// Prints the sections that the configuration lacks, so that the output can always be appended to it.
@@ -165,7 +168,7 @@ fn check_single(config: &Config, id: u64, out: &Path) -> Result<(), Box<dyn Erro
 
 /// Loads the CA in `out`, or creates one. Its name is derived from its key, so that nodes can trust two CAs
 /// during a rotation.
-fn authority(out: &Path) -> Result<Issuer<'static, KeyPair>, Box<dyn Error>> {
+pub fn authority(out: &Path) -> Result<Issuer<'static, KeyPair>, Box<dyn Error>> {
     let (cert_path, key_path) = (out.join("ca.pem"), out.join("ca.key"));
     let foreign = || {
         format!(

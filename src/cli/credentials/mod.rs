@@ -14,8 +14,8 @@ use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
 
 /// File modes for secret and public files.
-const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub const PRIVATE: u32 = 0o600;
+pub const PUBLIC: u32 = 0o644;
 
 /// Returns 256 cryptographically random bits, encoded as base64url.
 pub fn random_secret() -> io::Result<String> {
@@ -26,7 +26,7 @@ pub fn random_secret() -> io::Result<String> {
 }
 
 /// Writes a file atomically, because a running node may be reading it.
-fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let write = || {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         let temporary = path.with_extension(uuid::Uuid::now_v7().to_string());

@@ -2,6 +2,9 @@
 
 use std::error::Error;
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use accord_raft::names::Username;
@@ -12,7 +15,11 @@ use uuid::Uuid;
 
 use crate::access::token;
 use crate::access::token::keyring::read_secret;
-use crate::cli::target::ConfigFile;
+use crate::cli::dev::layout;
+use crate::cli::init;
+use crate::cli::target::DEV_CONFIG;
+use crate::cli::target::FoundConfig;
+use crate::config::Config;
 use crate::config::access::Auth;
 use crate::config::rights::Right;
 use crate::telemetry::logging;
@@ -22,7 +29,7 @@ const NO_SECRET: &str = "there is no secret to sign with: set hmac_secret_file =
 #[derive(Debug, clap::Args)]
 pub struct Options {
     #[command(flatten)]
-    file: ConfigFile,
+    file: FoundConfig,
     /// User to issue the token for
     #[arg(long, value_name = "NAME")]
     user: String,
@@ -42,19 +49,7 @@ pub struct Options {
 
 pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
     let user = Username::parse_subject(options.user)?;
-    let auth = options.file.load()?.access.auth.ok_or(NO_SECRET)?;
-    let path = auth.hmac_secret_file.as_ref().ok_or(NO_SECRET)?;
-    if !path.try_exists()? {
-        super::write(
-            path,
-            &format!("{}\n", super::random_secret()?),
-            super::PRIVATE,
-        )?;
-        logging::write_line(&format!(
-            "accord: created the secret {}; copy this file to every node",
-            path.display()
-        ));
-    }
+    let auth = prepare(&config_path(&options.file))?;
     let [server, channel] =
         [options.server, options.channel].map(|id| id.map_or("*".to_owned(), String::from));
     let grant = json!({ "server": server, "channel": channel, "allow": options.allow });
@@ -63,6 +58,56 @@ pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
         "{}",
         sign(&auth, user.as_str(), grant, options.valid)?
     )?)
+}
+
+/// Chooses the configuration. That of `accord dev` takes precedence over a `cluster.toml` without a secret, such as
+/// the example in a checkout.
+fn config_path(file: &FoundConfig) -> PathBuf {
+    let path = file.path();
+    let lacks_secret = || Config::load_common(&path).is_ok_and(|config| !has_secret(&config));
+    match file.config.is_none() && Path::new(DEV_CONFIG).exists() && lacks_secret() {
+        true => DEV_CONFIG.into(),
+        false => path,
+    }
+}
+
+fn has_secret(config: &Config) -> bool {
+    let auth = config.access.auth.as_ref();
+    auth.is_some_and(|auth| auth.hmac_secret_file.is_some())
+}
+
+/// Loads the `[auth]` section, and creates its secret if that is missing.
+fn prepare(path: &Path) -> Result<Auth, Box<dyn Error>> {
+    let mut config = Config::load_common(path).map_err(init::explain)?;
+    let mut edited = None;
+    if !has_secret(&config)
+        && let Some(text) = layout::with_token_secret(&crate::config::read(path)?)
+    {
+        config = Config::parse_common(&text, path)?;
+        edited = Some(text);
+    }
+    let no_secret = || format!("{}: {NO_SECRET}", path.display());
+    let auth = config.access.auth.ok_or_else(no_secret)?;
+    let secret = auth.hmac_secret_file.as_ref().ok_or_else(no_secret)?;
+    let is_new = !secret.try_exists()?;
+    if is_new {
+        super::write(secret, &(super::random_secret()? + "\n"), super::PRIVATE)?;
+    }
+    // The secret must exist first, because a node does not start without it.
+    if let Some(text) = edited {
+        super::write(path, &text, path.metadata()?.permissions().mode())?;
+        logging::write_line(&format!(
+            "accord: enabled tokens in {}, which also enables the rate limits. If `accord dev` is running, restart \
+             it, so that the nodes accept this token",
+            path.display()
+        ));
+    } else if is_new {
+        logging::write_line(&format!(
+            "accord: created the secret {}; copy this file to every node",
+            secret.display()
+        ));
+    }
+    Ok(auth)
 }
 
 /// Signs a token that nodes with this `auth` configuration accept.

@@ -69,12 +69,7 @@ pub async fn for_clients(
     config: &Config,
     own: &NodeConfig,
 ) -> Result<Vec<TcpListener>, ListenError> {
-    let port = Port {
-        key: "api",
-        audience: "clients",
-        advertised: &own.api,
-        listen: own.api_listen.as_deref(),
-    };
+    let port = Port::api(own);
     let addresses = port.addresses().await?;
     if port.resolves_only_to_loopback(&addresses) && has_remote_peers(config, own).await {
         // Only warn: the operator may want just a local proxy to connect.
@@ -97,12 +92,7 @@ pub async fn for_clients(
 /// # Errors
 /// Fails if no resolved address is local, or if the address cannot be bound.
 pub async fn for_peers(config: &Config, own: &NodeConfig) -> Result<SocketAddr, ListenError> {
-    let port = Port {
-        key: "peer",
-        audience: "the other nodes",
-        advertised: &own.peer,
-        listen: own.peer_listen.as_deref(),
-    };
+    let port = Port::peer(own);
     let addresses = port.addresses().await?;
     let mut address = addresses[0];
     let is_unsure =
@@ -121,7 +111,34 @@ pub async fn for_peers(config: &Config, own: &NodeConfig) -> Result<SocketAddr, 
     Ok(address)
 }
 
-impl Port<'_> {
+/// Returns the errors in resolving the node's listen addresses. Does not bind their ports.
+pub async fn check(own: &NodeConfig) -> Vec<ListenError> {
+    let mut errors = Vec::new();
+    for port in [Port::api(own), Port::peer(own)] {
+        errors.extend(port.addresses().await.err());
+    }
+    errors
+}
+
+impl<'a> Port<'a> {
+    fn api(own: &'a NodeConfig) -> Port<'a> {
+        Port {
+            key: "api",
+            audience: "clients",
+            advertised: &own.api,
+            listen: own.api_listen.as_deref(),
+        }
+    }
+
+    fn peer(own: &'a NodeConfig) -> Port<'a> {
+        Port {
+            key: "peer",
+            audience: "the other nodes",
+            advertised: &own.peer,
+            listen: own.peer_listen.as_deref(),
+        }
+    }
+
     /// Resolves the configured address and returns the local results. Fails if there are none.
     async fn addresses(&self) -> Result<Vec<SocketAddr>, ListenError> {
         let key = self.key;

@@ -1,5 +1,10 @@
-//! `accord init`: writes an example `cluster.toml`. Also provides the hint for a missing configuration file.
+//! `accord init`: writes an example `cluster.toml`, or the folders for several machines. Also provides the hint for
+//! a missing configuration file.
 
+mod host;
+mod machines;
+
+use std::error::Error;
 use std::fs::File;
 use std::io;
 use std::io::Write as _;
@@ -8,13 +13,14 @@ use std::path::PathBuf;
 
 use crate::config::error::ConfigError;
 use crate::config::path;
+pub use machines::node_of_folder;
 
 /// The repository's example configuration, which documents every key.
-const CLUSTER_TOML: &str = include_str!("../../cluster.toml");
+const CLUSTER_TOML: &str = include_str!("../../../cluster.toml");
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// File to create; an existing file is never overwritten
+    /// File to create without --hosts; an existing file is never overwritten
     #[arg(
         long,
         env = "ACCORD_CONFIG",
@@ -23,15 +29,23 @@ pub struct Options {
         value_parser = path::parser()
     )]
     config: PathBuf,
+    #[command(flatten)]
+    machines: machines::Options,
 }
 
-/// Writes the file and prints the next steps.
+pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
+    match options.machines.hosts.is_empty() {
+        true => Ok(write_example(&options.config)?),
+        false => machines::run(&options.machines),
+    }
+}
+
+/// Writes the example and prints the next steps.
 ///
 /// # Errors
 /// Returns a message for the user if the file exists or cannot be written.
 #[expect(clippy::print_stdout, reason = "this is the command's output")]
-pub fn run(options: &Options) -> Result<(), String> {
-    let path = &options.config;
+fn write_example(path: &Path) -> Result<(), String> {
     write_new(path, CLUSTER_TOML).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             format!(
@@ -48,8 +62,8 @@ pub fn run(options: &Options) -> Result<(), String> {
          accord serve --config {path} --node 1\n  \
          accord serve --config {path} --node 2\n  \
          accord serve --config {path} --node 3\n\n\
-         The file uses loopback addresses, so it works on one machine only. For several machines, change\n\
-         each node's api and peer addresses and the [auth] section: see \"Deploy on three machines\" in the README.",
+         The file uses loopback addresses, so it works on one machine only. For several machines, run\n\
+         `accord init --hosts HOST,HOST,HOST`.",
         path = path.display()
     );
     Ok(())
@@ -83,12 +97,10 @@ mod tests {
     #[test]
     fn what_is_written_can_be_served() {
         let dir = tempfile::tempdir().unwrap();
-        let options = Options {
-            config: dir.path().join("cluster.toml"),
-        };
-        run(&options).unwrap();
+        let path = dir.path().join("cluster.toml");
+        write_example(&path).unwrap();
         for node in 1..=3 {
-            Config::load(&options.config, node, &Overrides::default()).unwrap();
+            Config::load(&path, node, &Overrides::default()).unwrap();
         }
     }
 }
