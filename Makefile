@@ -50,6 +50,8 @@ help: ## List the targets and variables
 	@echo "  BASE              commit to compare with (same-lives) [HEAD]"
 	@echo "  ACCORD_OLD_COMMIT, ACCORD_OLD_BIN"
 	@echo "                    commit to upgrade from, and its binary (test-upgrade) [84c9db9, built once]"
+	@echo "  DIST              folder of the packages (dist, test-dist) [dist]"
+	@echo "  DIST_PROGRAM      an already built accord to package (dist) [a new release build]"
 	@echo "  ACCORD_CACHE      cache shared by all checkouts [~/.cache/accord]"
 	@echo "  CARGO_TARGET_DIR  cargo's build directory [target]"
 	@echo "  ROCKSDB_LIB_DIR   directory of the librocksdb.a to link [created once under \$$ACCORD_CACHE/rocksdb]"
@@ -70,6 +72,21 @@ example: setup ## Build accord and run an example with its own cluster: make exa
 .PHONY: install
 install: setup ## Build an optimised accord and install it on the PATH (cargo install)
 	@$(WITH_ENV) cargo install --path . --locked $(ARGS)
+
+DIST_PROGRAM ?=
+DIST ?= dist
+.PHONY: dist
+dist: setup ## Build the tarball, the Debian package, the container image and the client packages in DIST
+ifeq ($(DIST_PROGRAM),)
+	@$(WITH_ENV) cargo build --release --locked --bin accord
+endif
+	@$(WITH_ENV) packaging/build.sh "$(or $(DIST_PROGRAM),$$CARGO_TARGET_DIR/release/accord)" "$(DIST)"
+
+# With CI set, a missing tool fails its test instead of skipping it.
+.PHONY: test-dist
+test-dist: ## Test the packages in DIST; needs root, debootstrap, lintian, umoci and skopeo; not part of CI
+	@[[ "$$(id -u)" == 0 ]] || { echo "test-dist: run this as root"; exit 1; }
+	@CI=true DIST="$(DIST)" tests/install/check packages.py $(ARGS)
 
 PHASE := scripts/phase.sh
 
@@ -149,7 +166,8 @@ check: setup ## Check formatting, lints, documentation and dependencies; changes
 	else \
 		echo "check: cargo-deny is not installed, so deny.toml was not checked (cargo install cargo-deny)"; \
 	fi
-	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run examples/run examples/check web/check web/vendor/sync; fi
+	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run examples/run examples/check web/check web/vendor/sync \
+		packaging/*.sh packaging/debian/{*.sh,p*} packaging/systemd/backup tests/install/check; fi
 
 .PHONY: fix
 fix: setup ## Format the code and apply clippy's automatic fixes

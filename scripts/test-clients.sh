@@ -12,6 +12,7 @@ skip() {
 if python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
     scripts/phase.sh "API description" tests/openapi/check
     scripts/phase.sh "Python client" clients/python/check
+    scripts/phase.sh installation tests/install/check
     tools="${ACCORD_CACHE:-$HOME/.cache/accord}/python-client/bin"
     "$tools/ruff" format --no-cache --config clients/python/pyproject.toml --check tests/upgrade
     "$tools/ruff" check --no-cache --config clients/python/pyproject.toml tests/upgrade

@@ -1,0 +1,98 @@
+# Prometheus alert rules. Scrape each cluster as one job whose name begins with "accord".
+groups:
+  - name: accord
+    rules:
+      - alert: AccordDown
+        expr: up{job=~"accord.*"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+      - alert: AccordUnavailable
+        expr: max by (job) (accord_ready) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node can serve writes."
+      - alert: AccordNotReady
+        expr: accord_ready == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve writes. Its /readyz gives the reason."
+      - alert: AccordPeerDown
+        expr: accord_peer_up == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.node }}."
+      - alert: AccordRedundancyLost
+        expr: max by (job) (accord_channel_replicas_missing) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} channel replicas are missing or incomplete."
+      - alert: AccordFollowerLags
+        expr: sum by (job, node) (accord_replication_lag_entries) > 10000
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} is {{ $value }} log entries behind."
+      - alert: AccordNodeSlow
+        expr: max by (job, node) (accord_node_slow) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} is much slower than its peers."
+      - alert: AccordLinkSaturated
+        expr: accord_peer_link_saturated == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The link from {{ $labels.instance }} to node {{ $labels.node }} is saturated."
+      - alert: AccordOverloaded
+        expr: rate(accord_writes_overloaded_total[5m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} rejects posts because the cluster is overloaded."
+      - alert: AccordDiskLow
+        expr: accord_storage_free_bytes < 2 * 1024 ^ 3
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space."
+      - alert: AccordMovesStuck
+        expr: accord_moves_pending > 0 and changes(accord_moves_pending[30m]) == 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Replica moves make no progress. `accord cluster moves` gives the reason."
+      - alert: AccordBackupOverdue
+        expr: time() - max by (job) (accord_backup_last_timestamp_seconds) > 26 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has no backup from the last 26 hours."
+      - alert: AccordErasureOverdue
+        expr: accord_erasure_age_seconds > 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not erased deleted text for more than a day."
+      - alert: AccordCertificateEnds
+        expr: accord_tls_expires_seconds < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of the {{ $labels.port }} port of {{ $labels.instance }} expires within 14 days."
+      - alert: AccordCertificateBroken
+        expr: accord_tls_reload_failing == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot load the new certificate of its {{ $labels.port }} port."
+      - alert: AccordClockOff
+        expr: abs(accord_clock_offset_seconds) > 0.5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of node {{ $labels.node }} is more than 0.5 s from the cluster's median."

@@ -1,0 +1,29 @@
+# Input for `promtool test rules`: node 3 of three fails after five minutes.
+rule_files: [../../deploy/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="accord", instance="a"}', values: 1x20 }
+      - { series: 'up{job="accord", instance="c"}', values: 1x4 0x15 }
+      - { series: 'up{job="other", instance="x"}', values: 0x20 }
+      - { series: 'accord_ready{job="accord", instance="a"}', values: 1x20 }
+      - { series: 'accord_peer_up{job="accord", instance="a", node="3"}', values: 1x4 0x15 }
+      - { series: 'accord_channel_replicas_missing{job="accord", instance="a"}', values: 0x4 7x15 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AccordDown }
+      - { eval_time: 12m, alertname: AccordUnavailable }
+      - eval_time: 12m
+        alertname: AccordDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: accord, instance: c }
+            exp_annotations: { summary: Prometheus cannot scrape c. }
+      - eval_time: 12m
+        alertname: AccordPeerDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: accord, instance: a, node: "3" }
+            exp_annotations: { summary: a cannot reach node 3. }
+      - eval_time: 12m
+        alertname: AccordRedundancyLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: accord }
+            exp_annotations: { summary: 7 channel replicas are missing or incomplete. }
