@@ -93,7 +93,8 @@ export function useChannel(accord, server, id, { history = 50, keep } = {}) {
  */
 export function useValues(accord, server, id) {
   const store = useMemo(
-    () => channelStore(() => (server && id ? accord?.channel(server, id, { state: true }) : undefined)),
+    () =>
+      channelStore(() => (server && id ? accord?.channel(server, id, { state: true, keep: 1 }) : undefined)),
     [accord, server, id],
   );
   const state = useSyncExternalStore(store.subscribe, store.values, () => NO_VALUES);
@@ -115,7 +116,7 @@ export function useSignals(accord, server, id, listener) {
     latest.current = listener;
   });
   useEffect(() => {
-    const joined = server && id ? accord?.channel(server, id) : undefined;
+    const joined = server && id ? accord?.channel(server, id, { keep: 1 }) : undefined;
     const off = joined?.on("signal", (signal) => latest.current?.(signal));
     channel.current = joined;
     return () => {

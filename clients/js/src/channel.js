@@ -15,8 +15,8 @@ import {
   unsupported,
 } from "./error.js";
 import { History, PAGE_MAX } from "./history.js";
-import { request, withQuery } from "./rest.js";
-import { backoffMs, isTransient, Timer } from "./retry.js";
+import { hasId, request, withQuery } from "./rest.js";
+import { backoffMs, isTransient, Timer, throwIfAborted } from "./retry.js";
 import { pipe, Stream } from "./stream.js";
 import { Subscription } from "./subscription.js";
 import { Thread } from "./thread.js";
@@ -80,6 +80,7 @@ export class Channel extends StateEmitter {
    * @param {import("./marks.js").ReadMarks} host.marks
    * @param {() => boolean} host.release Whether that was the last holder.
    * @param {() => void} host.forget
+   * @param {() => boolean} host.isReported Whether a listener of the client learns why the channel closed.
    * @param {ChannelLink} host.link Filled in by the channel.
    * @param {string} server
    * @param {string} id
@@ -184,7 +185,9 @@ export class Channel extends StateEmitter {
    */
   async readState({ prefix, signal } = {}) {
     if (prefix !== undefined) checkText(prefix);
-    const { pos, values } = await this.request(withQuery("/state", { prefix }), { signal }).catch((error) => {
+    const path = withQuery(`${this.#path}/state`, { prefix });
+    const reading = request(this.#host.settings, path, { signal }, (body) => body?.pos);
+    const { pos, values } = await reading.catch((error) => {
       throw error.status === 404 && !/unknown-(channel|server)$/.test(error.problem) ? unsupported() : error;
     });
     return { pos, values: dictionary(values) };
@@ -429,7 +432,12 @@ export class Channel extends StateEmitter {
     if (!isKnown && !(await this.#history.page("/messages", { limit: 1 }, options.signal)).pos)
       throw unsupported();
     const body = { username: this.#history.username, ...fields };
-    return this.request(withQuery("/messages", { era }), { ...options, body });
+    return request(
+      this.#host.settings,
+      withQuery(`${this.#path}/messages`, { era }),
+      { ...options, body },
+      hasId,
+    );
   }
 
   /**
@@ -443,7 +451,7 @@ export class Channel extends StateEmitter {
   /** @param {StreamOptions} options */
   #open(options) {
     const fields = fieldsOf(options);
-    options.signal?.throwIfAborted();
+    throwIfAborted(options.signal);
     this.#typedAt = 0;
     return new Stream(
       {
@@ -467,7 +475,8 @@ export class Channel extends StateEmitter {
    */
   #stop(seq, era) {
     const { username } = this.#history;
-    return this.request(withQuery(`/messages/${seq}/stop`, { username, era }), { method: "POST" });
+    const path = withQuery(`${this.#path}/messages/${seq}/stop`, { username, era });
+    return request(this.#host.settings, path, { method: "POST" }, hasId);
   }
 
   /** @param {ChannelOptions} options Those of a further holder. */
@@ -636,6 +645,14 @@ export class Channel extends StateEmitter {
     }
   }
 
+  /** Logs why the channel closed if its listeners would otherwise just fall silent. */
+  #reportUnobserved() {
+    const { error } = this.state;
+    const isIntended = !error || (error.problem === "/problems/closed" && error.status === 0);
+    if (isIntended || !this.hasListener() || this.hasListener("state") || this.#host.isReported()) return;
+    console.error(`Accord stopped receiving channel ${this.id}. ${error.message}`);
+  }
+
   /** @param {Partial<ChannelState>} change */
   #update(change) {
     if (this.#isClosed) return;
@@ -644,6 +661,8 @@ export class Channel extends StateEmitter {
       this.#typists.clear();
       this.#fillRetry.clear();
       this.#host.forget();
+      // The application adds its listeners after `accord.channel()` has returned.
+      queueMicrotask(() => this.#reportUnobserved());
     }
     const { messages } = { ...this.state, ...change };
     this.update({ ...change, hasOlder: (messages[0]?.seq ?? this.#nextSeq) > this.#oldest });

@@ -6,7 +6,8 @@ import { PAGE_MAX } from "./history.js";
 import { ReadMarks } from "./marks.js";
 import { Memberships, MY_CHANNELS } from "./memberships.js";
 import { Nodes } from "./nodes.js";
-import { asUser, listPage, request } from "./rest.js";
+import { Reachability } from "./reachability.js";
+import { asUser, hasId, isEmpty, listPage, request } from "./rest.js";
 import { abortable } from "./retry.js";
 import { Tokens } from "./tokens.js";
 
@@ -17,6 +18,12 @@ import { Tokens } from "./tokens.js";
 
 /** Well below the delay at which timers overflow. */
 const TIMING_MS_MAX = 86_400_000;
+/**
+ * Presence drops a user 10 s after the last heartbeat of the user's node. A ping, its timeout of 5 s and the
+ * join on another node must fit into that time.
+ */
+const PING_MS = 2_500;
+const READINESS_MS = 10_000;
 const POSITION = /^(0|[1-9]\d{0,14})(\.[1-9]\d{0,14})?$/;
 
 /**
@@ -39,7 +46,11 @@ export class Accord extends Emitter {
    */
   constructor(urls, options = {}) {
     super();
-    const { token, cookie, shuffle = true, pingMs = 10_000, timeoutMs = 5_000 } = options;
+    const { token, cookie, shuffle = true, pingMs = PING_MS, timeoutMs = 5_000 } = options;
+    checkArgument(
+      "at" in [] && "hasOwn" in Object,
+      "This runtime lacks Array.prototype.at or Object.hasOwn (ES2022).",
+    );
     const username = options.username || undefined;
     // A node refuses these before the upgrade, which a browser cannot tell from a dead node.
     checkArgument(username || token || cookie, "A username, a token or a cookie is needed.");
@@ -54,6 +65,8 @@ export class Accord extends Emitter {
       username,
       pingMs,
       timeoutMs,
+      readinessMs: options.pingMs ?? READINESS_MS,
+      reachability: new Reachability(),
       nodes: new Nodes(shuffle),
       tokens: new Tokens(token),
     };
@@ -102,6 +115,7 @@ export class Accord extends Emitter {
       marks: this.#marks,
       release: () => --entry.holders === 0,
       forget: () => this.#open.delete(id),
+      isReported: () => this.state.status === "closed" && this.hasListener("state"),
       link: { widen() {} },
     };
     /** @type {OpenChannel} */
@@ -132,7 +146,7 @@ export class Accord extends Emitter {
 
   /** @returns {Promise<ServerInfo[]>} */
   servers() {
-    return this.request("/api/servers");
+    return this.#call("/api/servers", Array.isArray);
   }
 
   /**
@@ -140,7 +154,7 @@ export class Accord extends Emitter {
    * @returns {Promise<ChannelInfo[]>}
    */
   async channels(server) {
-    return this.request(asUser(this.#settings, `${serverPath(server)}/channels`));
+    return this.#call(asUser(this.#settings, `${serverPath(server)}/channels`), Array.isArray);
   }
 
   /**
@@ -149,7 +163,7 @@ export class Accord extends Emitter {
    * @returns {Promise<ServerInfo>}
    */
   createServer(name, options) {
-    return this.request("/api/servers", { ...options, body: { name } });
+    return this.#call("/api/servers", hasId, { ...options, body: { name } });
   }
 
   /**
@@ -163,7 +177,7 @@ export class Accord extends Emitter {
     const { private: isPrivate = false, members = [], signal } = options ?? {};
     checkArgument(typeof isPrivate === "boolean", "private must be true or false.");
     checkUsers(members);
-    if (!isPrivate && members.length === 0) return this.request(path, { ...options, body: { name } });
+    if (!isPrivate && members.length === 0) return this.#call(path, hasId, { ...options, body: { name } });
     // An older node would ignore both fields, and create a public channel. 400 and 403 concern only the list.
     await listPage(this.#settings, MY_CHANNELS, { limit: 1, signal }).catch((error) => {
       if (![400, 403].includes(error.status)) throw error.status === 404 ? unsupported() : error;
@@ -273,7 +287,7 @@ export class Accord extends Emitter {
    * @returns {Promise<ServerInfo>}
    */
   async getServer(server, options) {
-    return this.request(serverPath(server), options);
+    return this.#call(serverPath(server), hasId, options);
   }
 
   /**
@@ -283,7 +297,7 @@ export class Accord extends Emitter {
    * @returns {Promise<ServerInfo>}
    */
   async updateServer(server, change, options) {
-    return this.request(serverPath(server), { ...options, method: "PATCH", body: change });
+    return this.#call(serverPath(server), hasId, { ...options, method: "PATCH", body: change });
   }
 
   /**
@@ -292,7 +306,7 @@ export class Accord extends Emitter {
    * @param {CallOptions} [options]
    */
   async deleteServer(server, options) {
-    await this.request(serverPath(server), { ...options, method: "DELETE" });
+    await this.#call(serverPath(server), isEmpty, { ...options, method: "DELETE" });
   }
 
   /**
@@ -302,7 +316,7 @@ export class Accord extends Emitter {
    * @returns {Promise<ChannelInfo>}
    */
   async getChannel(server, id, options) {
-    return this.request(channelPath(server, id), options);
+    return this.#call(channelPath(server, id), hasId, options);
   }
 
   /**
@@ -313,7 +327,7 @@ export class Accord extends Emitter {
    * @returns {Promise<ChannelInfo>}
    */
   async updateChannel(server, id, change, options) {
-    return this.request(channelPath(server, id), { ...options, method: "PATCH", body: change });
+    return this.#call(channelPath(server, id), hasId, { ...options, method: "PATCH", body: change });
   }
 
   /**
@@ -323,7 +337,7 @@ export class Accord extends Emitter {
    * @param {CallOptions} [options]
    */
   async deleteChannel(server, id, options) {
-    await this.request(channelPath(server, id), { ...options, method: "DELETE" });
+    await this.#call(channelPath(server, id), isEmpty, { ...options, method: "DELETE" });
   }
 
   /**
@@ -346,10 +360,19 @@ export class Accord extends Emitter {
 
   /**
    * @param {string} path
+   * @param {import("./rest.js").Expected} isExpected
+   * @param {RequestOptions} [options]
+   */
+  #call(path, isExpected, options = {}) {
+    return request(this.#settings, path, options, isExpected);
+  }
+
+  /**
+   * @param {string} path
    * @param {RequestOptions} options
    */
   async #changeMembers(path, options) {
-    const answer = await this.request(asUser(this.#settings, path), options);
+    const answer = await this.#call(asUser(this.#settings, path), options.body ? hasId : isEmpty, options);
     this.#marks.invalidate();
     return answer;
   }

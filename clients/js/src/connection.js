@@ -1,6 +1,6 @@
 // Keeps one socket to some node, with a valid token, until a close code says that trying is useless.
 
-import { AccordError } from "./error.js";
+import { asAccordError, requireGlobals } from "./error.js";
 import { isUnready, withQuery } from "./rest.js";
 import { backoffMs, isTransient, Timer } from "./retry.js";
 import { ABNORMAL, Socket } from "./socket.js";
@@ -12,7 +12,9 @@ import { ABNORMAL, Socket } from "./socket.js";
  * @typedef {Options & {
  *   nodes: import("./nodes.js").Nodes,
  *   tokens: import("./tokens.js").Tokens,
+ *   reachability: import("./reachability.js").Reachability,
  *   pingMs: number,
+ *   readinessMs: number,
  *   timeoutMs: number,
  * }} Settings
  */
@@ -95,6 +97,26 @@ export class Connection {
     if (this.#settings.nodes.urls.length > 1) this.#socket?.end(ABNORMAL, "the node cannot serve requests");
   }
 
+  get mayRenewToken() {
+    return this.#settings.tokens.isRenewable;
+  }
+
+  /**
+   * Asks for a new token and offers it to the node, which checks it before it reads the next frame. Never rejects.
+   * @returns {Promise<boolean>} Whether a token was offered.
+   */
+  async renewToken() {
+    const socket = this.#socket;
+    this.#settings.tokens.discard(this.#token);
+    const token = await this.#settings.tokens.get().catch((error) => {
+      if (!isTransient(error)) this.close(STATUS_CODES + error.status, error.message);
+    });
+    if (socket !== this.#socket || !token || token === this.#acceptedToken) return false;
+    this.#token = token;
+    this.send({ type: "auth", token });
+    return true;
+  }
+
   /** Replaces the socket with one to the same node that has `me=true`. */
   redialWithMe() {
     this.wantsMe = true;
@@ -124,12 +146,12 @@ export class Connection {
     this.#retry.clear();
     try {
       this.#token = await this.#settings.tokens.get();
+      requireGlobals("WebSocket", "TextEncoder");
       if (!this.#isClosed) this.#dial(this.#settings.nodes.urls[0]);
-    } catch (error) {
-      // Any other error is the runtime's: it has no WebSocket, or forbids this address.
-      if (!(error instanceof AccordError)) this.close(BAD_REQUEST, String(error));
-      else if (isTransient(error)) this.#ended(ABNORMAL, error.message);
-      else this.close(STATUS_CODES + error.status, error.message);
+    } catch (thrown) {
+      const error = asAccordError(thrown);
+      if (isTransient(error)) this.#ended(ABNORMAL, error.message);
+      else this.close(error.status ? STATUS_CODES + error.status : BAD_REQUEST, error.message);
     }
   }
 
@@ -164,6 +186,7 @@ export class Connection {
    * @param {string} url
    */
   #receive(frame, url) {
+    this.#settings.reachability.onFrame();
     if (frame.type === "hello") {
       this.#refusals = 0;
       this.#acceptedToken = this.#token;
@@ -206,9 +229,9 @@ export class Connection {
    * @param {string} url
    */
   #watch(url, wasUnready = false) {
-    const { nodes, pingMs, timeoutMs } = this.#settings;
+    const { nodes, readinessMs, timeoutMs } = this.#settings;
     const socket = this.#socket;
-    this.#readiness.set(pingMs, async () => {
+    this.#readiness.set(readinessMs, async () => {
       const isUnreadyNow = nodes.urls.length > 1 && (await isUnready(url, timeoutMs));
       if (socket !== this.#socket) return;
       this.#watch(url, isUnreadyNow);
@@ -222,21 +245,10 @@ export class Connection {
    * @param {number} leftMs
    */
   #renewWithin(leftMs) {
-    const { tokens } = this.#settings;
     const socket = this.#socket;
-    if (!tokens.isRenewable) return;
+    if (!this.mayRenewToken) return;
     this.#renewal.set(Math.max(leftMs / 2, PAUSE_MS), async () => {
-      tokens.discard(this.#token);
-      try {
-        const token = await tokens.get();
-        if (socket === this.#socket && token && token !== this.#acceptedToken) {
-          this.#token = token;
-          return this.send({ type: "auth", token });
-        }
-      } catch (thrown) {
-        const error = /** @type {AccordError} */ (thrown);
-        if (!isTransient(error)) this.close(STATUS_CODES + error.status, error.message);
-      }
+      if (await this.renewToken()) return;
       // Ends at the latest when the node closes the socket of the expired token.
       if (socket === this.#socket) this.#renewWithin(leftMs / 2);
     });
@@ -249,6 +261,7 @@ export class Connection {
   #ended(code, reason) {
     const { nodes, tokens } = this.#settings;
     this.#socket = undefined;
+    this.#settings.reachability.onDisconnect();
     this.#joins.clear();
     this.#renewal.clear();
     this.#readiness.clear();

@@ -17,6 +17,14 @@ export class Emitter {
 
   /**
    * @protected
+   * @param {keyof Events} [event] Default: any event.
+   */
+  hasListener(event) {
+    return [...this.#entries].some((entry) => !event || entry.event === event);
+  }
+
+  /**
+   * @protected
    * @template {keyof Events} Name
    * @param {Name} event
    * @param {Events[Name]} value

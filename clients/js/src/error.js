@@ -1,4 +1,6 @@
 const DATA_DEPTH_MAX = 32;
+export const RUNTIME_FAILED = "/problems/unsupported-runtime";
+export const BLOCKED = "/problems/blocked";
 
 /** A refusal by the cluster, or by the client on its behalf. */
 export class AccordError extends Error {
@@ -39,6 +41,21 @@ export function unsupported() {
     501,
     "/problems/not-finalized",
   );
+}
+
+/**
+ * Reports a missing API of the runtime as a permanent error.
+ * @param {string[]} names Of globals.
+ */
+export function requireGlobals(...names) {
+  const missing = names.find((name) => !(/** @type {any} */ (globalThis)[name]));
+  const advice = missing === "WebSocket" ? " Node.js 20 needs --experimental-websocket." : "";
+  if (missing) throw new AccordError(`This runtime has no ${missing}.${advice}`, 0, RUNTIME_FAILED);
+}
+
+/** @param {unknown} thrown Any other exception comes from the runtime, and would recur in each attempt. */
+export function asAccordError(thrown) {
+  return thrown instanceof AccordError ? thrown : new AccordError(String(thrown), 0, RUNTIME_FAILED);
 }
 
 /**

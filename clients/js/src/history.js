@@ -51,7 +51,7 @@ export class History {
    */
   async page(route, query, signal) {
     const path = withQuery(this.#path + route, { ...query, changes: true, username: this.username });
-    const { body, headers } = await exchange(this.#settings, path, { signal });
+    const { body, headers } = await exchange(this.#settings, path, { signal }, hasMessages);
     return {
       messages: [body].flat().sort((a, b) => a.seq - b.seq),
       era: headers.get("Accord-Era") ?? undefined,
@@ -86,4 +86,9 @@ export class History {
   record(frame) {
     for (const frames of this.#recordings) if (frames.length <= RECORDED_MAX) frames.push(frame);
   }
+}
+
+/** @param {any} body */
+function hasMessages(body) {
+  return [body].flat().every((message) => message?.seq);
 }

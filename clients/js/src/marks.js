@@ -5,8 +5,8 @@
 
 import { AccordError } from "./error.js";
 import { MY_CHANNELS } from "./memberships.js";
-import { asUser, listPage, request } from "./rest.js";
-import { abortable, backoffMs, isTransient, Timer } from "./retry.js";
+import { asUser, isEmpty, listPage, request } from "./rest.js";
+import { abortable, backgroundTimeout, backoffMs, isTransient, Timer } from "./retry.js";
 
 /** @typedef {{path: string, seq: number, head: number}} Mark `head` is a `seq` that is known to exist. */
 /** @typedef {Mark & {failures: number, done: Promise<void>, settle(outcome?: Promise<void>): void}} Queued */
@@ -105,8 +105,7 @@ export class ReadMarks {
     this.#lookup.clear();
     this.#closing.abort();
     const error = new AccordError("The client was closed.", 0, "/problems/closed");
-    // Unlike `setTimeout`, this timer does not keep a process alive.
-    AbortSignal.timeout(CLOSING_MS).addEventListener("abort", () => this.#closed.abort(error));
+    backgroundTimeout(CLOSING_MS, () => this.#closed.abort(error));
   }
 
   /** @param {string} id */
@@ -184,7 +183,7 @@ export class ReadMarks {
   async #put(id, mark) {
     const options = { method: "PUT", body: { seq: mark.seq }, signal: this.#closed.signal };
     try {
-      await request(this.#settings, asUser(this.#settings, `${mark.path}/read`), options);
+      await request(this.#settings, asUser(this.#settings, `${mark.path}/read`), options, isEmpty);
       mark.failures = 0;
       mark.settle();
     } catch (error) {

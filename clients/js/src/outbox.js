@@ -40,6 +40,8 @@ export class Outbox {
   #saved;
   /** @type {WeakMap<Write, number>} Attempts that may have taken effect. */
   #attempts = new WeakMap();
+  /** @type {WeakSet<Write>} */
+  #newNonces = new WeakSet();
 
   /** @param {Saved} saved Used from the first call on; what it holds goes first. */
   restore(saved) {
@@ -65,6 +67,7 @@ export class Outbox {
     const given = Object.entries(fields).filter(([, value]) => value !== undefined);
     const write = { nonce: randomKey(), ...Object.fromEntries(given), timestamp };
     this.writes = [...this.writes, write];
+    if (!fields.nonce) this.#newNonces.add(write);
     if (isPending(write)) {
       this.pending = [...this.pending, write];
       this.#saved?.add(write);
@@ -72,43 +75,73 @@ export class Outbox {
     return new Promise((resolve, reject) => this.#callers.set(write, { resolve, reject }));
   }
 
-  /** @param {1 | -1} change 1 when the first write is sent, -1 when that certainly had no effect. */
-  countAttempt(change) {
-    const [first] = this.writes;
-    this.#attempts.set(first, (this.#attempts.get(first) ?? 0) + change);
-  }
-
-  /** Whether the first write may have taken effect. */
-  get isInDoubt() {
-    return Boolean(this.#attempts.get(this.writes[0]));
-  }
-
-  /** Whether an attempt before the latest one may have stored the first write. */
-  get isRepeated() {
-    return Number(this.#attempts.get(this.writes[0])) > 1;
-  }
-
-  /** Whether the first write is too old to be sent safely. */
-  get isExpired() {
-    return Date.now() - this.writes[0].timestamp > AGE_MS_MAX;
+  /**
+   * @param {Write} write
+   * @param {1 | -1} change 1 when it is sent, -1 when that certainly had no effect.
+   */
+  countAttempt(write, change) {
+    this.#attempts.set(write, (this.#attempts.get(write) ?? 0) + change);
   }
 
   /**
-   * Takes the first write out, and answers its caller.
-   * @param {object} outcome An `AccordError`, or the fields of the ack.
+   * Whether the write may have taken effect.
+   * @param {Write} write
+   */
+  isInDoubt(write) {
+    return Boolean(this.#attempts.get(write));
+  }
+
+  /**
+   * Whether an attempt before the latest one may have stored the write.
+   * @param {Write} write
+   */
+  isRepeated(write) {
+    return Number(this.#attempts.get(write)) > 1;
+  }
+
+  /**
+   * Whether this outbox generated the nonce, so that no earlier program can have used it.
+   * @param {Write} write
+   */
+  hasNewNonce(write) {
+    return this.#newNonces.has(write);
+  }
+
+  /** @param {object} result Answers the first write, and removes it. */
+  resolve(result) {
+    this.#callers.get(this.writes[0])?.resolve(result);
+    this.#shift(false);
+  }
+
+  /**
+   * Fails the first write, and removes it.
+   * @param {AccordError} error
+   * @param {boolean} staysSaved
    * @returns {Pending | undefined} The write, if it was in `pending`.
    */
-  settle(outcome, staysSaved = false) {
+  reject(error, staysSaved) {
+    this.#callers.get(this.writes[0])?.reject(error);
+    return this.#shift(staysSaved);
+  }
+
+  /** @param {boolean} staysSaved */
+  #shift(staysSaved) {
     const [first, ...rest] = this.writes;
     this.writes = rest;
-    if (outcome instanceof AccordError) this.#callers.get(first)?.reject(outcome);
-    else this.#callers.get(first)?.resolve(outcome);
     this.#callers.delete(first);
     if (!isPending(first)) return;
     this.pending = this.pending.slice(1);
     if (!staysSaved) this.#saved?.remove(first);
     return first;
   }
+}
+
+/**
+ * Whether a write is too old to be sent safely.
+ * @param {Write} write
+ */
+export function isExpired(write) {
+  return Date.now() - write.timestamp > AGE_MS_MAX;
 }
 
 /**

@@ -1,9 +1,27 @@
 // Requests that fail over. Each can be repeated: a write carries the same key in every attempt.
 
-import { AccordError, checkArgument, checkIntegers, errorOf, withKey } from "./error.js";
-import { abortable, backoffMs, isTransient, mayHaveApplied, randomKey } from "./retry.js";
+import {
+  AccordError,
+  BLOCKED,
+  checkArgument,
+  checkIntegers,
+  errorOf,
+  requireGlobals,
+  withKey,
+} from "./error.js";
+import {
+  abortable,
+  backoffMs,
+  isTransient,
+  mayHaveApplied,
+  mayLackRight,
+  randomKey,
+  throwIfAborted,
+  withDeadline,
+} from "./retry.js";
 
 /** @typedef {Record<string, string | number | boolean | undefined>} Query */
+/** @typedef {(body: any) => unknown} Expected Whether a successful response has the shape that a node gives it. */
 
 /** The most items that a page of a list has. */
 const LIST_MAX = 1_000;
@@ -18,10 +36,16 @@ const RETRY_AFTER_MS_MAX = 10_000;
  * @param {import("./connection.js").Settings} settings
  * @param {string} path
  * @param {import("./types.js").RequestOptions} options
+ * @param {Expected} [isExpected]
  */
-export async function request(settings, path, options) {
-  return (await exchange(settings, path, options)).body;
+export async function request(settings, path, options, isExpected) {
+  return (await exchange(settings, path, options, isExpected)).body;
 }
+
+/** @type {Expected} */
+export const hasId = (body) => body?.id;
+/** @type {Expected} */
+export const isEmpty = (body) => body === undefined;
 
 /**
  * @param {string} path
@@ -53,7 +77,12 @@ export function asUser({ username }, path, query) {
  */
 export async function listPage(settings, path, { limit = LIST_MAX, cursor, signal }) {
   checkIntegers({ limit }, 1, LIST_MAX);
-  const { body, headers } = await exchange(settings, asUser(settings, path, { limit, cursor }), { signal });
+  const { body, headers } = await exchange(
+    settings,
+    asUser(settings, path, { limit, cursor }),
+    { signal },
+    Array.isArray,
+  );
   const next = headers.get("Link")?.match(/[?&]cursor=([^&>]*)/)?.[1];
   return { items: body, next: next && decodeURIComponent(next) };
 }
@@ -63,16 +92,18 @@ export async function listPage(settings, path, { limit = LIST_MAX, cursor, signa
  * @param {import("./connection.js").Settings} settings
  * @param {string} path
  * @param {import("./types.js").RequestOptions} options
+ * @param {Expected} [isExpected]
  */
-export async function exchange(settings, path, options) {
+export async function exchange(settings, path, options, isExpected = () => true) {
   // Anything else could extend the host's name, and send the token there.
   checkArgument(path[0] === "/", 'A path must begin with "/".');
+  requireGlobals("fetch", "Headers");
   const { signal = new AbortController().signal } = options;
   const init = prepare(options, settings.cookie);
   const key = init.headers.get("Idempotency-Key");
   let isInDoubt = false;
   try {
-    return await tryNodes(settings, path, init, signal, (error) => {
+    return await tryNodes(settings, { path, init, isExpected }, signal, (error) => {
       isInDoubt ||= mayHaveApplied(error);
     });
   } catch (error) {
@@ -82,34 +113,49 @@ export async function exchange(settings, path, options) {
 
 /**
  * @param {import("./connection.js").Settings} settings
- * @param {string} path
- * @param {RequestInit & {headers: Headers}} init
+ * @param {{path: string, init: RequestInit & {headers: Headers}, isExpected: Expected}} call
  * @param {AbortSignal} signal
  * @param {(error: AccordError) => void} onFailure
  */
-async function tryNodes(settings, path, init, signal, onFailure) {
-  const { nodes, tokens } = settings;
+async function tryNodes(settings, { path, init, isExpected }, signal, onFailure) {
+  const { nodes, tokens, reachability, timeoutMs } = settings;
+  const isGenuine = (/** @type {Response} */ response, /** @type {unknown} */ body) =>
+    hasApiType(path, response) && isExpected(body);
   let mayRenew = tokens.isRenewable;
   for (let attempts = 1; ; attempts++) {
     const token = await abortable(tokens.get(), signal);
     if (token) init.headers.set("Authorization", `Bearer ${token}`);
     const [url] = nodes.urls;
-    const deadline = AbortSignal.any([signal, AbortSignal.timeout(settings.timeoutMs + LEADER_WAIT_MS)]);
+    const send = async (/** @type {AbortSignal} */ deadline) => {
+      const result = await attempt(url + path, { ...init, signal: deadline }, isGenuine);
+      if (!signal.aborted) reachability.onAttempt(result.error?.status === 0 && !deadline.aborted);
+      return result;
+    };
     const {
       body,
       headers,
       error,
       retryAfterMs = 0,
-    } = await attempt(url + path, { ...init, signal: deadline });
+    } = await withDeadline(timeoutMs + LEADER_WAIT_MS, send, signal);
     if (!error) return { body, headers };
     onFailure(error);
-    signal.throwIfAborted();
-    if (error.status === 401 && mayRenew) {
+    throwIfAborted(signal);
+    if ((error.status === 401 || mayLackRight(error)) && mayRenew) {
       mayRenew = false;
       tokens.discard(token);
-      continue;
+      // If the token function fails or has nothing newer, the 403 stands.
+      if (
+        error.status === 401 ||
+        token !==
+          (await abortable(
+            tokens.get().catch(() => token),
+            signal,
+          ))
+      )
+        continue;
     }
     const rounds = attempts / nodes.urls.length;
+    if (rounds >= ROUNDS && reachability.isBlocked) throw blocked();
     if (!isTransient(error) || rounds >= ROUNDS || retryAfterMs > RETRY_AFTER_MS_MAX) throw error;
     const isLimited = error.status === 429;
     if (!isLimited) nodes.demote(url);
@@ -120,6 +166,24 @@ async function tryNodes(settings, path, init, signal, onFailure) {
       );
     }
   }
+}
+
+function blocked() {
+  const message =
+    "The WebSocket works, but no HTTP request reaches a node. " +
+    "Check the CORS headers and routes of the proxy, and the page's Content-Security-Policy.";
+  return new AccordError(message, 0, BLOCKED);
+}
+
+/**
+ * A maintenance page or a captive portal answers with status 200 too.
+ * @param {string} path
+ * @param {Response} response A successful one.
+ */
+function hasApiType(path, { status, headers }) {
+  const type = headers.get("Content-Type") ?? "";
+  if (!path.startsWith("/api")) return true;
+  return status > 201 ? !type.includes("html") : /json|octet-stream|event-stream/.test(type);
 }
 
 /**
@@ -141,18 +205,23 @@ function prepare(options, cookie) {
 /**
  * @param {string} url
  * @param {RequestInit} init
+ * @param {(response: Response, body: unknown) => unknown} isGenuine Whether a node sent a successful response.
  * @returns {Promise<
  *   | {body: any, headers: Headers, error?: undefined, retryAfterMs?: undefined}
  *   | {body?: undefined, headers?: undefined, error: AccordError, retryAfterMs?: number}
  * >}
  */
-async function attempt(url, init) {
+async function attempt(url, init, isGenuine) {
   try {
     const response = await fetch(url, init);
     const { ok, status, headers } = response;
     const text = await response.text();
     const body = text && headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text || undefined;
-    if (ok) return { body, headers };
+    if (ok && isGenuine(response, body)) return { body, headers };
+    if (ok)
+      return {
+        error: new AccordError("The response is not from an Accord node.", 0, "/problems/unreachable"),
+      };
     const message = body?.message ?? `The node answered ${status}.`;
     return {
       error: errorOf({ ...body, message, status, problem: body?.type }),
@@ -172,8 +241,8 @@ async function attempt(url, init) {
  * @param {number} timeoutMs
  */
 export async function isUnready(url, timeoutMs) {
-  const { error } = await attempt(`${url}/readyz`, {
-    signal: AbortSignal.timeout(timeoutMs + LEADER_WAIT_MS),
-  });
+  const { error } = await withDeadline(timeoutMs + LEADER_WAIT_MS, (signal) =>
+    attempt(`${url}/readyz`, { signal }, () => true),
+  );
   return error?.status === 503;
 }

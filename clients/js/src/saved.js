@@ -21,9 +21,7 @@ export class Saved {
   load() {
     /** @type {Pending[]} */
     const found = [];
-    for (let index = 0; index < this.#storage.length; index++) {
-      const key = this.#storage.key(index);
-      if (!key?.startsWith(this.#prefix)) continue;
+    for (const key of this.#keys()) {
       try {
         const pending = JSON.parse(this.#storage.getItem(key) ?? "");
         if (key === this.#prefix + pending.nonce && typeof pending.message === "string") found.push(pending);
@@ -45,6 +43,20 @@ export class Saved {
 
   /** @param {Pending} pending */
   remove(pending) {
-    this.#storage.removeItem(this.#prefix + pending.nonce);
+    try {
+      this.#storage.removeItem(this.#prefix + pending.nonce);
+    } catch {
+      // A later session sends the message again, and its nonce prevents a duplicate.
+    }
+  }
+
+  #keys() {
+    try {
+      const keys = Array.from({ length: this.#storage.length }, (_, index) => this.#storage.key(index) ?? "");
+      return keys.filter((key) => key.startsWith(this.#prefix));
+    } catch {
+      // The browser denies access to the storage. Messages are then sent from memory.
+      return [];
+    }
   }
 }

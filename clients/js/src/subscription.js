@@ -1,17 +1,17 @@
-// The protocol of one channel: joining, resuming and sending.
+// The protocol of one channel: joining and resuming. Its pipeline sends the writes.
 //
 // Invariants: frames are accepted only from the latest join, in the cursor's era. Only a frame with a position
 // moves the cursor: an ack can overtake changes. Each message is delivered once, directly after its predecessor.
-// Only the outbox's first write is under way, since a node that refuses one still accepts the next.
 
 import { presenceOf } from "./activity.js";
 import { eraChanged } from "./appender.js";
 import { isAfter, messageOf, seqOf } from "./changes.js";
 import { STATUS_CODES } from "./connection.js";
-import { AccordError, errorOf, unsupported, withKey } from "./error.js";
+import { AccordError, asAccordError, errorOf, unsupported } from "./error.js";
 import { PAGE_MAX } from "./history.js";
-import { Outbox } from "./outbox.js";
-import { backoffMs, FAILURES_PER_NODE, mayHaveApplied, mayPass, randomKey, Timer } from "./retry.js";
+import { isExpired, Outbox } from "./outbox.js";
+import { Pipeline } from "./pipeline.js";
+import { backoffMs, FAILURES_PER_NODE, mayLackRight, mayPass, randomKey, Timer } from "./retry.js";
 import { Saved } from "./saved.js";
 
 /** @import { Appender } from "./appender.js" */
@@ -63,6 +63,7 @@ export class Subscription {
   #target;
   #owner;
   #outbox = new Outbox();
+  #pipeline;
   /** @type {Set<Appender>} */
   #appenders = new Set();
   #retry = new Timer();
@@ -70,7 +71,9 @@ export class Subscription {
   /** @type {string | undefined} The nonce of the latest join on this socket. */
   #attempt;
   #isJoined = false;
-  #isSending = false;
+  #resets = 0;
+  /** Whether the token was renewed since the last successful join. A further refusal is final. */
+  #hasRenewed = false;
   #isLeaving = false;
 
   /**
@@ -82,21 +85,30 @@ export class Subscription {
     this.#connection = connection;
     this.#target = target;
     this.#owner = owner;
-    if (target.after === undefined) return;
-    this.#beginAt(String(target.after));
-    this.era = target.era;
-  }
-
-  start() {
-    const { routes } = this.#connection;
-    const previous = routes.get(this.#target.channel);
+    const previous = connection.routes.get(target.channel);
     // It was left but is still sending; its messages stay ahead of new ones.
     if (previous instanceof Subscription) {
       this.#outbox = previous.#outbox;
       this.#appenders = previous.#appenders;
       previous.#detach();
     }
-    routes.set(this.#target.channel, this);
+    this.#pipeline = new Pipeline(connection, target.channel, this.#outbox, {
+      obstacle: (write) => this.#obstacle(write),
+      acknowledged: (write, ack) => this.#acknowledged(write, ack),
+      failed: owner.failed,
+      stalled: (error) => owner.update({ error }),
+      flushed: () => {
+        owner.update({ pending: this.#outbox.pending });
+        this.#leaveIfIdle();
+      },
+    });
+    if (target.after === undefined) return;
+    this.#beginAt(String(target.after));
+    this.era = target.era;
+  }
+
+  start() {
+    this.#connection.routes.set(this.#target.channel, this);
     this.onState();
   }
 
@@ -104,7 +116,7 @@ export class Subscription {
   addState() {
     if (this.#target.state) return;
     this.#target.state = true;
-    if (this.#attempt) this.#rejoin();
+    if (this.#attempt && !this.#needsHistory) this.#rejoin();
   }
 
   /**
@@ -113,7 +125,7 @@ export class Subscription {
    */
   write(fields, dependsOnEra = fields.seq || fields.thread) {
     const answered = this.#outbox.add({ ...fields, era: dependsOnEra ? this.era : undefined });
-    this.#flush();
+    this.#pipeline.flush();
     return answered;
   }
 
@@ -142,7 +154,7 @@ export class Subscription {
   /** Ends as soon as all writes and streams have ended. */
   leave() {
     this.#isLeaving = true;
-    this.#flush();
+    this.#pipeline.flush();
   }
 
   onState() {
@@ -162,7 +174,6 @@ export class Subscription {
 
   /** @param {ServerFrame} frame */
   onFrame(frame) {
-    const isForWrite = this.#isSending && frame.nonce === this.#outbox.writes[0]?.nonce;
     if (this.#isJoined) for (const appender of this.#appenders) appender.onFrame(frame);
     switch (frame.type) {
       case "joined":
@@ -171,12 +182,10 @@ export class Subscription {
         if (frame.status && this.#isJoined) this.#interrupted(errorOf(frame));
         return;
       case "error":
-        if (isForWrite) this.#refused(errorOf(frame));
-        else if (frame.nonce && frame.nonce === this.#attempt) this.#interrupted(errorOf(frame));
-        return;
+        if (frame.nonce && frame.nonce === this.#attempt) return this.#interrupted(errorOf(frame));
+        return this.#pipeline.onFrame(frame);
       case "ack":
-        if (isForWrite) this.#acknowledged(frame);
-        return;
+        return this.#pipeline.onFrame(frame);
       case "message":
       case "edited":
       case "deleted":
@@ -203,9 +212,10 @@ export class Subscription {
     this.#attempt = nonce;
     if (this.#needsHistory) {
       const reading = history ? this.#owner.page({ limit: history }) : this.#findKept();
-      const page = await reading.catch((/** @type {AccordError} */ error) => error);
+      const page = await reading.catch(asAccordError);
       if (nonce !== this.#attempt) return;
-      if (page instanceof Error) return this.#interrupted(page);
+      // A request renews the token itself after a 403.
+      if (page instanceof AccordError) return this.#interrupted(page, page.status !== 403);
       this.era = page.era;
       this.#last = page.messages.at(-1);
       this.#beginAt(page.pos ?? String(this.#last?.seq ?? 0));
@@ -257,6 +267,7 @@ export class Subscription {
     this.hasPositions = pos !== undefined;
     if (this.cursor === undefined) this.#beginAt(this.#joinedPos);
     this.#isJoined = true;
+    this.#hasRenewed = false;
     this.#owner.update({
       status: "joined",
       era,
@@ -268,7 +279,7 @@ export class Subscription {
     for (const appender of this.#appenders) appender.resume(era);
     if (this.#awaitsSnapshot) this.#waitForSnapshot(SNAPSHOT_WAIT_MS);
     this.#checkReplay();
-    this.#flush();
+    this.#pipeline.resume(this.hasPositions);
   }
 
   /** @param {number} waitMs */
@@ -309,7 +320,7 @@ export class Subscription {
       this.seq = preceding;
     }
     if (isAfter(pos, this.cursor)) this.cursor = pos;
-    if (!this.#isSending) this.#failures = 0;
+    this.#failures = 0;
     if (frame.type === "state") this.#applyState(frame);
     else this.#apply(frame);
     this.#checkReplay();
@@ -337,24 +348,42 @@ export class Subscription {
     this.#owner.apply(frame, isNew);
   }
 
-  /** @param {ServerFrame & {type: "ack"}} frame */
-  #acknowledged(frame) {
+  /**
+   * @param {Write} write
+   * @param {import("./pipeline.js").Ack} frame
+   */
+  #acknowledged(write, frame) {
     const { type, channel, nonce, ...answer } = frame;
-    if (this.#outbox.writes[0].type) return this.#settle(answer);
+    this.#failures = 0;
+    if (write.type) return answer;
     // The ack of a repeated nonce has the original text, even if the message was edited or deleted since.
-    const isCurrent = !this.#outbox.isRepeated && frame.seq > seqOf(this.#joinedPos);
+    const isCurrent = !this.#outbox.isRepeated(write) && frame.seq > seqOf(this.#joinedPos);
     // The message leaves `pending` and enters `messages` in one step. Its own frame still follows.
     if (isCurrent && frame.seq === this.seq + 1) this.#apply({ ...frame, type: "message" });
     this.#owner.posted(frame.seq);
-    this.#settle({ ...messageOf(frame), ...(frame.hint && { hint: frame.hint }) });
+    return { ...messageOf(frame), ...(frame.hint && { hint: frame.hint }) };
   }
 
   /** @param {AccordError} error Why the join failed, or the node ended the subscription. */
-  #interrupted(error) {
+  #interrupted(error, mayRenew = true) {
+    // A private channel answers 404 to a token that does not name it.
+    const isRefused = mayLackRight(error) || (error.status === 404 && !this.#isJoined);
+    if (isRefused && mayRenew && !this.#hasRenewed && this.#connection.mayRenewToken)
+      return void this.#renew();
     if (error.status === 410) this.#skipGap(error);
-    else if (!mayPass(error)) return this.#close(error, error.status === 401);
+    else if (!mayPass(error)) return this.#close(error, error.status === 401 || error.status === 0);
     this.#reset();
-    this.#retryAfter(error, () => this.#join());
+    this.#owner.update({ error });
+    this.#retry.set(backoffMs(++this.#failures), () => this.#join());
+    if (error.status >= 500 && this.#failures % FAILURES_PER_NODE === 0) this.#connection.failOver();
+  }
+
+  async #renew() {
+    this.#reset();
+    this.#hasRenewed = true;
+    const resets = this.#resets;
+    await this.#connection.renewToken();
+    if (resets === this.#resets) this.#join();
   }
 
   /** @param {AccordError} error */
@@ -369,82 +398,28 @@ export class Subscription {
     this.#owner.gap(error);
   }
 
-  #flush() {
-    while (this.#isJoined && !this.#isSending && this.#outbox.writes.length > 0) {
-      const [write] = this.#outbox.writes;
-      const error = this.#obstacle(write);
-      if (error) this.#fail(error);
-      else this.#send(write);
-    }
-    this.#owner.update({ pending: this.#outbox.pending });
-    this.#leaveIfIdle();
-  }
-
   #leaveIfIdle() {
     if (this.#isLeaving && this.#outbox.writes.length + this.#appenders.size === 0) this.#detach();
   }
 
-  /** @param {Write} write The first one. */
-  #obstacle({ type, data, thread, follows, posted_at, streaming, era }) {
-    if (this.#outbox.isExpired)
+  /** @param {Write} write */
+  #obstacle(write) {
+    const { type, data, thread, follows, posted_at, streaming, era } = write;
+    if (isExpired(write))
       return new AccordError("The message was not confirmed within a day.", 0, "/problems/expired");
     if (era && era !== this.era) return eraChanged();
     if (!this.hasPositions && (type || data || thread || follows || posted_at || streaming))
       return unsupported();
   }
 
-  /** @param {Write} write */
-  #send({ era, posted_at, ...fields }) {
-    this.#isSending = true;
-    this.#outbox.countAttempt(1);
-    this.#connection.send({ type: "send", channel: this.#target.channel, ...fields, timestamp: posted_at });
-  }
-
-  /** @param {AccordError} error */
-  #refused(error) {
-    if (!mayHaveApplied(error)) this.#outbox.countAttempt(-1);
-    if (!mayPass(error)) return this.#settle(error);
-    this.#retryAfter(error, () => {
-      this.#isSending = false;
-      this.#flush();
-    });
-  }
-
-  /** @param {object} outcome An `AccordError`, or the fields of the ack. */
-  #settle(outcome) {
-    if (outcome instanceof AccordError) this.#fail(outcome);
-    else this.#outbox.settle(outcome);
-    this.#retry.clear();
-    this.#failures = 0;
-    this.#isSending = false;
-    this.#owner.update({ error: undefined });
-    this.#flush();
-  }
-
-  /** @param {AccordError} error */
-  #fail(error, staysSaved = false) {
-    const outcome = this.#outbox.isInDoubt ? withKey(error, this.#outbox.writes[0].nonce) : error;
-    const pending = this.#outbox.settle(outcome, staysSaved);
-    if (pending) this.#owner.failed(pending, outcome);
-  }
-
-  /**
-   * @param {AccordError} error
-   * @param {() => void} action
-   */
-  #retryAfter(error, action) {
-    this.#owner.update({ error });
-    this.#retry.set(backoffMs(++this.#failures), action);
-    if (error.status >= 500 && this.#failures % FAILURES_PER_NODE === 0) this.#connection.failOver();
-  }
-
   #reset() {
+    this.#resets++;
     this.#retry.clear();
     this.#snapshotWait.clear();
     this.isReplayed = false;
     this.#attempt = undefined;
     this.#isJoined = false;
-    this.#isSending = false;
+    this.#pipeline.pause();
     for (const appender of this.#appenders) appender.pause();
     this.#owner.update({ status: "joining", isCaughtUp: false, pending: this.#outbox.pending });
   }
@@ -454,7 +429,7 @@ export class Subscription {
    * @param {boolean} staysSaved Whether a later session can still send what is pending.
    */
   #close(error, staysSaved) {
-    while (this.#outbox.writes.length > 0) this.#fail(error, staysSaved);
+    this.#pipeline.close(error, staysSaved);
     this.#owner.update({ status: "closed", error, pending: [] });
     this.#detach();
     for (const appender of this.#appenders) appender.fail(error);

@@ -1,5 +1,5 @@
 import { AccordError } from "./error.js";
-import { abortable } from "./retry.js";
+import { abortable, withDeadline } from "./retry.js";
 
 /** A token function that hangs must not block the client for good. */
 const FETCH_MS_MAX = 30_000;
@@ -38,7 +38,9 @@ export class Tokens {
     this.#isFetching = true;
     try {
       this.#value =
-        typeof source === "function" ? await abortable(source(), AbortSignal.timeout(FETCH_MS_MAX)) : source;
+        typeof source === "function"
+          ? await withDeadline(FETCH_MS_MAX, (signal) => abortable(source(), signal))
+          : source;
     } finally {
       this.#isFetching = false;
     }

@@ -4,12 +4,12 @@
  * @typedef {object} Options
  * @property {string} [username] May be left out with a token or a cookie.
  * @property {string | (() => string | undefined | Promise<string | undefined>)} [token] A function is
- *   called again when its token is about to expire or was refused. If it throws an `AccordError` with
+ *   called again when its token is about to expire, was refused or lacks a right. If it throws an `AccordError` with
  *   status 401 or 403 the client closes; after any other error it is called again later.
  * @property {boolean} [cookie] Authenticate with the browser's cookie.
  * @property {Store} [storage] Keeps unacknowledged messages over reloads: `localStorage`, say.
  * @property {boolean} [shuffle] `false` tries the nodes in the order given. Default: random order.
- * @property {number} [pingMs] Silence after which the node is pinged. Default: 10,000.
+ * @property {number} [pingMs] Silence after which the node is pinged. Default: 2,500.
  * @property {number} [timeoutMs] Time for a node to greet or to answer a ping; a REST attempt gets
  *   5 s more, since a node waits that long for a leader. Default: 5,000.
  */

@@ -190,7 +190,7 @@ it("bad arguments of changes are named", async (t) => {
 it("a conditional send and a stop have the era before the join", async (t) => {
   const { accord, answers, fetches } = await scripted(t);
   const channel = accord.channel(ID, ID, { after: 5, era: "A" });
-  answers.push(page({}), page({}));
+  answers.push(page({ id: ID }), page({ id: ID }));
   await channel.send("x", { ifMatch: 5 });
   await channel.stop(5);
   assert.deepEqual(

@@ -46,6 +46,14 @@ it("a node that answers pings is kept, and a silent one is left", async (t) => {
   assert.equal(accord.state.reason, "the node does not answer");
 });
 
+it("a client leaves a frozen node before presence drops its user", async (t) => {
+  const { join, sockets, tick } = await scripted(t);
+  await join();
+  // Presence lasts 10 s from the node's last heartbeat, which may be 1.5 s old.
+  for (let ms = 0; ms < 8_000; ms += 250) await tick(250);
+  assert.equal(sockets[1]?.host, "two.invalid");
+});
+
 it("a closed client connects no more", async (t) => {
   const { accord, close, tick, sockets } = await scripted(t);
   close(1006);

@@ -3,7 +3,7 @@ import { describe, it } from "node:test";
 import { build } from "esbuild";
 import { createElement } from "react";
 import { renderToString } from "react-dom/server";
-import { useChannel, useConnection, useMemberships, useThread } from "../react.js";
+import { useChannel, useConnection, useMemberships, useSignals, useThread, useValues } from "../react.js";
 import { until } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
@@ -18,7 +18,7 @@ async function application(urls) {
     const root = createRoot(document.querySelector("main"));
     window.show = (channels) => root.render(
       <StrictMode>{channels.map((ids, key) => {
-        const View = ids.seq ? Replies : ids.id ? Chat : Badges;
+        const View = ids.isCounter ? Counter : ids.seq ? Replies : ids.id ? Chat : Badges;
         return <View key={key} accord={accord} {...ids} />;
       })}</StrictMode>);`;
   const stdin = { contents, loader: "jsx", resolveDir: import.meta.dirname };
@@ -74,6 +74,21 @@ describe("the hooks", () => {
     assert.deepEqual(await page.locator("li").allTextContents(), ["reply 👍 1", "root", "reply"]);
   });
 
+  it("show values and signals beside the history", async () => {
+    const { cluster, channel } = world;
+    await cluster.post(channel, "old");
+    const tabs = [await world.tab(), await world.tab()];
+    for (const tab of tabs) {
+      await tab.addScriptTag({ content: await application(cluster.urls) });
+      await tab.evaluate((channel) => show([{ ...channel, isCounter: true }, channel]), channel);
+      await tab.getByText("old").waitFor();
+    }
+    await tabs[0].getByRole("button", { name: "0 clicks" }).click();
+    for (const tab of tabs) await tab.getByRole("button", { name: "1 clicks" }).waitFor();
+    await tabs[0].getByRole("button", { name: "Wave" }).click();
+    await tabs[1].getByText("sample-a waves").waitFor();
+  });
+
   it("show unread counts", async () => {
     const { cluster, channel } = world;
     const page = await world.tab();
@@ -89,6 +104,12 @@ describe("the hooks", () => {
 const Status = () =>
   `${useConnection().status} ${useChannel().status} ${useThread().status} ${useMemberships().status}`;
 
+function Values() {
+  useSignals();
+  return JSON.stringify(useValues().values);
+}
+
 it("the hooks render on a server, without a client", () => {
   assert.equal(renderToString(createElement(Status)), "connecting joining loading loading");
+  assert.equal(renderToString(createElement(Values)), "{}");
 });

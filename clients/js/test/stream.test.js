@@ -64,7 +64,7 @@ it("a surrogate pair is never split", async (t) => {
 it("a stream that exceeds 1 MiB keeps what fits, and is stopped", async (t) => {
   const { stream, ack, answers, fetches, sent } = await opened(t);
   assert.deepEqual([stream.write("é".repeat(1 << 19)), stream.write("x")], [true, false]);
-  answers.push(page({ seq: 1, interrupted: true }));
+  answers.push(page({ id: ID, seq: 1, interrupted: true }));
   for (let window = 0; window < 64; window++) await ack(-1);
   await assert.rejects(stream.end(), { status: 413 });
   assert.equal(sent("append").length, 512);

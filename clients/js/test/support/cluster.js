@@ -52,13 +52,13 @@ class Cluster {
     return this.nodes[id - 1];
   }
 
-  token(user, { allow = ["read", "write"], seconds = 3600, name } = {}) {
+  token(user, { allow = ["read", "write"], seconds = 3600, name, server = "*", channel = "*" } = {}) {
     const claims = {
       sub: user,
       name,
       jti: randomUUID(),
       exp: Math.ceil(Date.now() / 1000) + seconds,
-      accord: allow.length > 0 ? [{ server: "*", channel: "*", allow }] : [],
+      accord: allow.length > 0 ? [{ server, channel, allow }] : [],
     };
     const signed = [{ alg: "HS256", typ: "JWT" }, claims]
       .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))

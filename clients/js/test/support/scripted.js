@@ -15,6 +15,8 @@ export async function scripted(t, options) {
     "fetch",
     async () => answers.shift() ?? Promise.reject(new TypeError()),
   );
+  const { WebSocket, addEventListener, removeEventListener } = globalThis;
+  t.after(() => Object.assign(globalThis, { WebSocket, addEventListener, removeEventListener }));
   const network = new EventTarget();
   globalThis.addEventListener = network.addEventListener.bind(network);
   globalThis.removeEventListener = network.removeEventListener.bind(network);

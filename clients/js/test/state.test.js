@@ -1,0 +1,205 @@
+// Key-value state and signals: rare orders of frames against scripted nodes, and then a real cluster.
+
+import assert from "node:assert/strict";
+import { after, before, describe, it } from "node:test";
+import { becomes, connect } from "./support/clients.js";
+import { startCluster } from "./support/cluster.js";
+import { ID, scripted } from "./support/scripted.js";
+import { until } from "./support/until.js";
+import { read, texts } from "./support/world.js";
+
+const snapshot = (pos, updated, set) => {
+  const versions = Object.fromEntries(Object.keys(set).map((key) => [key, updated]));
+  return { pos, updated, set, versions, deleted: [], snapshot: true };
+};
+
+it("a snapshot hides the frames that it includes, and only the first join asks for it", async (t) => {
+  const { join, receive, reconnect, sent } = await scripted(t);
+  const channel = await join({ state: true }, "0");
+  assert.deepEqual([sent("join")[0].state, channel.isCaughtUp], [true, false]);
+  await receive("state", snapshot("0", "0.2", { a: 2, b: 2 }));
+  const first = channel.values;
+  await receive("state", { pos: "0.1", set: { a: 1 }, deleted: ["b"] });
+  assert.deepEqual([channel.values === first, channel.state.pos, channel.isCaughtUp], [true, "0.1", true]);
+  await reconnect("0.3");
+  assert.deepEqual([sent("join")[0].state, sent("join")[0].after], [undefined, "0.1"]);
+  await receive("state", { pos: "0.2", set: { a: 9 }, deleted: [] });
+  await receive("state", { pos: "0.3", set: { c: 3 }, deleted: ["b"] });
+  assert.deepEqual(
+    [first, channel.values, channel.versions].map((object) => ({ ...object })),
+    [
+      { a: 2, b: 2 },
+      { a: 2, c: 3 },
+      { a: "0.2", c: "0.3" },
+    ],
+  );
+});
+
+it("a later snapshot replaces the state, unasked or after a recovery", async (t) => {
+  const { join, joined, receive, sent, tick } = await scripted(t);
+  const channel = await join({ state: true }, "5");
+  const deleted = [];
+  channel.on("values", (change) => deleted.push(change.deleted));
+  await receive("state", snapshot("5", "5", { a: 1, b: 1 }));
+  await receive("state", snapshot("5", "9", { b: 2 }));
+  await receive("left", { status: 410, problem: "/problems/era-changed" });
+  await tick(1000);
+  assert.equal(sent("join")[1].state, true);
+  await joined(2, "2");
+  await receive("state", snapshot("2", "2", {}));
+  await receive("state", { pos: "2.1", set: { c: 1 }, deleted: [] });
+  assert.deepEqual([deleted, { ...channel.values }], [[[], ["a"], ["b"], []], { c: 1 }]);
+});
+
+it("`__proto__` is an ordinary key", async (t) => {
+  const { join, receive, sent } = await scripted(t);
+  const channel = await join({ state: true }, "0");
+  const set = JSON.parse('{"__proto__":{"x":1}}');
+  await receive("state", snapshot("0", "0", set));
+  assert.deepEqual(Object.entries(channel.values), Object.entries(set));
+  await receive("state", { pos: "0.1", set, deleted: [] });
+  channel.transact({ set });
+  assert.deepEqual(
+    [Object.entries(channel.versions), sent("transact")[0].set],
+    [[["__proto__", "0.1"]], set],
+  );
+});
+
+it("an older node has the empty state", async (t) => {
+  const { answers, join, reconnect, sent, tick } = await scripted(t);
+  const channel = await join({ state: true }, "0");
+  answers.push(...[1, 2].map(() => Response.json({ type: "/problems/not-found" }, { status: 404 })));
+  await tick(1000);
+  assert.equal(channel.isCaughtUp, true);
+  await assert.rejects(channel.readState(), { status: 501 });
+  await reconnect("0");
+  assert.equal(sent("join")[0].state, true);
+});
+
+it("a transaction is repeated unchanged, and a failed condition leaves no doubt", async (t) => {
+  const { join, receive, reconnect, sent } = await scripted(t);
+  const channel = await join({}, "0");
+  const value = [1];
+  const failed = channel.transact({ if: { a: undefined }, set: { a: value } }).catch((error) => error);
+  value.push(2);
+  const [frame] = sent("transact");
+  await reconnect("0");
+  assert.deepEqual([sent("transact"), frame.if, frame.set], [[frame], { a: null }, { a: [1] }]);
+  const versions = { a: "0.1" };
+  await receive("error", {
+    nonce: frame.nonce,
+    status: 412,
+    problem: "/problems/version-mismatch",
+    versions,
+  });
+  assert.deepEqual([(await failed).versions, (await failed).key], [versions, undefined]);
+});
+
+it("bad transactions and signals are rejected before they are sent", async (t) => {
+  const { accord, sent } = await scripted(t);
+  const channel = accord.channel(ID, ID);
+  for (const transaction of [
+    undefined,
+    { iff: {} },
+    { if: { a: 1 } },
+    { set: { a: undefined } },
+    { set: new Map([["a", 1]]) },
+    { set: { "\ud83d": 1 } },
+    { add: { a: 0.5 } },
+    { delete: "a" },
+    { message: { message: 1 } },
+  ])
+    await assert.rejects(channel.transact(transaction), TypeError);
+  for (const data of [undefined, "é".repeat(1024)]) assert.throws(() => channel.signal(data), TypeError);
+  channel.signal("offline");
+  assert.deepEqual(sent("signal"), []);
+});
+
+describe("three nodes", () => {
+  let cluster;
+  before(async () => {
+    cluster = await startCluster();
+  });
+  after(() => cluster?.stop());
+
+  /** A channel whose client starts at node `index`. */
+  async function open(t, { server, id }, index, options = { state: true }) {
+    const urls = [...cluster.urls.slice(index), ...cluster.urls.slice(0, index)];
+    const channel = connect(t, urls, { username: `sample-${index}` }).channel(server, id, options);
+    await channel.whenCaughtUp();
+    return channel;
+  }
+
+  it("share transactions, whatever the keys are called", async (t) => {
+    const target = await cluster.channel();
+    const [a, b] = [await open(t, target, 0), await open(t, target, 1)];
+    const set = JSON.parse('{"constructor":null,"gone":1,"ü/&":{"x":[1]}}');
+    const { pos, sums, message } = await a.transact({ set, add: { n: 2 }, message: "moved" });
+    assert.deepEqual([pos, sums.n, message.message], ["1.1", 2, "moved"]);
+    await assert.rejects(b.transact({ if: { n: null }, set: { n: 0 } }), {
+      status: 412,
+      versions: { n: pos },
+    });
+    await assert.rejects(b.transact({ add: { constructor: 1 } }), { status: 409 });
+    await b.transact({ if: { n: pos }, delete: ["gone"] });
+    for (const channel of [a, b, await open(t, target, 2)]) {
+      await becomes(() => ({ ...channel.values }), { constructor: null, "ü/&": { x: [1] }, n: 2 });
+      assert.deepEqual([channel.versions.n, channel.values.toString], [pos, undefined]);
+    }
+    const { values } = await a.readState({ prefix: "ü/&" });
+    assert.deepEqual({ ...values }, { "ü/&": { value: { x: [1] }, version: pos } });
+    assert.deepEqual(texts(b.state.messages), ["moved"]);
+  });
+
+  it("give the state to a second holder", async (t) => {
+    const { server, id } = await cluster.channel();
+    const accord = connect(t, cluster.urls, { username: "sample-a" });
+    const channel = accord.channel(server, id);
+    await channel.transact({ set: { a: 1 }, message: "once" });
+    const sending = channel.send("meanwhile");
+    await accord.channel(server, id, { state: true }).whenCaughtUp();
+    assert.deepEqual({ ...channel.values }, { a: 1 });
+    await sending;
+    await becomes(() => texts(channel.state.messages), ["once", "meanwhile"]);
+  });
+
+  it("deliver a signal to the others", async (t) => {
+    const target = await cluster.channel();
+    const [a, b] = [await open(t, target, 0, {}), await open(t, target, 1, {})];
+    const [own, received] = [[], []];
+    a.on("signal", (signal) => own.push(signal));
+    b.on("signal", (signal) => received.push(signal));
+    const { username, session, data } = await until("a signal", () => a.signal({ x: 1 }) ?? received[0]);
+    assert.deepEqual([username, typeof session, data, own], ["sample-0", "string", { x: 1 }, []]);
+  });
+
+  it("run the README's example", async (t) => {
+    const { server, id } = await cluster.channel();
+    const [, example] = read("README.md").match(/## State and signals\n.*?```js\n(.*?)```/s);
+    const accord = connect(t, cluster.urls, { username: "sample-a" });
+    const AsyncFunction = (async () => {}).constructor;
+    const run = new AsyncFunction("accord", "server", "id", "console", `${example}; return game;`);
+    const game = await run(accord, { id: server }, id, { log() {} });
+    await becomes(() => ({ ...game.values }), { seat: "sample-user", players: 1 });
+  });
+
+  it("apply each addition once through the loss of each node", async (t) => {
+    const target = await cluster.channel();
+    const channels = [await open(t, target, 0), await open(t, target, 1)];
+    const sums = [];
+    let isDone = false;
+    const writers = channels.map(async (channel) => {
+      while (!isDone) sums.push((await channel.transact({ add: { n: 1 } })).sums.n);
+    });
+    for (const node of cluster.nodes) {
+      await node.kill();
+      const count = sums.length;
+      await until("further additions", () => sums.length > count + 10);
+      await node.start();
+    }
+    isDone = true;
+    await Promise.all(writers);
+    assert.ok(sums.sort((a, b) => a - b).every((sum, index) => sum === index + 1));
+    for (const channel of channels) await becomes(() => channel.values.n, sums.length);
+  });
+});
