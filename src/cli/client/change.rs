@@ -11,7 +11,6 @@ use super::error::Error;
 use super::http::Request;
 use super::input;
 use super::input::Author;
-use super::input::Unit;
 use super::message::Message;
 use super::nodes::Nodes;
 use super::output::Output;
@@ -28,7 +27,7 @@ pub struct MessageName {
 pub struct EditOptions {
     #[command(flatten)]
     target: MessageName,
-    /// The new text [default: standard input; with --data, the text is kept]
+    /// The new text; - reads standard input [default: standard input; with --data, the text is kept]
     message: Option<String>,
     /// The new data, as a JSON object; null removes the data
     #[arg(long, value_name = "JSON", value_parser = input::parse_object_or_null)]
@@ -74,9 +73,10 @@ pub async fn edit(nodes: &Nodes, output: Output, options: EditOptions) -> Result
         message: options.message,
         data: options.data,
     };
-    if edit.message.is_none() && edit.data.is_none() {
+    let is_empty = edit.message.is_none() && edit.data.is_none();
+    if is_empty || edit.message.as_deref() == Some(input::STDIN) {
         input::prompt();
-        edit.message = Some(input::read(Unit::All).await?.unwrap_or_default());
+        edit.message = Some(input::read_all().await?);
     }
     let request = Request::write(Method::PATCH, path).json(&edit);
     let message: Message = nodes.fetch(&request).await?.into_body();

@@ -78,6 +78,11 @@ impl Error {
         matches!(self, Error::Rejected(problem) if problem.kind == "/problems/gone")
     }
 
+    /// Returns whether the request was refused because of its content.
+    pub fn is_bad_input(&self) -> bool {
+        matches!(self, Error::Input(_)) || matches!(self.status(), Some(400 | 413 | 422))
+    }
+
     /// Returns whether a retry may succeed, later or on another node.
     pub fn is_transient(&self) -> bool {
         matches!(self, Error::Unreachable(_) | Error::Unavailable(_))
@@ -103,6 +108,7 @@ impl Error {
             Error::Unreachable(_) | Error::Unavailable(_) => 3,
             Error::NotFound(_) => 5,
             Error::Degraded => 6,
+            Error::Rejected(problem) if problem.kind == "/problems/version-mismatch" => 7,
             Error::Rejected(problem) => match problem.status {
                 400 | 413 | 422 => 2,
                 408 | 429 | 500.. => 3,

@@ -11,19 +11,16 @@ use super::error::Error;
 use super::output::note;
 use crate::cli::probe::token_from_environment;
 
-/// Limits how much of an endless input is read. The cluster enforces its own, far lower limit.
-const INPUT_BYTES_MAX: u64 = 16 << 20;
+/// The text argument that selects standard input.
+pub const STDIN: &str = "-";
+/// Limits how much of an endless input is read. It exceeds the highest `message_bytes_max` that a cluster can have.
+const TEXT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Author {
     /// The author [default: the token's user, or else $USER]
     #[arg(long, env = "ACCORD_USER", value_name = "NAME")]
     user: Option<String>,
-}
-
-pub enum Unit {
-    Line,
-    All,
 }
 
 impl Author {
@@ -60,25 +57,41 @@ pub fn prompt() {
     }
 }
 
-/// Reads text and strips the final line break. Returns `None` at the end of the input.
-pub async fn read(unit: Unit) -> Result<Option<String>, Error> {
-    let text = with_stdin(move |stdin| {
-        let mut input = stdin.take(INPUT_BYTES_MAX);
-        let mut text = String::new();
-        match unit {
-            Unit::Line => input.read_line(&mut text)?,
-            Unit::All => input.read_to_string(&mut text)?,
-        };
-        match input.limit() {
-            0 => Err(io::Error::other("too long for a message")),
-            _ => Ok(text),
-        }
+/// Reads all of standard input as the text of one message.
+pub async fn read_all() -> Result<String, Error> {
+    let bytes = with_stdin(|stdin| {
+        let mut bytes = Vec::new();
+        stdin.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(bytes)
     });
-    let text = text.await?;
-    let content = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n']);
-    Ok((!text.is_empty()).then(|| content.to_owned()))
+    parse_text(&bytes.await?).map_err(|error| error.context("standard input"))
+}
+
+/// Reads a line, or returns `None` at the end of the input. The rest of a line that is too long is skipped, and
+/// [`parse_text`] rejects its beginning.
+pub async fn read_line() -> Result<Option<Vec<u8>>, Error> {
+    let line = with_stdin(|mut stdin| {
+        let mut bytes = Vec::new();
+        let mut limited = stdin.by_ref().take(TEXT_BYTES_MAX);
+        limited.read_until(b'\n', &mut bytes)?;
+        if limited.limit() == 0 && !bytes.ends_with(b"\n") {
+            stdin.skip_until(b'\n')?;
+        }
+        Ok((!bytes.is_empty()).then_some(bytes))
+    });
+    line.await
+}
+
+/// Decodes input, without a byte order mark and final line breaks.
+pub fn parse_text(bytes: &[u8]) -> Result<String, Error> {
+    if bytes.len() as u64 >= TEXT_BYTES_MAX {
+        return Err(Error::Input("too long for a message".to_owned()));
+    }
+    let text = std::str::from_utf8(bytes).map_err(|error| {
+        Error::Input(format!("invalid UTF-8 at byte {}", error.valid_up_to() + 1))
+    })?;
+    let text = text.trim_start_matches('\u{feff}');
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Reads on another thread, so that the runtime notices when a node closes an idle connection.

@@ -21,6 +21,7 @@ mod progress;
 mod search;
 mod send;
 mod settings;
+mod state;
 mod stream;
 mod tail;
 
@@ -63,6 +64,8 @@ pub enum Command {
     Delete(Arguments<change::DeleteOptions>),
     /// Add a reaction to a message, or remove yours.
     React(Arguments<change::ReactOptions>),
+    /// Print a channel's state, or change it in one atomic transaction.
+    State(Arguments<state::Options>),
     /// Print a message and its thread.
     Thread(Arguments<search::ThreadOptions>),
     /// Print the messages of a channel that contain all given words, newest first.
@@ -89,7 +92,8 @@ pub struct Arguments<T: clap::Args> {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "A token or API key is read from ACCORD_TOKEN.\n\
-    Exit codes: 0 done, 1 other failure, 2 bad input, 3 unavailable, 4 not allowed, 5 not found, 6 degraded.")]
+    Exit codes: 0 done, 1 other failure, 2 bad input, 3 unavailable, 4 not allowed, 5 not found, 6 degraded, \
+    7 version mismatch.")]
 pub struct Common {
     /// Print JSON
     #[arg(long)]
@@ -112,6 +116,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::Edit(arguments) => arguments.execute(change::edit),
         Command::Delete(arguments) => arguments.execute(change::delete),
         Command::React(arguments) => arguments.execute(change::react),
+        Command::State(arguments) => arguments.execute(state::run),
         Command::Thread(arguments) => arguments.execute(search::thread),
         Command::Search(arguments) => arguments.execute(search::run),
         Command::Export(arguments) => export::run(*arguments),

@@ -3,19 +3,20 @@
 //! Invariant: a message is sent only after the previous one was acknowledged, so a retry cannot reorder them.
 
 use accord_raft::names::IdempotencyKey;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use super::channel::Channel;
 use super::channel::ChannelName;
 use super::error::Error;
+use super::http::Request;
 use super::input;
 use super::input::Author;
-use super::input::Unit;
 use super::message::Message;
 use super::message::Post;
 use super::nodes::Nodes;
 use super::output::Output;
+use super::output::counted;
 use super::output::note;
 use super::stream;
 
@@ -23,15 +24,15 @@ use super::stream;
 pub struct Options {
     #[command(flatten)]
     channel: ChannelName,
-    /// The text [default: standard input]
+    /// The text; - reads standard input [default: -]
     message: Option<String>,
     #[command(flatten)]
     author: Author,
-    /// Post each non-blank line of standard input as it arrives
-    #[arg(long, conflicts_with_all = ["message", "key"])]
+    /// Post each non-blank line of standard input as it arrives; an invalid line is reported and skipped
+    #[arg(long, conflicts_with = "key")]
     lines: bool,
     /// Post one message at once, and append standard input to it as it arrives
-    #[arg(long, conflicts_with_all = ["message", "key", "lines"])]
+    #[arg(long, conflicts_with_all = ["key", "lines"])]
     stream: bool,
     /// A JSON object to attach; the text may then be ""
     #[arg(long, value_name = "JSON", value_parser = input::parse_object)]
@@ -48,6 +49,11 @@ pub struct Options {
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
+    let text = (options.message.as_deref()).filter(|text| *text != input::STDIN);
+    if text.is_some() && (options.lines || options.stream) {
+        let advice = "--lines and --stream read standard input, so they cannot be used with a text";
+        return Err(Error::Input(advice.to_owned()));
+    }
     let user = options.author.name()?;
     let template = Post {
         username: user.as_deref(),
@@ -67,46 +73,69 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
             message: text,
             ..template
         };
-        print_receipt(output, &post(&channel, key, &with_text).await?)
+        let request = |key: &str| channel.post_request(key, &with_text);
+        print_receipt(output, &write_once(nodes, "message", key, request).await?)
     };
-    if let Some(text) = &options.message {
+    if let Some(text) = text {
         return send(text).await;
     }
     input::prompt();
     if options.stream {
-        let open = post(&channel, None, &template);
+        let request = channel.post_request(&Uuid::now_v7().to_string(), &template);
+        let open = async { Ok(nodes.fetch(&request).await?.into_body()) };
         let message = stream::run(&channel, user.as_deref(), open).await?;
         return print_receipt(output, &message);
     }
-    if !options.lines {
-        return send(&input::read(Unit::All).await?.unwrap_or_default()).await;
+    match options.lines {
+        true => send_lines(send).await,
+        false => send(&input::read_all().await?).await,
     }
-    for number in 1_u64.. {
-        let at_line = |error: Error| error.context(format!("line {number}"));
-        let Some(line) = input::read(Unit::Line).await.map_err(at_line)? else {
-            break;
-        };
-        if !line.trim().is_empty() {
-            send(&line).await.map_err(at_line)?;
-        }
-    }
-    Ok(())
 }
 
-async fn post(
-    channel: &Channel<'_>,
+/// Posts each line. An invalid line is reported and skipped. Any other failure would affect the later lines too,
+/// so it ends the command.
+async fn send_lines(send: impl AsyncFn(&str) -> Result<(), Error>) -> Result<(), Error> {
+    let (mut number, mut skipped) = (0_u64, 0);
+    while let Some(line) = input::read_line().await? {
+        number += 1;
+        let sent = match input::parse_text(&line) {
+            Ok(text) if text.trim().is_empty() => Ok(()),
+            Ok(text) => send(&text).await,
+            Err(error) => Err(error),
+        };
+        match sent {
+            Ok(()) => {}
+            Err(error) if error.is_bad_input() => {
+                note(&format!("line {number} is skipped: {error}"));
+                skipped += 1;
+            }
+            Err(error) => return Err(error.context(format!("line {number}"))),
+        }
+    }
+    match skipped {
+        0 => Ok(()),
+        _ => Err(Error::Input(format!(
+            "skipped {} of {number}",
+            counted(skipped, "line")
+        ))),
+    }
+}
+
+/// Sends a write with `key`, or with a random one. If the outcome is unknown, it prints the key for a retry.
+pub async fn write_once<T: DeserializeOwned>(
+    nodes: &Nodes,
+    noun: &str,
     key: Option<&IdempotencyKey>,
-    post: &Post<'_>,
-) -> Result<Message, Error> {
+    request: impl FnOnce(&str) -> Request,
+) -> Result<T, Error> {
     let key = key.map_or_else(|| Uuid::now_v7().to_string(), ToString::to_string);
-    let request = channel.post_request(&key, post);
     // An earlier attempt may have committed even if a later one is rejected.
     let mut may_be_written = false;
     let observe = |error: &Error| may_be_written |= error.is_outcome_unknown();
-    let response = channel.nodes.fetch_observed(&request, observe).await;
-    if response.is_err() && may_be_written && !post.streaming {
+    let response = nodes.fetch_observed(&request(&key), observe).await;
+    if response.is_err() && may_be_written {
         note(&format!(
-            "the message may have been written; retry it safely with --key {key}"
+            "the {noun} may have been written; retry it safely with --key {key}"
         ));
     }
     Ok(response?.into_body())

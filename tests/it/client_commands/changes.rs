@@ -8,13 +8,13 @@ use super::{Room, accord, assert_ends, finish, spawn, stdout};
 use crate::support::{SOON, own_cluster, run, shared};
 
 /// A running `accord tail`.
-struct Tail {
+pub struct Tail {
     lines: Lines<BufReader<ChildStdout>>,
     _child: Child,
 }
 
 impl Tail {
-    async fn start(room: &Room<'_>, line: &str) -> Tail {
+    pub async fn start(room: &Room<'_>, line: &str) -> Tail {
         let mut child = spawn(&mut room.command(line), "").await;
         Tail {
             lines: BufReader::new(child.stdout.take().unwrap()).lines(),
@@ -26,11 +26,11 @@ impl Tail {
         self.lines.next_line().await.unwrap().unwrap()
     }
 
-    async fn json(&mut self) -> Value {
+    pub async fn json(&mut self) -> Value {
         serde_json::from_str(&self.line().await).unwrap()
     }
 
-    async fn expect(&mut self, endings: &[&str]) {
+    pub async fn expect(&mut self, endings: &[&str]) {
         for ending in endings {
             let line = self.line().await;
             assert!(line.ends_with(ending), "{ending}: {line}");

@@ -3,6 +3,7 @@
 mod changes;
 mod cluster;
 mod export;
+mod state;
 
 use std::process::{Output, Stdio};
 
@@ -210,6 +211,39 @@ fn send_keeps_its_key_and_names_it_if_any_outcome_is_unknown() {
             let said = String::from_utf8_lossy(&output.stderr);
             assert_eq!(said.contains(&key), is_unknown, "{said}");
         }
+    });
+}
+
+#[test]
+fn a_dash_reads_standard_input() {
+    run(120, async {
+        let room = Room::new(shared().await).await;
+        stdout(room.run("send -", "two\nlines\n").await);
+        stdout(room.run("send - --lines", "-\nold").await);
+        stdout(room.run("edit 3 - --data {}", "new").await);
+        assert_ends(&room.run("send text --lines", "").await, 2, "with a text");
+        assert_ends(&room.run("send -", b"caf\xe9").await, 2, "UTF-8 at byte 4");
+        let expected = ["ada: two\nlines", "ada: -", "ada: new"];
+        assert_eq!(room.transcript().await, expected);
+    });
+}
+
+#[test]
+fn send_reports_bad_lines_and_continues() {
+    run(120, async {
+        let room = Room::new(shared().await).await;
+        let mut input = b"first\r\n\ncaf\xe9\n".to_vec();
+        // Above the limits of a message, of a request and of the command. The last line break ends a full read.
+        for bytes in [20_000, 70_000, 3 << 20, (1 << 20) - 1] {
+            input.extend("x".repeat(bytes).bytes().chain(*b"\n"));
+        }
+        input.extend(b"last");
+        let output = room.run("send --lines", input).await;
+        for number in 3..=7 {
+            assert_ends(&output, 2, &format!("line {number} is skipped: "));
+        }
+        assert_ends(&output, 2, "skipped 5 lines of 8");
+        assert_eq!(room.transcript().await, ["ada: first", "ada: last"]);
     });
 }
 

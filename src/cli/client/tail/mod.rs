@@ -27,7 +27,6 @@ use super::channel::Channel;
 use super::channel::ChannelName;
 use super::channel::check_after;
 use super::error::Error;
-use super::error::Problem;
 use super::http::BODY_BYTES_MAX;
 use super::http::Request;
 use super::message::Message;
@@ -66,7 +65,7 @@ pub struct Options {
     /// Wait for new messages (the default)
     #[arg(short, long, conflicts_with = "no_follow")]
     follow: bool,
-    /// Also print edits, deletions, reactions and streamed text (the default, except with --json)
+    /// Also print edits, deletions, reactions, streamed text and state changes (the default, except with --json)
     #[arg(long)]
     changes: bool,
     /// Print only messages, each once
@@ -135,24 +134,21 @@ async fn print_history(
     }
 }
 
+/// The fields that select how a frame is handled. The rest is skipped unparsed, because users' JSON can exceed
+/// the parser's limits on nesting and numbers.
 #[derive(Deserialize)]
-#[serde(tag = "type", rename_all = "lowercase")]
-enum Event {
-    Hello {
-        node: u64,
-        era: Option<String>,
-    },
-    /// Parsed separately, because a tagged enum cannot keep the exact text of `data`.
-    Message {},
-    Error(Problem),
-    #[serde(other)]
-    Other,
+struct Envelope {
+    #[serde(rename = "type")]
+    kind: String,
+    pos: Option<String>,
+    #[serde(default)]
+    snapshot: bool,
 }
 
-/// The position of a frame. Among the frames that [`Event`] does not name, only changes have one.
 #[derive(Deserialize)]
-struct Positioned {
-    pos: Option<String>,
+struct Hello {
+    node: u64,
+    era: Option<String>,
 }
 
 struct Follower<'a> {
@@ -193,10 +189,14 @@ impl Follower<'_> {
         let mut response = self.channel.nodes.current().send(&request).await?;
         let mut buffer = BytesMut::new();
         while buffer.len() <= BODY_BYTES_MAX {
+            // A snapshot of the state arrives in hundreds of chunks, so each is searched only once.
+            let mut searched = buffer.len();
             buffer.extend_from_slice(&self.next_chunk(&mut response).await?);
             // A node writes each event's data on one line.
-            while let Some(end) = memchr::memchr(b'\n', &buffer) {
-                if let Some(data) = buffer.split_to(end + 1).strip_prefix(b"data:") {
+            while let Some(offset) = memchr::memchr(b'\n', &buffer[searched..]) {
+                let line = buffer.split_to(searched + offset + 1);
+                searched = 0;
+                if let Some(data) = line.strip_prefix(b"data:") {
                     self.handle(String::from_utf8_lossy(data).trim()).await?;
                 }
             }
@@ -247,8 +247,14 @@ impl Follower<'_> {
 
     async fn handle(&mut self, frame: &str) -> Result<(), Error> {
         let last = self.cursor.seq;
-        match serde_json::from_str(frame)? {
-            Event::Hello { node, era } => {
+        let Envelope {
+            kind,
+            pos,
+            snapshot,
+        } = serde_json::from_str(frame)?;
+        match kind.as_str() {
+            "hello" => {
+                let Hello { node, era } = serde_json::from_str(frame)?;
                 self.channel.set_era_if_unknown(era);
                 if self.was_interrupted {
                     self.checked = Instant::now();
@@ -258,7 +264,7 @@ impl Follower<'_> {
                     note(&format!("continuing on node {node} after message {last}"));
                 }
             }
-            Event::Message {} => {
+            "message" => {
                 let message: Message = serde_json::from_str(frame)?;
                 let (seq, timestamp) = (message.seq, message.timestamp);
                 // A stream from the beginning starts at the oldest retained message.
@@ -272,13 +278,16 @@ impl Follower<'_> {
                 self.newest_ms = timestamp;
                 self.mark_healthy();
             }
-            Event::Error(problem) => return Err(Error::Rejected(problem)),
-            Event::Other => {
-                let Positioned { pos } = serde_json::from_str(frame)?;
+            "error" => return Err(Error::Rejected(serde_json::from_str(frame)?)),
+            // Among the other frames, only changes have a position. A snapshot may repeat the cursor's.
+            kind => {
                 let position: Option<Pos> = pos.and_then(|text| text.parse().ok());
-                if let Some(position) = position.filter(|position| *position > self.cursor) {
-                    self.printer.change(frame, position)?;
-                    self.cursor = position;
+                if let Some(position) = position.filter(|it| *it > self.cursor || snapshot) {
+                    match kind {
+                        "state" => self.printer.state(frame, position)?,
+                        _ => self.printer.change(frame, position)?,
+                    }
+                    self.cursor = self.cursor.max(position);
                     self.mark_healthy();
                 }
             }

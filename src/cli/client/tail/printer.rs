@@ -9,6 +9,7 @@ use accord_raft::machine::Pos;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::transcript::StateChange;
 use super::transcript::Transcript;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::error::Error;
@@ -28,6 +29,8 @@ pub struct Printer {
     transcript: Transcript,
     /// The `updated` of each message that was printed in a later form than the cursor's.
     included: BTreeMap<u64, Pos>,
+    /// The position of the last state change that a printed snapshot included.
+    state_included: Pos,
 }
 
 /// A message in the form of a frame.
@@ -47,6 +50,7 @@ impl Printer {
             follows,
             transcript: Transcript::default(),
             included: BTreeMap::new(),
+            state_included: Pos::default(),
         }
     }
 
@@ -90,6 +94,21 @@ impl Printer {
         match self.output.is_json {
             true => self.output.write(&(printable(frame) + "\n")),
             false => (self.output).write(&self.transcript.change(serde_json::from_value(change)?)),
+        }
+    }
+
+    /// Prints a snapshot of the state, or the state change at `position` unless a snapshot already included it.
+    pub fn state(&mut self, frame: &str, position: Pos) -> Result<(), Error> {
+        let change: StateChange<'_> = serde_json::from_str(frame)?;
+        if change.snapshot {
+            let updated = change.updated.as_ref().and_then(|text| text.parse().ok());
+            self.state_included = updated.unwrap_or(position);
+        } else if position <= self.state_included {
+            return Ok(());
+        }
+        match self.output.is_json {
+            true => self.output.write(&(printable(frame) + "\n")),
+            false => self.output.write(&self.transcript.state(&change)),
         }
     }
 

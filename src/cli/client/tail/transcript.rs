@@ -7,11 +7,16 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::cli::client::message::Message;
 use crate::cli::client::message::about;
 use crate::cli::client::message::indented;
+use crate::cli::client::output::counted;
 use crate::cli::client::output::printable;
+
+/// A longer value of the state is cut off. `accord state` prints all of it.
+const VALUE_CHARS_MAX: usize = 200;
 
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -45,6 +50,17 @@ pub enum Change {
     /// A change of a newer node.
     #[serde(other)]
     Other,
+}
+
+/// A `state` frame.
+#[derive(Deserialize)]
+pub struct StateChange<'a> {
+    #[serde(default)]
+    pub snapshot: bool,
+    pub updated: Option<String>,
+    #[serde(borrow)]
+    set: BTreeMap<String, &'a RawValue>,
+    deleted: Vec<String>,
 }
 
 #[derive(Default)]
@@ -111,6 +127,22 @@ impl Transcript {
             Change::Other => return String::new(),
         };
         self.end_line() + &line + "\n"
+    }
+
+    pub fn state(&mut self, change: &StateChange<'_>) -> String {
+        let line = |text: String| format!("{:>6}  state: {}\n", "~", printable(&text));
+        let mut out = self.end_line();
+        if change.snapshot {
+            let keys = counted(change.set.len() as u64, "key");
+            return out + &line(format!("replaced by {keys}"));
+        }
+        for (key, value) in &change.set {
+            let value = value.get();
+            let rest = value.chars().nth(VALUE_CHARS_MAX).map_or("", |_| "…");
+            out += &line(format!("{key} = {value:.VALUE_CHARS_MAX$}{rest}"));
+        }
+        out.extend((change.deleted.iter()).map(|key| line(format!("{key} deleted"))));
+        out
     }
 
     /// Returns the line break that ends an unfinished line, or nothing.
