@@ -993,7 +993,7 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
     get versions(): Readonly<Record<string, string>>;
     /** Whether the history, the state and the replay of the latest join have arrived. */
     get isCaughtUp(): boolean;
-    /** Resolves once `isCaughtUp` is true, at once if it is already. Rejects if the channel closes first. */
+    /** Resolves once `isCaughtUp` is true, at once if it is already. Rejects if the channel or its history fails. */
     whenCaughtUp(): Promise<void>;
     /**
      * Changes the key-value state atomically and exactly once. Rejects with status 412 and the current `versions`

@@ -1,6 +1,7 @@
 // What an application sees of a channel: one immutable state, and events.
 
 import { applyDelta, applyPresence, presenceOf, TYPING_INTERVAL_MS, Typists } from "./activity.js";
+import { Backfill } from "./backfill.js";
 import { applyFrame, messageOf } from "./changes.js";
 import { StateEmitter } from "./emitter.js";
 import {
@@ -8,19 +9,18 @@ import {
   checkArgument,
   checkIntegers,
   checkText,
-  copyJson,
   parseData,
-  parseId,
   parseSeq,
   unsupported,
 } from "./error.js";
+import { checkKey, fieldsOf, parseSignal, parseTransaction } from "./fields.js";
 import { History, PAGE_MAX } from "./history.js";
 import { hasId, request, withQuery } from "./rest.js";
-import { backoffMs, isTransient, Timer, throwIfAborted } from "./retry.js";
+import { throwIfAborted } from "./retry.js";
 import { pipe, Stream } from "./stream.js";
 import { Subscription } from "./subscription.js";
 import { Thread } from "./thread.js";
-import { dictionary, parseTransaction, Values } from "./values.js";
+import { dictionary, Values } from "./values.js";
 
 /** @import { Entry } from "./frames.js" */
 /** @import { Page } from "./history.js" */
@@ -32,7 +32,6 @@ import { dictionary, parseTransaction, Values } from "./values.js";
 
 /** A node scans a bounded part of the channel per request. One `search` makes at most so many. */
 const SEARCH_REQUESTS_MAX = 20;
-const SIGNAL_BYTES_MAX = 2_048;
 
 /**
  * @typedef {object} ChannelEvents
@@ -57,10 +56,7 @@ export class Channel extends StateEmitter {
   #subscription;
   #history;
   #keep;
-  /** The most history that a further holder has asked for. */
-  #wanted = 0;
-  #isFilling = false;
-  #fillRetry = new Timer();
+  #backfill;
   #values = new Values();
   /** The oldest retained message, as far as this client knows. */
   #oldest = 1;
@@ -104,6 +100,12 @@ export class Channel extends StateEmitter {
     this.#host = host;
     this.#keep = options.keep ?? PAGE_MAX;
     this.#history = new History(host.settings, host.connection, this.#path);
+    this.#backfill = new Backfill({
+      state: () => this.state,
+      isReplayed: () => this.#subscription.isReplayed,
+      load: (limit) => this.#load(limit, 0),
+      update: (change) => this.#update(change),
+    });
     const target = { ...options, server, channel: id, storage: host.settings.storage };
     this.#subscription = new Subscription(host.connection, target, {
       page: (query) => this.#history.page("/messages", query),
@@ -114,12 +116,8 @@ export class Channel extends StateEmitter {
         const change = !this.#isClosed && this.#values.apply(frame);
         if (change) this.emit("values", change);
       },
-      lacksState: () =>
-        this.readState({ prefix: "\u{10ffff}" }).then(
-          () => false,
-          (error) => error.status === 501,
-        ),
-      replayed: () => this.#catchUp(),
+      lacksState: () => this.#lacksState(),
+      replayed: () => this.#backfill.run(),
       activity: (frame) => this.#activity(frame),
       posted: (seq) => host.marks.posted(id, this.#path, seq),
       failed: (pending, error) => this.emit("failed", { pending, error }),
@@ -150,13 +148,14 @@ export class Channel extends StateEmitter {
     return this.state.isCaughtUp;
   }
 
-  /** Resolves once `isCaughtUp` is true, at once if it is already. Rejects if the channel closes first. */
+  /** Resolves once `isCaughtUp` is true, at once if it is already. Rejects if the channel or its history fails. */
   async whenCaughtUp() {
     while (!this.isCaughtUp) {
       this.#checkOpen();
       await new Promise((resolve) => {
         const remove = this.on("state", () => resolve(remove()));
       });
+      if (this.isCaughtUp && this.#backfill.error) throw this.#backfill.error;
     }
   }
 
@@ -169,11 +168,15 @@ export class Channel extends StateEmitter {
    */
   async transact(transaction, { key } = {}) {
     const parts = parseTransaction(transaction);
-    const message = transaction.message === undefined ? undefined : postOf(transaction.message);
     checkKey(key);
     this.#checkOpen();
-    const fields = { type: /** @type {const} */ ("transact"), nonce: key, ...parts, message };
-    const result = await this.#subscription.write(fields, parts.if || message?.thread);
+    const fields = { type: /** @type {const} */ ("transact"), nonce: key, ...parts };
+    const result = await this.#subscription
+      .write(fields, parts.if || parts.message?.thread)
+      .catch(async (error) => {
+        // An older node takes the frame for a malformed one.
+        throw error.status === 400 && (await this.#lacksState()) ? unsupported() : error;
+      });
     if (result.message) this.#host.marks.posted(this.id, this.#path, result.message.seq);
     return { ...result, sums: dictionary(result.sums) };
   }
@@ -198,9 +201,7 @@ export class Channel extends StateEmitter {
    * @param {unknown} data Up to 2 KiB of JSON.
    */
   signal(data) {
-    const copy = copyJson(data);
-    const { length } = new TextEncoder().encode(JSON.stringify(copy));
-    checkArgument(length <= SIGNAL_BYTES_MAX, "A signal holds at most 2 KiB of JSON.");
+    const copy = parseSignal(data);
     if (this.state.status === "joined")
       this.#host.connection.send({ type: "signal", channel: this.id, data: copy });
   }
@@ -411,6 +412,14 @@ export class Channel extends StateEmitter {
     return this.#subscription.cursor === undefined ? 1 : this.#subscription.seq + 1;
   }
 
+  /** Reads an unused prefix, to learn whether the node has the route. */
+  #lacksState() {
+    return this.readState({ prefix: "\u{10ffff}" }).then(
+      () => false,
+      (error) => error.status === 501,
+    );
+  }
+
   #checkOpen() {
     if (this.#isClosed)
       throw this.state.error ?? new AccordError("The channel was left.", 0, "/problems/closed");
@@ -482,38 +491,8 @@ export class Channel extends StateEmitter {
   /** @param {ChannelOptions} options Those of a further holder. */
   #widen({ history = 0, keep = PAGE_MAX, state }) {
     this.#keep = Math.max(this.#keep, keep);
-    this.#wanted = Math.max(this.#wanted, Math.min(history, keep));
     if (state) this.#subscription.addState();
-    if (this.#missing > 0) this.#update({ isCaughtUp: false });
-    this.#catchUp();
-  }
-
-  /** The number of older messages that a further holder still needs. */
-  get #missing() {
-    return this.state.hasOlder ? this.#wanted - this.state.messages.length : 0;
-  }
-
-  /** Loads the history of further holders once the replay is complete, and then reports `caughtUp`. */
-  async #catchUp(failures = 0) {
-    if (!this.#subscription.isReplayed || this.isCaughtUp || this.#isClosed || this.#isFilling) return;
-    if (this.#missing <= 0) {
-      this.#update({ isCaughtUp: true });
-      return this.emit("caughtUp", undefined);
-    }
-    this.#isFilling = true;
-    try {
-      await this.#load(this.#missing, 0);
-      if (failures) this.#update({ error: undefined });
-    } catch (thrown) {
-      const error = /** @type {AccordError} */ (thrown);
-      this.#update({ error });
-      if (!isTransient(error)) this.#wanted = 0;
-      else if (!this.#isClosed)
-        return this.#fillRetry.set(backoffMs(failures), () => this.#catchUp(failures + 1));
-    } finally {
-      this.#isFilling = false;
-    }
-    this.#catchUp();
+    this.#backfill.want(Math.min(history, keep));
   }
 
   /**
@@ -599,7 +578,7 @@ export class Channel extends StateEmitter {
   #deliver(messages) {
     if (this.#isClosed) return;
     this.#update({
-      messages: [...this.state.messages, ...messages].slice(-this.#keep),
+      messages: this.state.messages.concat(messages).slice(-this.#keep),
       pos: this.#subscription.cursor,
     });
     for (const message of messages) {
@@ -659,7 +638,7 @@ export class Channel extends StateEmitter {
     if (change.status === "closed") {
       change = { ...change, isCaughtUp: false };
       this.#typists.clear();
-      this.#fillRetry.clear();
+      this.#backfill.stop();
       this.#host.forget();
       // The application adds its listeners after `accord.channel()` has returned.
       queueMicrotask(() => this.#reportUnobserved());
@@ -667,26 +646,6 @@ export class Channel extends StateEmitter {
     const { messages } = { ...this.state, ...change };
     this.update({ ...change, hasOlder: (messages[0]?.seq ?? this.#nextSeq) > this.#oldest });
     if (change.status) this.#notifyThreads();
+    if (change.isCaughtUp) this.emit("caughtUp", undefined);
   }
-}
-
-/** @param {MessageOptions} options */
-function fieldsOf({ replyTo, data, thread }) {
-  checkIntegers({ thread }, 1);
-  return { reply_to: replyTo ? parseId(replyTo) : undefined, data: parseData(data), thread };
-}
-
-/** @param {NonNullable<Transaction["message"]>} post */
-function postOf(post) {
-  const { message = "", reply_to, ...options } = typeof post === "string" ? { message: post } : post;
-  checkText(message);
-  return { message, ...fieldsOf({ replyTo: reply_to, ...options }) };
-}
-
-/** @param {unknown} key */
-function checkKey(key) {
-  checkArgument(
-    key === undefined || (typeof key === "string" && /^[!-~]{1,255}$/.test(key)),
-    "A key has 1 to 255 visible ASCII characters.",
-  );
 }

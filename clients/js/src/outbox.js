@@ -126,8 +126,8 @@ export class Outbox {
 
   /** @param {boolean} staysSaved */
   #shift(staysSaved) {
-    const [first, ...rest] = this.writes;
-    this.writes = rest;
+    const [first] = this.writes;
+    this.writes = this.writes.slice(1);
     this.#callers.delete(first);
     if (!isPending(first)) return;
     this.pending = this.pending.slice(1);

@@ -12,10 +12,10 @@ import { backoffMs, FAILURES_PER_NODE, mayHaveApplied, mayLackRight, mayPass, Ti
 
 /** @typedef {ServerFrame & {type: "ack"}} Ack */
 
-/** About the burst of the default rate limit. Each ack adds one, and an error starts again at 1. */
-const WINDOW_FIRST = 32;
+/** Each ack adds one, and an error starts again at 1. A node closes a socket after 200 rejections in a burst. */
+const WINDOW_FIRST = 64;
 /** A node accepts 100 unacknowledged writes per channel by default, which include the appends of streams. */
-const WINDOW_MAX = 64;
+const WINDOW_MAX = 90;
 /** A cluster rejects `follows` until its upgrade is finalized. The client tries again after this long. */
 const SERIAL_MS = 60_000;
 

@@ -1,15 +1,12 @@
-// A client's copy of a channel's key-value state, and the transactions that change it.
+// A client's copy of a channel's key-value state.
 //
 // Invariant: an object that the application has read never changes. It is copied before the next write, and
 // only then, so that a long replay does not copy the whole state for each frame.
 
 import { isAfter } from "./changes.js";
-import { checkArgument, checkText, copyJson } from "./error.js";
 
 /** @import { StateFrame } from "./frames.js" */
-/** @import { Transaction, ValuesChange } from "./types.js" */
-
-const PARTS = ["if", "set", "add", "delete", "message"];
+/** @import { ValuesChange } from "./types.js" */
 
 export class Values {
   /** @type {Record<string, any>} */
@@ -66,54 +63,4 @@ export class Values {
  */
 export function dictionary(source) {
   return Object.assign(Object.create(null), source);
-}
-
-/**
- * Validates and copies all parts of a transaction except its message. JSON would silently drop an `undefined`,
- * and with it a condition or a write.
- * @param {Transaction} transaction
- */
-export function parseTransaction(transaction) {
-  for (const [part] of entriesOf("A transaction", transaction))
-    checkArgument(PARTS.includes(part), `A transaction has no "${part}". Its parts are ${PARTS.join(", ")}.`);
-  const { if: conditions, set, add, delete: keys } = transaction;
-  checkArgument(keys === undefined || Array.isArray(keys), "delete must be an array of keys.");
-  for (const key of keys ?? []) checkText(key);
-  return {
-    if: mapPart("if", conditions, (version = null) => {
-      checkArgument(version === null || typeof version === "string", "A version must be a string or null.");
-      return version;
-    }),
-    set: mapPart("set", set, copyJson),
-    add: mapPart("add", add, (amount) => {
-      checkArgument(Number.isSafeInteger(amount), "add takes integers.");
-      return amount;
-    }),
-    delete: keys && [...keys],
-  };
-}
-
-/**
- * @param {string} name
- * @param {Record<string, unknown> | undefined} part
- * @param {(value: unknown) => unknown} parse
- */
-function mapPart(name, part, parse) {
-  if (part === undefined) return undefined;
-  const copy = dictionary();
-  for (const [key, value] of entriesOf(name, part)) {
-    checkText(key);
-    copy[key] = parse(value);
-  }
-  return copy;
-}
-
-/**
- * A `Map` would appear to be empty.
- * @param {string} name
- * @param {object} object
- */
-function entriesOf(name, object) {
-  checkArgument({}.toString.call(object) === "[object Object]", `${name} must be a plain object.`);
-  return Object.entries(object);
 }

@@ -48,6 +48,14 @@ it("a second holder's history is retried through an outage", async (t) => {
   assert.deepEqual([channel.isCaughtUp, channel.state.error, seqs(channel)], [true, undefined, [1, 2, 3]]);
 });
 
+it("a second holder learns that its history is refused, and the first keeps the channel", async (t) => {
+  const { accord, answers, join } = await scripted(t);
+  const channel = await join({}, "2");
+  answers.push(Response.json({}, { status: 403 }));
+  await assert.rejects(accord.channel(ID, ID, { history: 5 }).whenCaughtUp(), { status: 403 });
+  assert.deepEqual([channel.state.status, channel.isCaughtUp], ["joined", true]);
+});
+
 describe("a second holder", () => {
   let cluster;
   let target;

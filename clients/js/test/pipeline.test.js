@@ -15,10 +15,10 @@ it("each send follows the one before it, and the window grows to its limit", asy
   const { join, receive, sent } = await scripted(t);
   const channel = await join({}, "0");
   for (const text of numbers(200)) channel.send(text);
-  assert.equal(sent("send").length, 32);
+  assert.equal(sent("send").length, 64);
   for (let seq = 1; seq <= 100; seq++) await receive("ack", { nonce: sent("send")[seq - 1].nonce, seq });
   const frames = sent("send");
-  assert.equal(frames.length, 164);
+  assert.equal(frames.length, 190);
   for (const [index, { follows }] of frames.entries()) assert.equal(follows, frames[index - 1]?.nonce);
 });
 

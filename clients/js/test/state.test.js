@@ -66,12 +66,15 @@ it("`__proto__` is an ordinary key", async (t) => {
 });
 
 it("an older node has the empty state", async (t) => {
-  const { answers, join, reconnect, sent, tick } = await scripted(t);
+  const { answers, join, receive, reconnect, sent, tick } = await scripted(t);
   const channel = await join({ state: true }, "0");
-  answers.push(...[1, 2].map(() => Response.json({ type: "/problems/not-found" }, { status: 404 })));
+  answers.push(...[1, 2, 3].map(() => Response.json({ type: "/problems/not-found" }, { status: 404 })));
   await tick(1000);
   assert.equal(channel.isCaughtUp, true);
   await assert.rejects(channel.readState(), { status: 501 });
+  const rejected = assert.rejects(channel.transact({ set: { a: 1 } }), { status: 501 });
+  await receive("error", { nonce: sent("transact")[0].nonce, status: 400 });
+  await rejected;
   await reconnect("0");
   assert.equal(sent("join")[0].state, true);
 });
