@@ -13,6 +13,7 @@ from accord_client import (
     AsyncAccord,
     Connection,
     ForbiddenError,
+    TlsError,
     UnauthenticatedError,
     UnavailableError,
 )
@@ -45,9 +46,11 @@ def client(cluster, token):
 
 
 async def test_an_unknown_authority_is_not_trusted(cluster):
-    async with AsyncAccord(cluster.urls, timeout=3) as accord:
+    async with AsyncAccord(cluster.urls, timeout=None, username="ada") as accord:
         with pytest.raises(UnavailableError, match="CERTIFICATE_VERIFY_FAILED"):
             await accord.servers()
+        with pytest.raises(TlsError, match="ca_file"):
+            await AsyncExitStack().enter_async_context(accord.watch_my_channels())
 
 
 @pytest.mark.parametrize("token", [None, "wrong", lambda: "wrong", lambda: None])
@@ -79,6 +82,35 @@ async def test_tokens_are_fetched_when_due_and_never_logged(cluster, channel, ca
             assert await take_messages(events, 1) == [sent]
     assert "the socket" not in caplog.text, "it was reopened"
     assert last[-12:] not in caplog.text
+
+
+async def test_a_missing_right_renews_the_token_once(cluster, channel):
+    reader, writer = cluster.token("bea", "read"), cluster.token("bea")
+    answers = [reader, OSError("provider is down"), reader, writer]
+
+    def token():
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    async with client(cluster, token) as bea:
+        same = await bea.channel(channel.server_id, channel.id)
+        for left in (2, 1):
+            with pytest.raises(ForbiddenError):
+                await same.send("refused")
+            assert (await same.history(), len(answers)) == ([], left)
+        assert (await same.send("allowed")).seq == 1
+
+
+async def test_a_refused_join_renews_the_token_of_its_socket(cluster, channel):
+    writer, reader = cluster.token("bea", "write"), cluster.token("bea", "read")
+    answers = [writer, writer, reader]
+    async with client(cluster, lambda: answers.pop(0)) as bea:
+        same = await bea.channel(channel.server_id, channel.id)
+        with pytest.raises(ForbiddenError):
+            await AsyncExitStack().enter_async_context(same.watch(after=0))
+        async with same.watch(after=0) as watch:
+            assert await watch.get() == Connection(1)
 
 
 async def test_rate_limits_keep_the_order(channel):

@@ -47,11 +47,11 @@ async def closed_with(*codes):
             yield await accord.channel(str(uuid4()), str(uuid4())), tokens
 
 
-@pytest.mark.parametrize("code", [1001, 1008, 1013, 4429, 4401])
+@pytest.mark.parametrize("code", [1001, 1008, 1013, 4429, 4401, 4403])
 async def test_codes_that_lead_to_a_reconnect(code):
     async with closed_with(code) as (channel, tokens), channel.subscribe() as events:
         assert await events.get() == Connection(7)
-        assert tokens == ["1", "2" if code == 4401 else "1"]
+        assert tokens == ["1", "2" if code in (4401, 4403) else "1"]
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ async def test_codes_that_lead_to_a_reconnect(code):
         ([1009], AccordError),
         ([4400], AccordError),
         ([4401, 4401], UnauthenticatedError),
-        ([4403], ForbiddenError),
+        ([4403, 4403], ForbiddenError),
         ([4404], NotFoundError),
         ([4410], GoneError),
     ],

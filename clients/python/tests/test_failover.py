@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 from support import Cluster, take_messages, until
 
-from accord_client import Accord, AsyncAccord, Connection, UnavailableError
+from accord_client import Accord, AsyncAccord, Connection, Presence, UnavailableError
 
 
 @pytest.fixture
@@ -22,15 +22,24 @@ def cluster(tmp_path):
 async def test_each_node_is_killed_in_turn(cluster, channel):
     async with channel.subscribe() as events:
         for node in (1, 2, 3):
-            texts = [f"{node}-{number}" for number in range(60)]
+            texts = [f"{node}-{number}" for number in range(300)]
             sending = asyncio.gather(*map(channel.send, texts))
             received = await take_messages(events, 10)
             cluster.kill(node)
-            received += await take_messages(events, 50)
+            received += await take_messages(events, 290)
             assert received == await sending
             assert [message.message for message in received] == texts
             await asyncio.to_thread(cluster.start, node)
-    assert len(await channel.history(limit=1000)) == 180
+    assert len(await channel.history(limit=1000)) == 900
+
+
+async def test_transactions_and_a_watch_of_the_state_outlive_their_node(cluster, channel):
+    async with channel.watch(state=True) as watch:
+        adding = asyncio.gather(*(channel.transact(add={"n": 1}) for _ in range(40)))
+        await until(watch, lambda _: watch.values.get("n") == 5)
+        cluster.kill(1)
+        assert [receipt.sums["n"] for receipt in await adding] == list(range(1, 41))
+        await until(watch, lambda _: watch.values == {"n": 40})
 
 
 def test_a_node_is_killed_under_the_sync_client(cluster):
@@ -45,11 +54,19 @@ def test_a_node_is_killed_under_the_sync_client(cluster):
         assert received == list(sent) == channel.history(limit=1000)
 
 
-async def test_a_reader_leaves_a_frozen_node(cluster, channel):
-    async with channel.subscribe() as events, AsyncAccord(cluster.urls[1:], username="bea") as bea:
-        cluster.processes[1].send_signal(signal.SIGSTOP)
-        sent = await (await bea.channel(channel.server_id, channel.id)).send("meanwhile")
-        assert await take_messages(events, 1) == [sent]
+async def test_a_reader_leaves_a_frozen_node_and_stays_present(cluster, channel):
+    async with channel.subscribe() as events, AsyncAccord(cluster.urls[2], username="bea") as bea:
+        same = await bea.channel(channel.server_id, channel.id)
+        async with same.subscribe() as others:
+            await until(others, lambda event: isinstance(event, Presence) and event.count == 2)
+            cluster.processes[1].send_signal(signal.SIGSTOP)
+            sent = await same.send("meanwhile")
+            lost = await until(events, lambda event: event == Connection(None))
+            assert lost.reason == "the node does not answer"
+            assert await take_messages(events, 1) == [sent]
+            last = await same.send("last")
+            while (event := await others.get()) != last:
+                assert not isinstance(event, Presence)
 
 
 async def test_a_subscription_outlasts_an_outage_and_a_send_reports_its_key(cluster, channel):

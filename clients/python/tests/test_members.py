@@ -195,7 +195,7 @@ async def test_the_list_follows_memberships_heads_and_marks(user, server, public
 
 async def test_posts_advance_the_mark_with_few_requests(user, public, monkeypatch):
     monkeypatch.setattr("accord_client._marks._INTERVAL_S", 3600)
-    monkeypatch.setattr("accord_client._marks._FLUSH_S_MAX", 60)
+    monkeypatch.setattr("accord_client._marks.FLUSH_S_MAX", 60)
     ada = user("ada")
     general = await same(ada, public)
     await general.join()

@@ -67,6 +67,13 @@ async def test_a_missing_route_does_not_look_like_a_deleted_channel():
             writer.write(f"HTTP/1.0 404 Not Found\r\n\r\n{problem}".encode())
 
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as node, client(node) as accord:
-        with pytest.raises(AccordError, match="too old") as refused:
-            await accord.delete_channel(str(uuid4()), str(uuid4()))
-    assert (refused.type, refused.value.status) == (AccordError, 501)
+        channel = await accord.channel(str(uuid4()), str(uuid4()))
+        for call in (
+            accord.delete_channel(channel.server_id, channel.id),
+            channel.transact(add={"n": 1}),
+            channel.signal(1),
+            channel.watch(after=0, state=True).__aenter__(),
+        ):
+            with pytest.raises(AccordError, match="too old") as refused:
+                await call
+            assert (refused.type, refused.value.status) == (AccordError, 501)

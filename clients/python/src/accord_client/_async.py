@@ -3,24 +3,23 @@
 import re
 import ssl
 import unicodedata
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from hashlib import sha256
 from os import PathLike
 from types import EllipsisType
-from typing import Self
+from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from ._channel import AsyncChannel
+from ._core import Core
 from ._errors import AccordError, NotFoundError
 from ._http import Http, parse_json
 from ._json import Json, without_ellipsis
-from ._marks import Marks
 from ._models import ChannelInfo, Membership, Retention, ServerInfo
 from ._my_channels import AsyncMyChannels
 from ._retry import Nodes
-from ._socket import Sockets
-from ._tokens import Token, Tokens
+from ._tokens import Token
 from ._user import User, name_list, needs_members
 
 TIMEOUT_S_DEFAULT = 30.0
@@ -28,14 +27,15 @@ _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 
 class AsyncAccord:
-    """A client of one cluster. It connects when it is first used.
+    """A client of one cluster. It connects when it is first used, from any event loop.
 
     Args:
         urls: The nodes, as a list or with commas. When one fails, the next takes over.
         username: The user's name; may be left out with a token.
         token: A JWT or API key, or a function (plain or async) that returns a fresh one.
         ca_file: A certificate authority (PEM) to trust besides the machine's.
-        timeout: For how many seconds a failing request is tried again; None is for ever.
+        timeout: For how many seconds a failing request is tried again; None is forever.
+        shuffle: Whether to try the nodes in a random order, which spreads many clients over them.
     """
 
     def __init__(
@@ -46,16 +46,14 @@ class AsyncAccord:
         token: Token | None = None,
         ca_file: str | PathLike[str] | None = None,
         timeout: float | None = TIMEOUT_S_DEFAULT,
+        shuffle: bool = False,
     ) -> None:
         if timeout is not None and timeout <= 0:
             raise ValueError("timeout must be above 0, or None")
         tls = ssl.create_default_context()
         if ca_file:
             tls.load_verify_locations(ca_file)
-        self._http = Http(Nodes(urls), Tokens(token), tls, timeout)
-        self._sockets = Sockets(self._http, username)
-        self._user = User(self._http, username)
-        self._marks = Marks(self._http)
+        self._core = Core(Nodes(urls, shuffle=shuffle), username, token, tls, timeout)
         # One object for each channel, because it holds the order of that channel's sends.
         self._channels = WeakValueDictionary[tuple[str, str], AsyncChannel]()
 
@@ -67,8 +65,36 @@ class AsyncAccord:
 
     async def close(self) -> None:
         """Ends all subscriptions and connections. It waits up to 2 s for unsent read marks."""
-        await self._sockets.close()
-        await self._http.close()
+        await self._core.registry.close()
+
+    def set_nodes(self, urls: str | Sequence[str]) -> None:
+        """Replaces the nodes for later requests and connections."""
+        self._core.nodes.replace(urls)
+
+    def retry_now(self) -> None:
+        """Makes disconnected subscriptions and watches reconnect without their backoff."""
+        self._core.registry.notify(lambda connections: connections.http.wake())
+
+    async def request(
+        self,
+        path: str,
+        *,
+        method: str | None = None,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> Any:
+        """Calls any REST route with the token, retries and failover. A write takes effect once.
+
+        The method defaults to GET, or to POST with a `body`, which is sent as JSON. The result is
+        the parsed JSON, the text of another content type, or None for an empty response.
+        """
+        return await self._http.call(path, method, body, headers, key)
+
+    async def create_server(self, name: str, *, key: str | None = None) -> ServerInfo:
+        """Creates a server, even if the name is taken. A repeat with `key` returns the same one."""
+        response = await self._http.write_keyed("POST", "/api/servers", {"name": name}, key)
+        return ServerInfo.from_json(parse_json(response))
 
     async def servers(self) -> list[ServerInfo]:
         """All servers that the caller may see."""
@@ -184,8 +210,16 @@ class AsyncAccord:
         """Deletes a channel with all its messages."""
         await self._http.write("DELETE", await self._channel_path(server, channel))
 
+    @property
+    def _http(self) -> Http:
+        return self._core.registry.current().http
+
+    @property
+    def _user(self) -> User:
+        return self._core.registry.current().user
+
     def _channel(self, server: str, channel: str) -> AsyncChannel:
-        new = AsyncChannel(self._http, self._sockets, self._user, self._marks, server, channel)
+        new = AsyncChannel(self._core, server, channel)
         return self._channels.setdefault((server, channel), new)
 
     async def _update(self, path: str, retention: object, **others: object) -> Json:

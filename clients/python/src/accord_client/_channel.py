@@ -1,51 +1,46 @@
 """A channel of the client for asyncio."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from datetime import datetime
 from types import EllipsisType
+from typing import Any
 
 import httpx
 
 from ._changes import Position
+from ._core import Core
 from ._errors import AccordError, GoneError, NotFoundError, UnavailableError
-from ._feed import ChangeFeed, Inbox
+from ._feed import Inbox
 from ._history import History, Page
-from ._http import PAGE_ITEMS, Http, parse_json, path_segment, with_query
-from ._json import Json, without_ellipsis, without_none
-from ._marks import Marks
-from ._models import Member, Message
+from ._http import PAGE_ITEMS, Http, needs_route, parse_json, path_segment, with_query, write_key
+from ._json import Json, dumps, without_ellipsis, without_none
+from ._messages import AsyncMessages
+from ._models import Member, Message, Receipt, Scheduled
+from ._outbox import POST_BYTES_MAX, Post
 from ._socket import Socket, Sockets
+from ._state import State, transaction_body
 from ._stream import AsyncStream
 from ._subscription import AsyncSubscription, head_of
+from ._timeline import ThreadTimeline, Timeline
 from ._user import User, needs_members
 from ._watch import AsyncWatch
 
 KEEP_DEFAULT = 1000
+_SIGNAL_BYTES_MAX = 2048
+# Selects few keys or none, to learn cheaply whether the node has state.
+_PROBE_PREFIX = "\U0010ffff"
 
 
 class AsyncChannel:
     """A channel, from `AsyncAccord.channel`."""
 
-    def __init__(
-        self,
-        http: Http,
-        sockets: Sockets,
-        user: User,
-        marks: Marks,
-        server_id: str,
-        channel_id: str,
-    ) -> None:
+    def __init__(self, core: Core, server_id: str, channel_id: str) -> None:
         self.server_id = server_id
         self.id = channel_id
-        self._http = http
-        self._sockets = sockets
-        self._user = user
-        self._marks = marks
+        self._core = core
         self._path = f"/api/servers/{server_id}/channels/{channel_id}"
-        self._history = History(http, server_id, channel_id, user.username)
-        # One write at a time, in the order of the calls: a retry must not land behind a later one.
-        self._writing = asyncio.Lock()
 
     async def send(
         self,
@@ -72,9 +67,116 @@ class AsyncChannel:
         headers = None if if_match is None else {"If-Match": f'"{if_match:d}"'}
         # The name in the query admits a backend to that user's private channels.
         path = with_query(self._user.path(f"{self._path}/messages", username), era=era)
-        posted = _posted(await self._write("POST", path, body, key, headers), body)
+        own_key, post = write_key(key), None
+        is_conditional = if_match is not None or era is not None
+        if not is_conditional and len(dumps(body).encode()) <= POST_BYTES_MAX:
+            # With `changes`, the `hello` shows whether the node is new enough for `follows`.
+            socket = with_query(self._publish_path(username), changes="true")
+            fields = without_none(**body | {"username": None})
+            post = Post(socket, own_key, fields, may_be_repeat=key is not None)
+        async with self._turn(post) as ack:
+            if ack:
+                posted = Message.from_json(ack)
+            else:
+                response = await self._http.write_keyed("POST", path, body, own_key, headers)
+                posted = _posted(response, body)
         self._mark_posted(posted, username)
         return posted
+
+    async def send_many(self, messages: Iterable[str | Mapping[str, Any]]) -> list[Message]:
+        """Posts messages in order, many per round trip. Each is a text, or has `send`'s arguments.
+
+        It stops at the first that fails. The `index` of an AccordError says which one that was.
+        """
+
+        async def send(index: int, arguments: Mapping[str, Any]) -> Message:
+            try:
+                return await self.send(**arguments)
+            except Exception as error:
+                # Cancelled here, before the next send gets its turn.
+                for task in tasks[index + 1 :]:
+                    task.cancel()
+                if isinstance(error, AccordError):
+                    error.index = index
+                raise
+
+        items = [{"message": it} if isinstance(it, str) else it for it in message_list(messages)]
+        tasks = [asyncio.create_task(send(*item)) for item in enumerate(items)]
+        await asyncio.gather(*tasks, return_exceptions=True)
+        return [task.result() for task in tasks]
+
+    async def schedule(
+        self,
+        message: str,
+        at: datetime | int,
+        *,
+        reply_to: str | None = None,
+        username: str | None = None,
+        key: str | None = None,
+        data: Json | None = None,
+        thread: int | None = None,
+    ) -> Scheduled:
+        """Has the cluster post a message later. `at` is a datetime or Unix milliseconds."""
+        if not isinstance(at, datetime | int):
+            raise TypeError("at must be a datetime, or an integer in Unix milliseconds")
+        deliver_at = round(at.timestamp() * 1000) if isinstance(at, datetime) else at
+        body: Json = {"username": self._author(username), "message": message}
+        body |= without_none(deliver_at=deliver_at, reply_to=reply_to, data=data, thread=thread)
+        path = self._user.path(f"{self._path}/messages", username)
+        return Scheduled.from_json(parse_json(await self._write("POST", path, body, key)))
+
+    async def transact(
+        self,
+        *,
+        if_: Mapping[str, str | None] | None = None,
+        set: Mapping[str, Any] | None = None,
+        add: Mapping[str, int] | None = None,
+        delete: str | Iterable[str] = (),
+        message: str | Mapping[str, Any] | None = None,
+        username: str | None = None,
+        key: str | None = None,
+        era: str | None = None,
+    ) -> Receipt:
+        """Changes the state and posts a message in one atomic step, exactly once.
+
+        Raises VersionMismatchError unless each key in `if_` has that version. None means that the
+        key must not exist. `message` is a text, or has `message`, `data`, `reply_to` and `thread`.
+        """
+        body = transaction_body(if_, set, add, delete, message)
+        path = with_query(self._user.path(f"{self._path}/state", username), era=era)
+        with needs_route("state"):
+            receipt = Receipt.from_json(parse_json(await self._write("POST", path, body, key)))
+        if receipt.message:
+            self._mark_posted(receipt.message, username)
+        return receipt
+
+    async def read_state(self, *, prefix: str | None = None, era: str | None = None) -> State:
+        """Reads the current state, or its keys that begin with `prefix`."""
+        path = with_query(self._user.path(f"{self._path}/state"), prefix=prefix or None, era=era)
+        with needs_route("state"):
+            return State.from_json(parse_json(await self._http.get(path)))
+
+    async def signal(self, data: object) -> None:
+        """Sends up to 2 KiB of JSON to the channel's watchers. It is not stored and may be lost."""
+        if len(dumps(data).encode()) > _SIGNAL_BYTES_MAX:
+            raise ValueError(f"a signal holds at most {_SIGNAL_BYTES_MAX} bytes of JSON")
+        if not await self._sockets.signal(self.id, data):
+            with needs_route("signals"):
+                await self._http.post_once(self._user.path(f"{self._path}/signal"), {"data": data})
+
+    async def request(
+        self,
+        path: str,
+        *,
+        method: str | None = None,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> Any:
+        """Like `AsyncAccord.request`, for a route below this channel, such as "/scheduled"."""
+        if path[:1] not in ("", "/", "?"):
+            raise ValueError(f'a path must begin with "/", unlike {path!r}')
+        return await self._http.call(self._path + path, method, body, headers, key)
 
     async def edit(
         self,
@@ -182,37 +284,39 @@ class AsyncChannel:
         page = await self._history.read(before=before, after=after, limit=limit, era=era)
         return page.messages
 
-    async def messages(
+    def messages(
         self, *, after: int | None = None, era: str | None = None
     ) -> AsyncGenerator[Message, None]:
         """Every message after a seq (default: from the start of the loop), once and in order.
 
         Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
         """
-        async with self.subscribe(after=after, era=era) as events:
-            async for event in events:
-                if isinstance(event, Message):
-                    yield event
+        return AsyncMessages(self.subscribe, after, era)
 
     @asynccontextmanager
     async def subscribe(
-        self, *, after: int | None = None, era: str | None = None
+        self, *, after: int | None = None, era: str | None = None, caught_up: bool = False
     ) -> AsyncIterator[AsyncSubscription]:
-        """Like `messages`, with live events too. The channel is joined when the block begins."""
+        """Like `messages`, with live events too. The channel is joined when the block begins.
+
+        With `caught_up`, a `CaughtUp` event follows the replay of each connection.
+        """
         newest = await self._history.read(limit=1, era=era)
         if after is not None and not 0 <= after <= (head := head_of(newest)):
             raise ValueError(f"after={after} is not between 0 and the channel's last seq, {head}")
-        inbox = Inbox()
-        feed = self._sockets.attach(self.server_id, self.id, inbox)
-        subscription = AsyncSubscription(feed, inbox, self._history, after, newest)
+        inbox, sockets = Inbox(), self._sockets
+        feed = sockets.attach(self.server_id, self.id, inbox)
+        subscription = AsyncSubscription(
+            feed, inbox, self._history, after, newest, caught_up=caught_up
+        )
         try:
-            await self._wait_joined(inbox, self._sockets.shared)
+            await self._wait_joined(inbox.changed, inbox.changed.is_set, sockets.shared)
             if inbox.error:
                 raise inbox.error
             yield subscription
         finally:
             subscription._close()
-            self._sockets.detach(feed, inbox)
+            sockets.detach(feed, inbox)
 
     @asynccontextmanager
     async def watch(
@@ -222,11 +326,13 @@ class AsyncChannel:
         after: str | int | None = None,
         era: str | None = None,
         keep: int = KEEP_DEFAULT,
+        state: bool = False,
+        caught_up: bool = False,
     ) -> AsyncIterator[AsyncWatch]:
-        """Like `subscribe`, with edits, deletions, reactions, appends and trims too.
+        """Like `subscribe`, with edits, deletions, reactions, appends, trims and signals too.
 
         The watch keeps up to `keep` messages current. It starts with the last `history` messages,
-        or continues `after` a position.
+        or continues `after` a position. With `state`, it keeps `values` and `versions` current too.
         """
         if not 0 <= history <= min(keep, PAGE_ITEMS):
             raise ValueError(f"history must be from 0 to {PAGE_ITEMS}, and at most keep")
@@ -236,16 +342,24 @@ class AsyncChannel:
             raise ValueError("pass either history or after")
         else:
             start = Page([], era, Position.parse(after))
-        watch = AsyncWatch(self._sockets, self._history, start, keep)
-        try:
-            feed = watch._feed
-            await self._wait_joined(feed, watch._socket)
-            # The watch reports a GoneError as its first event.
-            if feed.error and feed.node is None and not isinstance(feed.error, GoneError):
-                raise feed.error
+        if state:
+            # An older node would ignore `state` in the join.
+            await self.read_state(prefix=_PROBE_PREFIX)
+        async with self._watch(start, Timeline(start.messages, keep), state, caught_up) as watch:
             yield watch
-        finally:
-            watch._close()
+
+    @asynccontextmanager
+    async def thread(
+        self, seq: int, *, keep: int = KEEP_DEFAULT, caught_up: bool = False
+    ) -> AsyncIterator[AsyncWatch]:
+        """Watches one thread. Its `messages` are the root and the newest `keep` replies.
+
+        The watch raises GoneError if the root is trimmed, or where another would report a `Gap`.
+        """
+        start = await self._history.read_thread(seq, keep)
+        timeline = ThreadTimeline(start.messages, keep)
+        async with self._watch(start, timeline, False, caught_up) as watch:
+            yield watch
 
     async def typing(self) -> None:
         """Shows the user as typing. Does nothing without a connected subscription or watch."""
@@ -286,9 +400,34 @@ class AsyncChannel:
         """The users who are blocked in this conversation, or banned from this channel."""
         return [Member.from_json(it | {"banned": True}) for it in await self._list_users("bans")]
 
-    async def mark_read(self, seq: int, *, username: str | None = None) -> None:
-        """Advances the user's read mark, at most to the head. Only a member has a mark."""
+    async def mark_read(self, seq: int | None = None, *, username: str | None = None) -> None:
+        """Advances the user's read mark, by default to the head. Only a member has a mark."""
+        if seq is None:
+            history = History(self._http, self.server_id, self.id, self._author(username))
+            seq = head_of(await history.read(limit=1))
         await self._http.write("PUT", self._mark_path(username), {"seq": seq})
+
+    @property
+    def _http(self) -> Http:
+        return self._core.registry.current().http
+
+    @property
+    def _sockets(self) -> Sockets:
+        return self._core.registry.current().sockets
+
+    @property
+    def _user(self) -> User:
+        return self._core.registry.current().user
+
+    @property
+    def _history(self) -> History:
+        return History(self._http, self.server_id, self.id, self._core.username)
+
+    def _turn(self, post: Post | None = None) -> AbstractAsyncContextManager[Json | None]:
+        return self._core.registry.current().outbox(self).turn(post)
+
+    def _publish_path(self, username: str | None) -> str:
+        return with_query(f"{self._path}/connect", receive="false", username=self._author(username))
 
     async def _list_users(self, kind: str) -> list[Json]:
         with needs_members():
@@ -304,7 +443,7 @@ class AsyncChannel:
     def _mark_posted(self, message: Message, username: str | None) -> None:
         # A bridge or an importer posts for users who have not read the channel.
         if username in (None, self._user.username):
-            self._marks.advance(self._mark_path(None), message.seq)
+            self._core.registry.current().marks.advance(self._mark_path(None), message.seq)
 
     def _author(self, username: str | None) -> str | None:
         return self._user.username if username is None else username
@@ -314,15 +453,10 @@ class AsyncChannel:
         return with_query(path, username=self._author(username), era=era)
 
     async def _write(
-        self,
-        method: str,
-        path: str,
-        body: Json | None,
-        key: str | None,
-        headers: dict[str, str] | None = None,
+        self, method: str, path: str, body: Json | None, key: str | None
     ) -> httpx.Response:
-        async with self._writing:
-            return await self._http.write_keyed(method, path, body, key, headers)
+        async with self._turn():
+            return await self._http.write_keyed(method, path, body, key)
 
     async def _open_stream(
         self, reply_to: str | None, username: str | None, data: Json | None, thread: int | None
@@ -332,22 +466,58 @@ class AsyncChannel:
             username=author, message="", streaming=True, reply_to=reply_to, data=data, thread=thread
         )
         path = self._user.path(f"{self._path}/messages", username)
-        async with self._writing:
+        async with self._turn():
             response = await self._http.write("POST", path, body)
         message = _posted(response, body)
         self._mark_posted(message, username)
-        path = with_query(f"{self._path}/connect", receive="false", username=author)
+        path = self._publish_path(username)
         era = response.headers.get("Accord-Era")
         return AsyncStream(
             self._http, path, message, era, lambda: self.stop(message.seq, username=author, era=era)
         )
 
-    async def _wait_joined(self, queue: Inbox | ChangeFeed, socket: Socket) -> None:
+    @asynccontextmanager
+    async def _watch(
+        self, start: Page, timeline: Timeline, state: bool, caught_up: bool
+    ) -> AsyncIterator[AsyncWatch]:
+        watch = AsyncWatch(
+            self._sockets, self._history, start, timeline, state=state, caught_up=caught_up
+        )
+        try:
+            feed = watch._feed
+            await self._wait_joined(
+                feed.changed,
+                lambda: feed.error or (feed.joins and not feed.needs_snapshot),
+                watch._socket,
+            )
+            # The watch reports a GoneError as its first event.
+            has_begun = feed.joins and not feed.needs_snapshot
+            if feed.error and not has_begun and not isinstance(feed.error, GoneError):
+                raise feed.error
+            watch._load_snapshot()
+            yield watch
+        finally:
+            watch._close()
+
+    async def _wait_joined(
+        self, changed: asyncio.Event, is_joined: Callable[[], object], socket: Socket
+    ) -> None:
         try:
             async with asyncio.timeout(self._http.timeout):
-                await queue.changed.wait()
+                while not is_joined():
+                    changed.clear()
+                    await changed.wait()
         except TimeoutError:
-            raise UnavailableError("the channel was not joined in time") from socket.last_error
+            detail = f"the channel was not joined in time: {socket.last_error or 'no answer'}"
+            raise UnavailableError(detail) from socket.last_error
+
+
+def message_list(
+    messages: Iterable[str | Mapping[str, Any]],
+) -> list[str | Mapping[str, Any]]:
+    if isinstance(messages, str | Mapping):
+        raise TypeError("send_many takes a list of messages")
+    return list(messages)
 
 
 def _posted(response: httpx.Response, body: Json) -> Message:

@@ -1,11 +1,12 @@
 """The errors, and the one place where statuses and close codes become them."""
 
 import json
-
-from ._json import Json
+import ssl
+from typing import Any
 
 ERA_CHANGED = "/problems/era-changed"
 GONE = "/problems/gone"
+VERSION_MISMATCH = "/problems/version-mismatch"
 UNKNOWN_PATH = "/problems/unknown-path"
 # How much is kept of an error page that is not Accord's.
 _EXCERPT_BYTES_MAX = 200
@@ -20,11 +21,17 @@ class AccordError(Exception):
     """
 
     key: str | None = None
+    # The index of the message at which `send_many` has stopped.
+    index: int | None = None
 
     def __init__(self, detail: str, status: int | None = None, problem: str | None = None) -> None:
         super().__init__(detail)
         self.status = status
         self.problem = problem
+
+    def _set_key(self, key: str) -> None:
+        self.key = key
+        self.add_note(f"It may have been written; repeat it with key={key!r}.")
 
 
 class UnauthenticatedError(AccordError):
@@ -47,6 +54,12 @@ class HeadMismatchError(ConflictError):
     """The channel's last seq is `head`, and not the `if_match` of the send."""
 
     head: int | None = None
+
+
+class VersionMismatchError(ConflictError):
+    """A condition of the transaction has failed. `versions` has each key's current version."""
+
+    versions: dict[str, str | None]
 
 
 class StreamEndedError(ConflictError):
@@ -80,6 +93,10 @@ class UnavailableError(AccordError):
     retry_after: float = 1.0
 
 
+class TlsError(UnavailableError):
+    """The node's certificate is not trusted, or it does not speak TLS. Nothing was sent to it."""
+
+
 _BY_STATUS: dict[int, type[AccordError]] = {
     401: UnauthenticatedError,
     403: ForbiddenError,
@@ -91,7 +108,29 @@ _BY_STATUS: dict[int, type[AccordError]] = {
 }
 
 
-def from_frame(frame: Json) -> AccordError:
+def is_outcome_unknown(error: AccordError) -> bool:
+    is_refused = error.status in (429, 507) or isinstance(error, TlsError)
+    return isinstance(error, UnavailableError) and not is_refused
+
+
+def is_right_missing(error: AccordError) -> bool:
+    """Returns whether a newer token may help. A private channel looks unknown without access."""
+    is_forbidden = isinstance(error, ForbiddenError) and error.problem != "/problems/banned"
+    return is_forbidden or error.problem == "/problems/unknown-channel"
+
+
+def from_transport(error: BaseException, detail: str) -> UnavailableError:
+    cause: BaseException | None = error
+    while cause and not isinstance(cause, ssl.SSLError):
+        cause = cause.__cause__ or cause.__context__
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return TlsError(f"{detail}; ca_file adds a certificate authority")
+    if getattr(cause, "reason", None) == "WRONG_VERSION_NUMBER":
+        return TlsError(f"{detail}; the node may expect http://")
+    return UnavailableError(detail)
+
+
+def from_frame(frame: dict[str, Any]) -> AccordError:
     return _from_problem(frame["status"], frame.get("problem"), frame)
 
 
@@ -113,12 +152,14 @@ def from_close(code: int, reason: str) -> AccordError:
     return AccordError(detail) if code in _FINAL_CLOSE_CODES else UnavailableError(detail)
 
 
-def _from_problem(status: int, problem: str | None, fields: Json) -> AccordError:
+def _from_problem(status: int, problem: str | None, fields: dict[str, Any]) -> AccordError:
     error = _from_status(status, fields["detail"], problem)
     if isinstance(error, GoneError):
         error.oldest = fields.get("oldest")
     if isinstance(error, HeadMismatchError):
         error.head = fields.get("head")
+    if isinstance(error, VersionMismatchError):
+        error.versions = fields.get("versions", {})
     return error
 
 
@@ -126,6 +167,8 @@ def _from_status(status: int, detail: str, problem: str | None = None) -> Accord
     if problem in ("/problems/too-many-jobs", "/problems/too-many-streams"):
         # Waiting would hold up the channel's later writes, even those that make room.
         return AccordError(detail, status, problem)
+    if problem == VERSION_MISMATCH:
+        return VersionMismatchError(detail, status, problem)
     if problem == ERA_CHANGED:
         return EraChangedError(detail, status, problem)
     return _BY_STATUS.get(status, AccordError)(detail, status, problem)

@@ -1,21 +1,35 @@
 """One channel's frames, turned into events for its subscriptions or for one watch. No I/O."""
 
 import asyncio
+import math
 from abc import ABC, abstractmethod
 from collections import deque
 from typing import TypeAlias
 
-from ._changes import CHANGE_TYPES, Change, Position
+from ._changes import CHANGE_TYPES, Position
+from ._errors import AccordError
 from ._json import Json, without_none
-from ._models import AgentDelta, Connection, Event, Message, Presence, Typing
+from ._models import (
+    AgentDelta,
+    CaughtUp,
+    Connection,
+    Event,
+    Message,
+    Presence,
+    Signal,
+    Typing,
+    WatchEvent,
+)
 from ._retry import Backoff
+from ._state import StateChanged
 
 # The limit on queued events, so that a slow reader never holds up the socket for long. A
 # subscription then reads dropped messages from the history, and a watch joins again.
 EVENTS_MAX = 1000
 
 _Transient: TypeAlias = Typing | AgentDelta | Presence | Connection
-_Queued: TypeAlias = tuple[Position, Message | Change] | tuple[None, _Transient]
+# An event, and the cursor after it.
+_Queued: TypeAlias = tuple[Position, WatchEvent | None]
 
 
 class FeedOverflowError(Exception):
@@ -51,17 +65,26 @@ class Feed(ABC):
         self.channel = channel
         self.era: str | None = None
         self.node: int | None = None
+        self.username: str | None = None
+        # The channel's head at the latest join, or None while the channel is not joined.
+        self.joined_pos: Position | None = None
+        self.joins = 0
         self.presence = Presence(0, frozenset())
+        self.typed_at = -math.inf
+        # Whether the token was renewed because this feed's join was refused.
+        self.has_fresh_token = False
         self.join_backoff = Backoff()
         self.join_failures = 0
 
     def join_fields(self) -> Json:
         return {"server": self.server, "channel": self.channel}
 
-    def set_node(self, node: int | None) -> None:
+    def set_node(self, node: int | None, reason: str | None = None) -> None:
+        if node is None:
+            self.joined_pos = None
         if node != self.node:
             self.node = node
-            self._publish(Connection(node))
+            self._publish(Connection(node, reason))
 
     def handle(self, frame: Json, hello: Json) -> None:
         match frame["type"]:
@@ -69,6 +92,10 @@ class Feed(ABC):
                 self.era = frame.get("era", self.era)
                 self.join_backoff = Backoff()
                 self.join_failures = 0
+                self.has_fresh_token = False
+                self.username = hello.get("username")
+                self.joined_pos = Position.parse(frame.get("pos") or frame["seq"])
+                self.joins += 1
                 self.set_node(hello["node"])
                 self._replace_presence(frame)
             case "typing":
@@ -144,52 +171,80 @@ class MessageFeed(Feed):
 class ChangeFeed(Feed):
     """Every message and change after a position, for one watch."""
 
-    def __init__(self, server: str, channel: str, after: Position, era: str | None) -> None:
+    def __init__(
+        self, server: str, channel: str, after: Position, era: str | None, needs_snapshot: bool
+    ) -> None:
         super().__init__(server, channel)
         self.era = era
+        self.needs_snapshot = needs_snapshot
         self.error: Exception | None = None
         self.changed = asyncio.Event()
         self.has_room = asyncio.Event()
         self.has_room.set()
         self._pos = after
+        self._is_replaying = False
         self._events = deque[_Queued]()
 
     def join_fields(self) -> Json:
         # A node without positions accepts only a number, and its channels have no changes.
         after = str(self._pos) if self._pos.change else self._pos.seq
-        return super().join_fields() | without_none(changes=True, after=after, era=self.era)
+        state = self.needs_snapshot or None
+        fields = without_none(changes=True, after=after, era=self.era, state=state)
+        return super().join_fields() | fields
 
     def handle(self, frame: Json, hello: Json) -> None:
-        event: Message | Change
-        if frame["type"] == "message":
-            event = Message.from_json(frame)
-        elif change := CHANGE_TYPES.get(frame["type"]):
-            is_mine = frame.get("username") == hello.get("username")
-            event = change.from_json(frame | {"me": is_mine})
+        kind = frame["type"]
+        if kind == "signal":
+            # Signals must not crowd out stored events.
+            if len(self._events) < EVENTS_MAX // 2:
+                self._publish(Signal.from_json(frame))
+        elif kind == "message" or ("pos" in frame and kind != "joined"):
+            self._handle_entry(frame)
         else:
             super().handle(frame, hello)
-            return
-        pos = Position.parse(frame.get("pos") or frame["seq"])
-        if pos > self._pos:
-            self._pos = pos
-            self._put((pos, event))
+            self._is_replaying |= kind == "joined"
+        has_reached_head = self.joined_pos is not None and self._pos >= self.joined_pos
+        if self._is_replaying and has_reached_head and not self.needs_snapshot:
+            self._is_replaying = False
+            self._publish(CaughtUp())
 
     def take(self) -> _Queued | None:
         if len(self._events) <= EVENTS_MAX // 2:
             self.has_room.set()
         return self._events.popleft() if self._events else None
 
+    def queued_snapshot(self) -> StateChanged | None:
+        return next((it for _, it in self._events if isinstance(it, StateChanged)), None)
+
     def fail(self, error: Exception) -> None:
         self.error = error
         self.changed.set()
         self.has_room.set()
 
-    def _publish(self, event: _Transient) -> None:
-        self._put((None, event))
+    def _handle_entry(self, frame: Json) -> None:
+        pos = Position.parse(frame.get("pos") or frame["seq"])
+        if frame["type"] == "state" and frame.get("snapshot"):
+            self.needs_snapshot = False
+        elif self.needs_snapshot:
+            self.fail(AccordError("the node is too old for state", 501))
+        elif pos <= self._pos:
+            return
+        self._pos = max(self._pos, pos)
+        self._publish(self._parse(frame))
 
-    def _put(self, queued: _Queued) -> None:
+    def _parse(self, frame: Json) -> WatchEvent | None:
+        """Returns None for a change of a newer node, which only advances the cursor."""
+        if frame["type"] == "message":
+            return Message.from_json(frame)
+        if frame["type"] == "state":
+            return StateChanged.from_json(frame)
+        change = CHANGE_TYPES.get(frame["type"])
+        is_mine = frame.get("username") == self.username
+        return change.from_json(frame | {"me": is_mine}) if change else None
+
+    def _publish(self, event: WatchEvent | None) -> None:
         if self.error is None:
-            self._events.append(queued)
+            self._events.append((self._pos, event))
             self.changed.set()
             if len(self._events) >= EVENTS_MAX:
                 self.has_room.clear()

@@ -1,8 +1,10 @@
 """Reads a channel's stored messages."""
 
+from collections import deque
 from typing import NamedTuple
 
 from ._changes import Position
+from ._errors import EraChangedError, GoneError
 from ._http import PAGE_ITEMS, Http, parse_json, with_query
 from ._models import Message
 
@@ -45,6 +47,29 @@ class History:
     async def read_newest(self, count: int) -> Page:
         page = await self.read(limit=count or 1)
         return page if count else page._replace(messages=[])
+
+    async def read_before(self, before: int, limit: int, era: str | None) -> list[Message]:
+        """Returns nothing if retention has removed those messages."""
+        try:
+            return (await self.read(before=before, limit=limit, era=era)).messages
+        except EraChangedError:
+            raise
+        except GoneError:
+            return []
+
+    async def read_thread(self, seq: int, keep: int) -> Page:
+        """Reads a root and its newest replies. They include every change up to the page's `pos`."""
+        start = await self.read_newest(0)
+        path = f"/messages/{seq:d}"
+        root = parse_json(await self._http.get(self._url(path, era=start.era)))
+        replies = deque[Message](maxlen=keep)
+        after = None
+        while page := await self._collect(
+            f"{path}/replies", PAGE_ITEMS, after=after, era=start.era
+        ):
+            replies += page
+            after = page[-1].seq
+        return start._replace(messages=[Message.from_json(root), *replies])
 
     async def message(self, seq: int) -> Message:
         return Message.from_json(parse_json(await self._http.get(self._url(f"/messages/{seq:d}"))))

@@ -2,25 +2,37 @@
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import uuid4
 
 import httpx
 
-from ._errors import UNKNOWN_PATH, AccordError, ClosedError, UnavailableError, from_response
-from ._json import Json, without_none
+from ._errors import (
+    UNKNOWN_PATH,
+    AccordError,
+    ClosedError,
+    UnavailableError,
+    from_response,
+    from_transport,
+    is_outcome_unknown,
+    is_right_missing,
+)
+from ._json import Json, dumps, loads, without_none
+from ._logging import muted
 from ._retry import Nodes, Retry
 from ._tokens import Tokens, authorization
 
-# The most that a node gives.
+# The largest page that a node returns.
 PAGE_ITEMS = 1000
 # Longer than a node waits for a leader, so that its explanation arrives.
 ANSWER_S_MAX = 8.0
 _CONNECT_S_MAX = 4.0
 # More requests wait outside httpx, whose pool slows down with the square of its queue.
 _REQUESTS_MAX = 16
+_KEY_HEADER = "Idempotency-Key"
 
 
 class Http:
@@ -34,13 +46,15 @@ class Http:
         # Ends the work that still needs requests or sockets, such as open streams.
         self.on_close: set[Callable[[], Awaitable[None]]] = set()
         self._slots = asyncio.Semaphore(_REQUESTS_MAX)
+        self._woken = asyncio.Event()
         self._client = httpx.AsyncClient(
             verify=tls, timeout=httpx.Timeout(ANSWER_S_MAX, connect=_CONNECT_S_MAX)
         )
 
     async def close(self) -> None:
         await asyncio.gather(*(close() for close in list(self.on_close)))
-        await self._client.aclose()
+        with muted():
+            await self._client.aclose()
 
     def check_open(self) -> None:
         if self._client.is_closed:
@@ -65,7 +79,7 @@ class Http:
 
     async def write(self, method: str, path: str, body: Json | None = None) -> httpx.Response:
         """Applies a write once. Its errors name no key, since the caller cannot pass one again."""
-        return await self._request(method, path, body, _key_header(None), None)
+        return await self._write(method, path, body, {_KEY_HEADER: write_key(None)}, None)
 
     async def write_keyed(
         self,
@@ -76,8 +90,8 @@ class Http:
         headers: dict[str, str] | None = None,
     ) -> httpx.Response:
         """Applies a write once. An error has the key if the write may have happened."""
-        headers = _key_header(key) | (headers or {})
-        return await self._request(method, path, body, headers, headers["Idempotency-Key"])
+        key = write_key(key)
+        return await self._write(method, path, body, {_KEY_HEADER: key} | (headers or {}), key)
 
     async def check_ready(self, url: str) -> None:
         """Raises UnavailableError if this node cannot serve."""
@@ -88,53 +102,129 @@ class Http:
             if isinstance(error, UnavailableError) and error.status != 429:
                 raise
 
-    async def _request(
+    async def call(
+        self,
+        path: str,
+        method: str | None,
+        body: object,
+        headers: Mapping[str, str] | None,
+        key: str | None,
+    ) -> Any:
+        """Serves the public `request` methods."""
+        # Anything else could extend the host's name, and send the token there.
+        if not path.startswith("/"):
+            raise ValueError(f'a path must begin with "/", unlike {path!r}')
+        method = (method or ("GET" if body is None else "POST")).upper()
+        given = {name.title(): value for name, value in (headers or {}).items()}
+        if method not in ("GET", "HEAD"):
+            key = given[_KEY_HEADER] = write_key(given.get(_KEY_HEADER, key))
+        elif body is not None or key is not None:
+            raise ValueError(f"a {method} request has no body and no key")
+        response = await self._request(method, path, body, given, key)
+        if response.content and "json" in response.headers.get("Content-Type", ""):
+            return parse_json(response)
+        return response.text or None
+
+    async def post_once(self, path: str, body: Json) -> None:
+        """Drops the request if the node is unavailable, because a late one would be useless."""
+        with suppress(UnavailableError):
+            await self._request("POST", path, body, {}, None, retries=False)
+
+    async def pause(self, seconds: float) -> None:
+        """Sleeps until the time is over or `wake` is called."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._woken.wait()
+
+    def wake(self) -> None:
+        self._woken.set()
+        self._woken.clear()
+
+    async def _write(
         self, method: str, path: str, body: Json | None, headers: dict[str, str], key: str | None
     ) -> httpx.Response:
+        try:
+            return await self._request(method, path, body, headers, key)
+        except AccordError as error:
+            if error.problem == UNKNOWN_PATH and method != "POST":
+                # A NotFoundError would tell the caller that the object no longer exists.
+                raise AccordError(f"the node is too old for this {method} request", 501) from error
+            raise
+
+    async def _request(
+        self,
+        method: str,
+        path: str,
+        body: object,
+        headers: dict[str, str],
+        key: str | None,
+        *,
+        retries: bool = True,
+    ) -> httpx.Response:
+        # Encoded once, so that a retry has the same content even if the caller changes its objects.
+        content = None if body is None else dumps(body).encode()
+        if content:
+            headers = {"Content-Type": "application/json"} | headers
         retry = Retry(self.nodes, self.tokens)
         last = AccordError("no answer")
         may_be_written = False
+        token: str | None = None
         try:
             async with asyncio.timeout(self.timeout):
                 while True:
-                    url, token = self.nodes.current, None
+                    url, previous_token, token = self.nodes.current, token, None
                     try:
                         token = await self.tokens.get()
+                        if token == previous_token and is_right_missing(last):
+                            break
                         all_headers = headers | authorization(token)
-                        return await self._attempt(method, url + path, body, all_headers)
+                        response = await self._attempt(method, url + path, content, all_headers)
+                        return _unless_page(response, path, key)
                     except AccordError as error:
                         last = error
-                    if isinstance(last, UnavailableError) and last.status not in (429, 507):
-                        may_be_written = True
+                    may_be_written |= is_outcome_unknown(last)
                     # The refusal of a later attempt says nothing about an earlier one.
                     if key and may_be_written:
-                        last.key = key
-                        last.add_note(f"It may have been written; repeat it with key={key!r}.")
-                    await asyncio.sleep(retry.delay(last, url, token))
+                        last._set_key(key)
+                    delay = retry.delay(last, url, token)
+                    if not retries and isinstance(last, UnavailableError):
+                        raise last
+                    await asyncio.sleep(delay)
         except TimeoutError:
             detail = f"gave up after {self.timeout} s: {last}"
             timed_out = UnavailableError(detail, last.status, last.problem)
             timed_out.key = key
             raise timed_out from last
+        raise last
 
     async def _attempt(
-        self, method: str, url: str, body: Json | None, headers: dict[str, str]
+        self, method: str, url: str, content: bytes | None, headers: dict[str, str]
     ) -> httpx.Response:
         encoded = httpx.Headers(headers, encoding="utf-8")
         async with self._slots:
             self.check_open()
             try:
-                response = await self._client.request(method, url, json=body, headers=encoded)
+                with muted():
+                    response = await self._client.request(
+                        method, url, content=content, headers=encoded
+                    )
+            except (httpx.LocalProtocolError, httpx.InvalidURL) as error:
+                raise ValueError(f"the request is invalid: {error}") from error
             except (httpx.RequestError, OSError) as error:
-                raise UnavailableError(f"{error!r} for {url}") from error
+                raise from_transport(error, f"{error!r} for {url}") from error
         if response.is_success:
             return response
         retry_after = response.headers.get("Retry-After")
-        refusal = from_response(response.status_code, response.content, retry_after)
-        if refusal.problem == UNKNOWN_PATH and method not in ("GET", "POST"):
-            # A NotFoundError would tell the caller that the object no longer exists.
-            raise AccordError(f"the node is too old for this {method} request", 501)
-        raise refusal
+        raise from_response(response.status_code, response.content, retry_after)
+
+
+def _unless_page(response: httpx.Response, path: str, key: str | None) -> httpx.Response:
+    """Rejects a proxy's or a web server's page, which must not count as a successful write."""
+    if path.startswith("/api") and "html" in response.headers.get("Content-Type", ""):
+        error = AccordError(f"{response.url} does not answer as an Accord node")
+        error.key = key
+        raise error
+    return response
 
 
 def with_query(path: str, **parameters: object) -> str:
@@ -151,12 +241,24 @@ def path_segment(noun: str, text: str) -> str:
 
 def parse_json(response: httpx.Response) -> Any:
     try:
-        return response.json()
+        return loads(response.content)
     except ValueError as error:
         raise AccordError(f"{response.url} does not answer as an Accord node") from error
 
 
-def _key_header(key: str | None) -> dict[str, str]:
+def write_key(key: str | None) -> str:
+    """Checks the caller's idempotency key, or returns a random one."""
     if key is not None and (not key or not key.isprintable() or key != key.strip()):
         raise ValueError("a key must be printable text without spaces around it")
-    return {"Idempotency-Key": key or str(uuid4())}
+    return key or str(uuid4())
+
+
+@contextmanager
+def needs_route(feature: str) -> Iterator[None]:
+    """Tells a node that lacks a route from a channel that does not exist."""
+    try:
+        yield
+    except AccordError as error:
+        if error.problem == UNKNOWN_PATH:
+            raise AccordError(f"the node is too old for {feature}", 501) from error
+        raise

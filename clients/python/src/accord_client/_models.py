@@ -7,6 +7,7 @@ from typing import Any, Literal, Self, TypeAlias
 
 from ._changes import Appended, Change, Deleted, Edited, Gap, Position, Reacted, Trimmed
 from ._json import Json, Model, without_none
+from ._state import StateChanged
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,8 +198,43 @@ class Message(Model):
 
 
 @dataclass(frozen=True, slots=True)
+class Scheduled(Model):
+    """A message that the cluster posts at `deliver_at`, in Unix milliseconds."""
+
+    id: str
+    deliver_at: int
+    username: str
+    message: str
+    reply_to: str | None = None
+    data: Json | None = field(default=None, hash=False)
+    thread: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt(Model):
+    """A committed transaction. `pos` is the written keys' version, and `sums` the added totals."""
+
+    pos: str
+    sums: dict[str, int] = field(hash=False)
+    message: Message | None = None
+
+    @staticmethod
+    def _parse_field(name: str, value: Any) -> Any:
+        return Message.from_json(value) if name == "message" and value else value
+
+
+@dataclass(frozen=True, slots=True)
 class Typing(Model):
     username: str
+
+
+@dataclass(frozen=True, slots=True)
+class Signal(Model):
+    """An unstored event. `session` identifies the sender's socket, and is None for a request."""
+
+    username: str
+    data: Any = field(default=None, hash=False)
+    session: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +245,17 @@ class AgentDelta(Model):
     agent: str
     attempt: int
     offset: int
+    text: str
+    ended: Literal["done", "retry", "stopped"] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """An agent's answer so far. `job` is the id of the command."""
+
+    job: str
+    agent: str
+    attempt: int
     text: str
     ended: Literal["done", "retry", "stopped"] | None = None
 
@@ -227,11 +274,20 @@ class Presence:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """The subscription is now served by this node, or by none while it reconnects."""
+    """The subscription is now served by this node, or by none while it reconnects.
+
+    `reason` says why the connection has ended. Comparisons ignore it.
+    """
 
     node: int | None
+    reason: str | None = field(default=None, compare=False)
 
 
-Event: TypeAlias = Message | Typing | AgentDelta | Presence | Connection
-WatchEvent: TypeAlias = Event | Change | Gap
+@dataclass(frozen=True, slots=True)
+class CaughtUp:
+    """Everything from before the latest connection was returned. Later events are live."""
+
+
+Event: TypeAlias = Message | Typing | AgentDelta | Presence | Connection | CaughtUp
+WatchEvent: TypeAlias = Event | Change | Gap | StateChanged | Signal
 MyChannelsEvent: TypeAlias = ChannelAdded | ChannelUpdated | ChannelRemoved | Connection

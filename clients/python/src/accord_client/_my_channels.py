@@ -7,9 +7,6 @@ and what the reader has seen, so a slow reader skips states and no queue grows.
 
 import asyncio
 from collections import OrderedDict
-from typing import Self
-
-from websockets.asyncio.client import ClientConnection
 
 from ._errors import ClosedError, UnavailableError
 from ._http import Http, with_query
@@ -22,9 +19,11 @@ from ._models import (
     Membership,
     MyChannelsEvent,
 )
+from ._reader import AsyncReader, LoopBound
 from ._session import Session
 from ._socket import ReconnectingSocket
 from ._user import User
+from ._wire import Wire
 
 
 class MembershipFeed:
@@ -36,6 +35,7 @@ class MembershipFeed:
         self.changed = asyncio.Event()
         self.is_loaded = False
         self._node: int | None = None
+        self._reason: str | None = None
         self._seen_node: int | None = None
         # Each changed channel as the reader last saw it, or None if it was not on the list.
         self._seen = OrderedDict[str, Membership | None]()
@@ -49,8 +49,8 @@ class MembershipFeed:
         self.channels, self.is_loaded = channels, True
         self.set_node(node)
 
-    def set_node(self, node: int | None) -> None:
-        self._node = node
+    def set_node(self, node: int | None, reason: str | None = None) -> None:
+        self._node, self._reason = node, reason
         if self.is_loaded:
             self.changed.set()
 
@@ -77,7 +77,7 @@ class MembershipFeed:
     def take(self) -> MyChannelsEvent | None:
         if self._node != self._seen_node:
             self._seen_node = self._node
-            return Connection(self._node)
+            return Connection(self._node, self._reason)
         while self._seen:
             id, old = self._seen.popitem(last=False)
             new = self.channels.get(id)
@@ -99,7 +99,7 @@ class MembershipFeed:
 class _MembershipSession(Session):
     def __init__(
         self,
-        socket: ClientConnection,
+        socket: Wire,
         url: str,
         token: str | None,
         http: Http,
@@ -126,22 +126,21 @@ class _MembershipSocket(ReconnectingSocket[_MembershipSession]):
     def _is_needed(self) -> bool:
         return self._feed.error is None
 
-    def _new_session(
-        self, socket: ClientConnection, url: str, token: str | None
-    ) -> _MembershipSession:
+    def _new_session(self, socket: Wire, url: str, token: str | None) -> _MembershipSession:
         return _MembershipSession(socket, url, token, self._http, self._user, self._feed)
 
-    def _disconnected(self) -> None:
-        self._feed.set_node(None)
+    def _disconnected(self, reason: str) -> None:
+        self._feed.set_node(None, reason)
 
     def _fail(self, error: Exception) -> None:
         self._feed.fail(error)
 
 
-class AsyncMyChannels:
+class AsyncMyChannels(LoopBound, AsyncReader[MyChannelsEvent]):
     """The user's channels and their changes, from `AsyncAccord.watch_my_channels`."""
 
     def __init__(self, http: Http, user: User) -> None:
+        super().__init__()
         self._http = http
         self._feed = MembershipFeed()
         self._socket = _MembershipSocket(http, user, self._feed)
@@ -157,6 +156,7 @@ class AsyncMyChannels:
 
     async def get(self, timeout: float | None = None) -> MyChannelsEvent:
         """The next event. Raises TimeoutError if none comes in time; cancelling loses none."""
+        self._check_loop()
         async with asyncio.timeout(timeout):
             while (event := self._feed.take()) is None:
                 if self._feed.error:
@@ -164,15 +164,6 @@ class AsyncMyChannels:
                 self._feed.changed.clear()
                 await self._feed.changed.wait()
         return event
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> MyChannelsEvent:
-        try:
-            return await self.get()
-        except ClosedError:
-            raise StopAsyncIteration from None
 
     async def _open(self) -> None:
         self._http.check_open()
@@ -183,7 +174,8 @@ class AsyncMyChannels:
                 await self._feed.changed.wait()
         except TimeoutError:
             cause = self._socket.last_error
-            raise UnavailableError("the user's channels were not listed in time") from cause
+            detail = f"the user's channels were not listed in time: {cause or 'no answer'}"
+            raise UnavailableError(detail) from cause
         if self._feed.error:
             raise self._feed.error
 

@@ -1,21 +1,33 @@
 """The life of one WebSocket connection: joining, reading, renewing the token, watching the node."""
 
 import asyncio
-import json
+import logging
+import time
 from abc import ABC, abstractmethod
 from collections import Counter
 from contextlib import suppress
 
-from websockets.asyncio.client import ClientConnection
+from websockets import ConnectionClosed
 
-from ._errors import EraChangedError, UnauthenticatedError, UnavailableError, from_frame
+from ._errors import (
+    EraChangedError,
+    UnauthenticatedError,
+    UnavailableError,
+    from_frame,
+    is_right_missing,
+)
 from ._feed import ChangeFeed, Feed, FeedOverflowError, MessageFeed
 from ._http import Http
-from ._json import Json
-from ._retry import log
+from ._json import Json, dumps, loads
+from ._logging import log
+from ._wire import Wire
 
-# A node that is frozen or cut off from the others keeps its sockets open, so its readiness is
-# checked when no message has come for this long.
+# A silent node is pinged, and then has this long to send anything. The sum leaves time to join on
+# another node before the user's presence ends, 10 s after the node's failure.
+_PING_S = 3.0
+_PONG_S_MAX = 4.0
+# A node that is cut off from the others still answers pings, so its readiness is checked when no
+# message has come for this long.
 _READY_CHECK_S = 5.0
 # Keeps a function that returns nearly expired tokens from being called in a tight loop.
 _RENEW_S_MIN = 1.0
@@ -37,7 +49,7 @@ class _IdleError(Exception):
 class Session(ABC):
     """Reads frames, renews the token, and checks that the node is ready."""
 
-    def __init__(self, socket: ClientConnection, url: str, token: str | None, http: Http) -> None:
+    def __init__(self, socket: Wire, url: str, token: str | None, http: Http) -> None:
         self.token = token
         self._socket = socket
         self._url = url
@@ -50,20 +62,25 @@ class Session(ABC):
         try:
             async with self._tasks:
                 self._tasks.create_task(self._read())
+                self._tasks.create_task(self._watch_connection())
                 self._tasks.create_task(self._watch_node())
         except ExceptionGroup as group:
             if not isinstance(group.exceptions[0], _IdleError):
                 raise group.exceptions[0] from None
 
     async def send(self, **frame: object) -> None:
-        await self._socket.send(json.dumps(frame))
+        await self._socket.send(dumps(frame))
 
     @abstractmethod
     async def _handle(self, frame: Json) -> None: ...
 
     async def _read(self) -> None:
         while True:
-            frame: Json = json.loads(await self._socket.recv())
+            try:
+                frame: Json = loads(await self._socket.recv())
+            except RecursionError:
+                # Only a signal's data can nest this deep, and signals may be dropped.
+                continue
             if frame["type"] == "expiring" and self._http.tokens.can_renew:
                 self._tasks.create_task(self._renew_token(frame["in_ms"] / 1000))
             else:
@@ -81,6 +98,25 @@ class Session(ABC):
                 await self.send(type="auth", token=self.token)
                 return
 
+    async def _watch_connection(self) -> None:
+        socket = self._socket
+        # The reader reports a closed socket, after the frames that are still queued.
+        with suppress(ConnectionClosed):
+            while True:
+                before = socket.received_at
+                await asyncio.sleep(before + _PING_S - time.monotonic())
+                if socket.received_at != before:
+                    continue
+                # A socket whose queue is full reads nothing, whatever the node sends.
+                was_reading = socket.transport.is_reading()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_PONG_S_MAX):
+                        await (await socket.ping())
+                if socket.received_at == before and was_reading:
+                    # A frozen node would not answer the closing handshake either.
+                    socket.transport.abort()
+                    raise UnavailableError("the node does not answer")
+
     async def _watch_node(self) -> None:
         while True:
             self._is_quiet = True
@@ -94,7 +130,7 @@ class ChannelSession(Session):
 
     def __init__(
         self,
-        socket: ClientConnection,
+        socket: Wire,
         url: str,
         token: str | None,
         http: Http,
@@ -126,7 +162,7 @@ class ChannelSession(Session):
             case {"type": "error"} if feed and frame.get("nonce") == _JOIN_NONCE:
                 self._refused(feed, frame)
             case {"type": "error"}:
-                log.warning("a frame was refused: %s", frame["detail"])
+                log(logging.WARNING, f"a frame was refused: {frame['detail']}")
             case _ if feed:
                 self._is_quiet &= frame["type"] != "message" and "pos" not in frame
                 feed.handle(frame, self._hello)
@@ -176,13 +212,25 @@ class ChannelSession(Session):
         if self._requested.get(feed.channel) is feed:
             await self._join(feed)
 
+    async def _join_with_fresh_token(self, feed: Feed) -> None:
+        if (token := await self._http.tokens.get()) != self.token:
+            self.token = token
+            # The node applies the token before it reads the join.
+            await self.send(type="auth", token=token)
+        await self._join_later(feed, 0)
+
     def _refused(self, feed: Feed, frame: Json) -> None:
         error = from_frame(frame)
         if error.problem == "/problems/already-joined":
             return
         if isinstance(error, UnauthenticatedError):
             raise error
-        feed.set_node(None)
+        feed.set_node(None, str(error))
+        if is_right_missing(error) and self._http.tokens.can_renew and not feed.has_fresh_token:
+            feed.has_fresh_token = True
+            self._http.tokens.discard(self._http.tokens.cached, is_valid=True)
+            self._tasks.create_task(self._join_with_fresh_token(feed))
+            return
         if isinstance(error, EraChangedError) and isinstance(feed, MessageFeed):
             # The subscriptions learn of it from the era of the next `joined`.
             self._tasks.create_task(self._join_later(feed, feed.join_backoff.delay(error)))

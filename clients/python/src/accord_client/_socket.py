@@ -7,17 +7,18 @@ from contextlib import suppress
 from typing import Generic, TypeVar
 
 from websockets import ConnectionClosed
-from websockets.asyncio.client import ClientConnection
 
 from ._errors import AccordError, ClosedError
 from ._feed import ChangeFeed, Feed, Inbox, MessageFeed
 from ._http import Http, with_query
 from ._retry import Retry
 from ._session import ChannelSession, Session
-from ._wire import connect
+from ._wire import Wire, connect
 
 # Only a connection that lasted this long resets the back-off.
 _STABLE_S = 5.0
+# A node drops more frequent `typing` frames, and closes a socket that floods it with them.
+_TYPING_INTERVAL_S = 0.1
 
 S = TypeVar("S", bound=Session)
 
@@ -63,6 +64,14 @@ class Sockets:
             if await socket.typing(channel):
                 return
 
+    async def signal(self, channel: str, data: object) -> bool:
+        """Uses a watch's socket, which then gets no echo. Returns False if there is no watch."""
+        sockets = [socket for socket in self._watching if channel in socket.feeds]
+        for socket in sockets:
+            if await socket.send(channel, type="signal", data=data):
+                break
+        return bool(sockets)
+
     async def close(self) -> None:
         self._is_closed = True
         await asyncio.gather(*(socket.close() for socket in (self.shared, *self._watching)))
@@ -101,7 +110,7 @@ class ReconnectingSocket(ABC, Generic[S]):
 
     async def _stay_connected(self) -> None:
         nodes, tokens = self._http.nodes, self._http.tokens
-        retry = Retry(nodes, tokens)
+        retry, has_connected = Retry(nodes, tokens), False
         while self._is_needed():
             url, token, began = nodes.current, None, time.monotonic()
             try:
@@ -115,17 +124,19 @@ class ReconnectingSocket(ABC, Generic[S]):
                 session, self._session = self._session, None
                 if session and time.monotonic() - began > _STABLE_S:
                     retry = Retry(nodes, tokens)
-                self._disconnected()
-                await asyncio.sleep(retry.delay(error, url, session.token if session else token))
+                has_connected |= session is not None
+                retry.was_connected = has_connected
+                self._disconnected(str(error))
+                await self._http.pause(retry.delay(error, url, session.token if session else token))
 
     @abstractmethod
     def _is_needed(self) -> bool: ...
 
     @abstractmethod
-    def _new_session(self, socket: ClientConnection, url: str, token: str | None) -> S: ...
+    def _new_session(self, socket: Wire, url: str, token: str | None) -> S: ...
 
     @abstractmethod
-    def _disconnected(self) -> None: ...
+    def _disconnected(self, reason: str) -> None: ...
 
     @abstractmethod
     def _fail(self, error: Exception) -> None: ...
@@ -149,23 +160,32 @@ class Socket(ReconnectingSocket[ChannelSession]):
                 self._session.feeds_changed.set()
 
     async def typing(self, channel: str) -> bool:
+        feed = self.feeds.get(channel)
+        if not feed or feed.node is None:
+            return False
+        if time.monotonic() - feed.typed_at >= _TYPING_INTERVAL_S:
+            feed.typed_at = time.monotonic()
+            await self.send(channel, type="typing")
+        return True
+
+    async def send(self, channel: str, **frame: object) -> bool:
         """Returns False if this socket has not joined the channel."""
         feed = self.feeds.get(channel)
         if not (self._session and feed and feed.node is not None):
             return False
         with suppress(ConnectionClosed):
-            await self._session.send(type="typing", channel=channel)
+            await self._session.send(channel=channel, **frame)
         return True
 
     def _is_needed(self) -> bool:
         return bool(self.feeds)
 
-    def _new_session(self, socket: ClientConnection, url: str, token: str | None) -> ChannelSession:
+    def _new_session(self, socket: Wire, url: str, token: str | None) -> ChannelSession:
         return ChannelSession(socket, url, token, self._http, self.feeds)
 
-    def _disconnected(self) -> None:
+    def _disconnected(self, reason: str) -> None:
         for feed in self.feeds.values():
-            feed.set_node(None)
+            feed.set_node(None, reason)
 
     def _fail(self, error: Exception) -> None:
         for feed in self.feeds.values():

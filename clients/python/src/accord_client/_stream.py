@@ -5,12 +5,9 @@ answers its frames in order.
 """
 
 import asyncio
-import json
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-
-from websockets.asyncio.client import ClientConnection
 
 from ._appends import WAITING_CHARS_MAX, Appends
 from ._errors import (
@@ -22,11 +19,12 @@ from ._errors import (
     UnavailableError,
     from_frame,
 )
-from ._http import ANSWER_S_MAX, Http
-from ._json import Json
+from ._http import Http
+from ._json import Json, dumps
 from ._models import Message
+from ._reader import LoopBound
 from ._retry import Retry
-from ._wire import connect
+from ._wire import Wire, connect, receive
 
 # Keeps one stream at half the default rate limit of 200 appends a second.
 _APPEND_INTERVAL_S = 0.01
@@ -36,7 +34,7 @@ _EMPTY_APPEND_INTERVAL_S = 1.0
 _CLEANUP_S_MAX = 5.0
 
 
-class AsyncStream:
+class AsyncStream(LoopBound):
     """An open streamed message, from `AsyncChannel.stream`."""
 
     def __init__(
@@ -47,6 +45,7 @@ class AsyncStream:
         era: str | None,
         stop: Callable[[], Awaitable[Message]],
     ) -> None:
+        super().__init__()
         self.id = message.id
         self.seq = message.seq
         # True once the message is known to have been stopped or deleted.
@@ -93,6 +92,7 @@ class AsyncStream:
 
     async def end(self) -> None:
         """Completes the message, and waits until it is durable. The end of the block does this."""
+        self._check_loop()
         if not self._is_stopped:
             self._appends.is_ending = True
             self._notify()
@@ -100,6 +100,7 @@ class AsyncStream:
 
     async def stop(self) -> Message:
         """Ends the message as interrupted, with the text written so far."""
+        self._check_loop()
         self._is_stopped = True
         with suppress(StreamEndedError):
             await self.flush()
@@ -159,6 +160,7 @@ class AsyncStream:
         self._fail(UnavailableError(detail, last.status, last.problem))
 
     async def _wait(self, is_met: Callable[[], object]) -> None:
+        self._check_loop()
         while not is_met():
             if self._error:
                 raise self._error
@@ -182,9 +184,9 @@ class AsyncStream:
             # Also an unexpected one: the writer must not wait for a task that has ended.
             self._fail(error)
 
-    async def _serve(self, socket: ClientConnection, url: str, token: str | None) -> None:
+    async def _serve(self, socket: Wire, url: str, token: str | None) -> None:
         """Ends only by raising what ended the connection."""
-        hello = await _receive(socket, "hello")
+        hello = await receive(socket, "hello")
         if self._era and hello.get("era", self._era) != self._era:
             raise EraChangedError("the channel was recovered", 410, ERA_CHANGED)
         while True:
@@ -196,7 +198,7 @@ class AsyncStream:
             elif not (error.status == 400 and self._appends.split()):
                 raise error
 
-    async def _send_until_rejected(self, socket: ClientConnection) -> AccordError:
+    async def _send_until_rejected(self, socket: Wire) -> AccordError:
         """Returns the first rejection, after every append behind it has been answered too."""
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -213,38 +215,27 @@ class AsyncStream:
         if error.status not in (400, 429):
             raise error
         for _ in range(self._appends.in_flight - 1):
-            if (answer := await _receive(socket, "ack", "error"))["type"] == "ack":
+            if (answer := await receive(socket, "ack", "error"))["type"] == "ack":
                 self._acknowledge(answer)
         return error
 
-    async def _send(self, socket: ClientConnection) -> None:
+    async def _send(self, socket: Wire) -> None:
         while True:
             while append := self._appends.take():
                 frame = {"type": "append", "seq": self.seq, **append}
                 self._changed.set()
-                await socket.send(json.dumps(frame, ensure_ascii=False))
+                await socket.send(dumps(frame))
                 if not self._appends.waiting:
                     await asyncio.sleep(_APPEND_INTERVAL_S)
             self._changed.clear()
             await self._changed.wait()
 
-    async def _receive_answer(self, socket: ClientConnection) -> Json:
+    async def _receive_answer(self, socket: Wire) -> Json:
         await self._wait(lambda: self._appends.in_flight)
-        return await _receive(socket, "ack", "error")
+        return await receive(socket, "ack", "error")
 
     def _acknowledge(self, ack: Json) -> None:
         self._appends.acknowledge(ack["index"])
         self._retry = Retry(self._http.nodes, self._http.tokens)
         self._clear_deadline()
         self._notify()
-
-
-async def _receive(socket: ClientConnection, *types: str) -> Json:
-    try:
-        async with asyncio.timeout(ANSWER_S_MAX):
-            while True:
-                frame: Json = json.loads(await socket.recv())
-                if frame["type"] in types:
-                    return frame
-    except TimeoutError:
-        raise UnavailableError("the node did not answer in time") from None

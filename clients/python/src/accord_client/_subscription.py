@@ -7,23 +7,36 @@ message is returned only if its seq follows the cursor, in the cursor's era.
 
 import asyncio
 from collections import deque
-from typing import Self
 
 from ._errors import ERA_CHANGED, GONE, ClosedError, EraChangedError, GoneError, UnavailableError
 from ._feed import Inbox, MessageFeed
 from ._history import History, Page, written_ms
-from ._models import Event, Message, Presence
+from ._models import CaughtUp, Event, Message, Presence
+from ._reader import AsyncReader, LoopBound
 
 # Between reads of the history while the socket is still on a node of an earlier era.
 _STALE_FEED_S = 1.0
 
 
-class AsyncSubscription:
+class AsyncSubscription(LoopBound, AsyncReader[Event]):
     """A channel's events, from `AsyncChannel.subscribe`. Iteration ends when the client closes."""
 
     def __init__(
-        self, feed: MessageFeed, inbox: Inbox, history: History, after: int | None, newest: Page
+        self,
+        feed: MessageFeed,
+        inbox: Inbox,
+        history: History,
+        after: int | None,
+        newest: Page,
+        *,
+        caught_up: bool,
     ) -> None:
+        super().__init__()
+        self._reports_caught_up = caught_up
+        # The join for which `CaughtUp` was last returned.
+        self._reported_join = 0
+        # The feed is shared, and may have joined long before this subscription began.
+        self._first_head = head_of(newest)
         self._feed = feed
         self._inbox = inbox
         self._history = history
@@ -49,6 +62,13 @@ class AsyncSubscription:
         return self._era
 
     @property
+    def is_caught_up(self) -> bool:
+        """True if it is connected, and has returned all messages from before that connection."""
+        head = self._feed.joined_pos
+        is_current = self._inbox.error is None and self._shares_era()
+        return is_current and head is not None and self._seq >= max(head.seq, self._first_head)
+
+    @property
     def presence(self) -> Presence:
         """Who is in the channel, as last reported."""
         return self._feed.presence
@@ -58,6 +78,7 @@ class AsyncSubscription:
 
         Raises EraChangedError once after a recovery. The next call continues in the new era.
         """
+        self._check_loop()
         async with asyncio.timeout(timeout):
             while (event := self._take()) is None:
                 if self._inbox.error:
@@ -69,19 +90,13 @@ class AsyncSubscription:
                 await self._inbox.changed.wait()
         return event
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Event:
-        try:
-            return await self.get()
-        except ClosedError:
-            raise StopAsyncIteration from None
-
     def _close(self) -> None:
         self._inbox.fail(ClosedError("the subscription is closed"))
         if self._reading:
             self._reading.cancel()
+
+    def _cursor(self) -> tuple[int, str | None]:
+        return self._seq, self._era
 
     def _shares_era(self) -> bool:
         self._era = self._era or self._feed.era
@@ -97,14 +112,21 @@ class AsyncSubscription:
             event = queue[0]
             if not isinstance(event, Message):
                 return queue.popleft()
-            if event.seq > self._seq + 1:
+            if event.seq > self._seq + 1 or self._is_caught_up_due():
                 break
             queue.popleft()
             if event.seq == self._seq + 1:
                 self._seq = event.seq
                 self._newest_ms = max(self._newest_ms, written_ms(event))
                 return event
+        if self._is_caught_up_due():
+            self._reported_join = self._feed.joins
+            return CaughtUp()
         return None
+
+    def _is_caught_up_due(self) -> bool:
+        is_new_join = self._reported_join != self._feed.joins
+        return self._reports_caught_up and is_new_join and self.is_caught_up
 
     async def _catch_up(self, after: int) -> None:
         try:
@@ -138,7 +160,7 @@ class AsyncSubscription:
 
     async def _change_era(self) -> None:
         self._seq, self._era = await self._history.find_kept(self._seq, self._newest_ms)
-        self._starts_at_oldest = True
+        self._starts_at_oldest, self._first_head = True, 0
         detail = f"the channel was recovered; messages after {self._seq} may be lost"
         error = EraChangedError(detail, 410, ERA_CHANGED)
         error.after, error.era = self._seq, self._era

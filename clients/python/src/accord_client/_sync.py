@@ -1,10 +1,10 @@
 """The client for code without asyncio: the async one, run on a thread."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os import PathLike
 from types import EllipsisType
-from typing import Self
+from typing import Any, Self
 
 from ._async import TIMEOUT_S_DEFAULT, AsyncAccord
 from ._json import Json
@@ -26,11 +26,12 @@ class Accord:
         token: Token | None = None,
         ca_file: str | PathLike[str] | None = None,
         timeout: float | None = TIMEOUT_S_DEFAULT,
+        shuffle: bool = False,
     ) -> None:
         self._client = AsyncAccord(
-            urls, username=username, token=token, ca_file=ca_file, timeout=timeout
+            urls, username=username, token=token, ca_file=ca_file, timeout=timeout, shuffle=shuffle
         )
-        self._loop = LoopThread(cleanup=self._client.close)
+        self._loop = LoopThread(self._client._core.registry)
 
     def __enter__(self) -> Self:
         return self
@@ -41,6 +42,36 @@ class Accord:
     def close(self) -> None:
         """Ends all subscriptions and connections, also those that other threads wait on."""
         self._loop.close()
+
+    def set_nodes(self, urls: str | Sequence[str]) -> None:
+        """Replaces the nodes for later requests and connections."""
+        self._client.set_nodes(urls)
+
+    def retry_now(self) -> None:
+        """Makes disconnected subscriptions and watches reconnect without their backoff."""
+        self._client.retry_now()
+
+    def request(
+        self,
+        path: str,
+        *,
+        method: str | None = None,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> Any:
+        """Calls any REST route with the token, retries and failover. A write takes effect once.
+
+        The method defaults to GET, or to POST with a `body`, which is sent as JSON. The result is
+        the parsed JSON, the text of another content type, or None for an empty response.
+        """
+        return self._loop.run(
+            self._client.request(path, method=method, body=body, headers=headers, key=key)
+        )
+
+    def create_server(self, name: str, *, key: str | None = None) -> ServerInfo:
+        """Creates a server, even if the name is taken. A repeat with `key` returns the same one."""
+        return self._loop.run(self._client.create_server(name, key=key))
 
     def servers(self) -> list[ServerInfo]:
         """All servers that the caller may see."""

@@ -1,14 +1,18 @@
 """A channel of the client for code without asyncio."""
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from types import EllipsisType
+from typing import Any
 
-from ._channel import KEEP_DEFAULT, AsyncChannel
+from ._channel import KEEP_DEFAULT, AsyncChannel, message_list
 from ._errors import ClosedError
 from ._json import Json
 from ._loop import LoopThread
-from ._models import Member, Message
+from ._messages import AsyncMessages, Messages
+from ._models import Member, Message, Receipt, Scheduled
+from ._state import State
 from ._sync_handles import Stream, Subscription, Watch
 
 
@@ -54,6 +58,82 @@ class Channel:
             timestamp=timestamp,
         )
         return self._loop.run(sending)
+
+    def send_many(self, messages: Iterable[str | Mapping[str, Any]]) -> list[Message]:
+        """Posts messages in order, many per round trip. Each is a text, or has `send`'s arguments.
+
+        It stops at the first that fails. The `index` of an AccordError says which one that was.
+        """
+        # A generator must run on the caller's thread.
+        return self._loop.run(self._channel.send_many(message_list(messages)))
+
+    def schedule(
+        self,
+        message: str,
+        at: datetime | int,
+        *,
+        reply_to: str | None = None,
+        username: str | None = None,
+        key: str | None = None,
+        data: Json | None = None,
+        thread: int | None = None,
+    ) -> Scheduled:
+        """Has the cluster post a message later. `at` is a datetime or Unix milliseconds."""
+        scheduling = self._channel.schedule(
+            message, at, reply_to=reply_to, username=username, key=key, data=data, thread=thread
+        )
+        return self._loop.run(scheduling)
+
+    def transact(
+        self,
+        *,
+        if_: Mapping[str, str | None] | None = None,
+        set: Mapping[str, Any] | None = None,
+        add: Mapping[str, int] | None = None,
+        delete: str | Iterable[str] = (),
+        message: str | Mapping[str, Any] | None = None,
+        username: str | None = None,
+        key: str | None = None,
+        era: str | None = None,
+    ) -> Receipt:
+        """Changes the state and posts a message in one atomic step, exactly once.
+
+        Raises VersionMismatchError unless each key in `if_` has that version. None means that the
+        key must not exist. `message` is a text, or has `message`, `data`, `reply_to` and `thread`.
+        """
+        transacting = self._channel.transact(
+            if_=if_,
+            set=set,
+            add=add,
+            delete=delete,
+            message=message,
+            username=username,
+            key=key,
+            era=era,
+        )
+        return self._loop.run(transacting)
+
+    def read_state(self, *, prefix: str | None = None, era: str | None = None) -> State:
+        """Reads the current state, or its keys that begin with `prefix`."""
+        return self._loop.run(self._channel.read_state(prefix=prefix, era=era))
+
+    def signal(self, data: object) -> None:
+        """Sends up to 2 KiB of JSON to the channel's watchers. It is not stored and may be lost."""
+        self._loop.run(self._channel.signal(data))
+
+    def request(
+        self,
+        path: str,
+        *,
+        method: str | None = None,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> Any:
+        """Like `Accord.request`, for a route below this channel, such as "/scheduled"."""
+        return self._loop.run(
+            self._channel.request(path, method=method, body=body, headers=headers, key=key)
+        )
 
     def edit(
         self,
@@ -159,15 +239,18 @@ class Channel:
 
         Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
         """
-        with self.subscribe(after=after, era=era) as events:
-            yield from (event for event in events if isinstance(event, Message))
+        return Messages(self._loop, AsyncMessages(self._channel.subscribe, after, era))
 
     @contextmanager
     def subscribe(
-        self, *, after: int | None = None, era: str | None = None
+        self, *, after: int | None = None, era: str | None = None, caught_up: bool = False
     ) -> Iterator[Subscription]:
-        """Like `messages`, with live events too. The channel is joined when the block begins."""
-        with self._loop.enter(self._channel.subscribe(after=after, era=era)) as subscription:
+        """Like `messages`, with live events too. The channel is joined when the block begins.
+
+        With `caught_up`, a `CaughtUp` event follows the replay of each connection.
+        """
+        context = self._channel.subscribe(after=after, era=era, caught_up=caught_up)
+        with self._loop.enter(context) as subscription:
             yield Subscription(self._loop, subscription)
 
     @contextmanager
@@ -178,14 +261,29 @@ class Channel:
         after: str | int | None = None,
         era: str | None = None,
         keep: int = KEEP_DEFAULT,
+        state: bool = False,
+        caught_up: bool = False,
     ) -> Iterator[Watch]:
-        """Like `subscribe`, with edits, deletions, reactions, appends and trims too.
+        """Like `subscribe`, with edits, deletions, reactions, appends, trims and signals too.
 
         The watch keeps up to `keep` messages current. It starts with the last `history` messages,
-        or continues `after` a position.
+        or continues `after` a position. With `state`, it keeps `values` and `versions` current too.
         """
-        context = self._channel.watch(history=history, after=after, era=era, keep=keep)
+        context = self._channel.watch(
+            history=history, after=after, era=era, keep=keep, state=state, caught_up=caught_up
+        )
         with self._loop.enter(context) as watch:
+            yield Watch(self._loop, watch)
+
+    @contextmanager
+    def thread(
+        self, seq: int, *, keep: int = KEEP_DEFAULT, caught_up: bool = False
+    ) -> Iterator[Watch]:
+        """Watches one thread. Its `messages` are the root and the newest `keep` replies.
+
+        The watch raises GoneError if the root is trimmed, or where another would report a `Gap`.
+        """
+        with self._loop.enter(self._channel.thread(seq, keep=keep, caught_up=caught_up)) as watch:
             yield Watch(self._loop, watch)
 
     def typing(self) -> None:
@@ -224,6 +322,6 @@ class Channel:
         """The users who are blocked in this conversation, or banned from this channel."""
         return self._loop.run(self._channel.blocked())
 
-    def mark_read(self, seq: int, *, username: str | None = None) -> None:
-        """Advances the user's read mark, at most to the head. Only a member has a mark."""
+    def mark_read(self, seq: int | None = None, *, username: str | None = None) -> None:
+        """Advances the user's read mark, by default to the head. Only a member has a mark."""
         self._loop.run(self._channel.mark_read(seq, username=username))

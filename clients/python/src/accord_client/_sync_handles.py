@@ -1,57 +1,49 @@
 """Subscriptions, watches, streams and the user's channels for code without asyncio."""
 
-from typing import Self
+from typing import Any
 
-from ._errors import ClosedError
 from ._loop import LoopThread
-from ._models import Event, Membership, Message, MyChannelsEvent, Presence, WatchEvent
+from ._models import Answer, Event, Membership, Message, MyChannelsEvent, Presence, WatchEvent
 from ._my_channels import AsyncMyChannels
+from ._reader import Reader
 from ._stream import AsyncStream
 from ._subscription import AsyncSubscription
 from ._watch import AsyncWatch
 
 
-class Subscription:
+class Subscription(Reader[Event]):
     """A channel's events, from `Channel.subscribe`. Iteration ends when the client closes."""
 
     def __init__(self, loop: LoopThread, subscription: AsyncSubscription) -> None:
-        self._loop = loop
+        super().__init__(loop, subscription)
         self._subscription = subscription
 
     @property
     def seq(self) -> int:
         """The seq of the last message returned: the `after` with which to continue later."""
-        return self._subscription.seq
+        return int(self._cursor[0])
 
     @property
     def era(self) -> str | None:
         """The era that `seq` belongs to. Store the two together."""
-        return self._subscription.era
+        return self._cursor[1]
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True if it is connected, and has returned all messages from before that connection."""
+        return not self._taken and self._subscription.is_caught_up
 
     @property
     def presence(self) -> Presence:
         """Who is in the channel, as last reported."""
         return self._subscription.presence
 
-    def get(self, timeout: float | None = None) -> Event:
-        """The next event. Raises TimeoutError if none comes in time."""
-        return self._loop.run(self._subscription.get(timeout))
 
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> Event:
-        try:
-            return self.get()
-        except ClosedError:
-            raise StopIteration from None
-
-
-class Watch:
-    """A channel's events and changes, from `Channel.watch`."""
+class Watch(Reader[WatchEvent]):
+    """A channel's events and changes, from `Channel.watch` or `Channel.thread`."""
 
     def __init__(self, loop: LoopThread, watch: AsyncWatch) -> None:
-        self._loop = loop
+        super().__init__(loop, watch)
         self._watch = watch
 
     @property
@@ -64,39 +56,60 @@ class Watch:
         return self._watch.message(seq)
 
     @property
+    def values(self) -> dict[str, Any]:
+        """The channel's state, with every returned event applied. It needs `state=True`."""
+        return self._watch.values
+
+    @property
+    def versions(self) -> dict[str, str]:
+        """The version of each key in `values`."""
+        return self._watch.versions
+
+    @property
     def pos(self) -> str:
         """The position of the last event returned: the `after` with which to continue later."""
-        return self._watch.pos
+        return str(self._cursor[0])
 
     @property
     def era(self) -> str | None:
         """The era that `pos` belongs to. Store the two together."""
-        return self._watch.era
+        return self._cursor[1]
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True if the watch is connected, and has returned all that preceded that connection."""
+        return not self._taken and self._watch.is_caught_up
+
+    @property
+    def has_older(self) -> bool:
+        """False once `messages` is known to begin with the oldest stored message."""
+        return self._watch.has_older
 
     @property
     def presence(self) -> Presence:
         """The users in the channel, as last reported."""
         return self._watch.presence
 
-    def get(self, timeout: float | None = None) -> WatchEvent:
-        """The next event. Raises TimeoutError if none comes in time."""
-        return self._loop.run(self._watch.get(timeout))
+    @property
+    def typing(self) -> list[str]:
+        """The other users whose `Typing` was returned in the last five seconds."""
+        return self._watch.typing
 
-    def __iter__(self) -> Self:
-        return self
+    @property
+    def answers(self) -> list[Answer]:
+        """The unfinished answers of agents, with every returned `AgentDelta` applied."""
+        return self._watch.answers
 
-    def __next__(self) -> WatchEvent:
-        try:
-            return self.get()
-        except ClosedError:
-            raise StopIteration from None
+    def load_older(self, limit: int = 50) -> list[Message]:
+        """Adds up to 1,000 older messages to `messages`, and returns them. `keep` grows to fit."""
+        return self._loop.run(self._watch.load_older(limit))
 
 
-class MyChannels:
+class MyChannels(Reader[MyChannelsEvent]):
     """The user's channels and their changes, from `Accord.watch_my_channels`."""
 
     def __init__(self, loop: LoopThread, channels: AsyncMyChannels) -> None:
-        self._loop = loop
+        super().__init__(loop, channels)
         self._channels = channels
 
     @property
@@ -107,19 +120,6 @@ class MyChannels:
     def channel(self, id: str) -> Membership | None:
         """Returns one of `channels`."""
         return self._channels.channel(id)
-
-    def get(self, timeout: float | None = None) -> MyChannelsEvent:
-        """The next event. Raises TimeoutError if none comes in time."""
-        return self._loop.run(self._channels.get(timeout))
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> MyChannelsEvent:
-        try:
-            return self.get()
-        except ClosedError:
-            raise StopIteration from None
 
 
 class Stream:

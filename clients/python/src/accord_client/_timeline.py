@@ -1,7 +1,7 @@
-"""The newest messages of a channel in their current form. No I/O."""
+"""The newest messages of a channel or a thread in their current form. No I/O."""
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from ._changes import Change, Trimmed
 from ._models import Message
@@ -10,15 +10,24 @@ from ._models import Message
 class Timeline:
     def __init__(self, messages: Iterable[Message], keep: int) -> None:
         self._messages = OrderedDict[int, Message]()
-        self._keep = keep
+        self.keep = keep
         for message in messages:
             self.apply(message)
+
+    @property
+    def first_seq(self) -> int | None:
+        return next(iter(self._messages), None)
 
     def messages(self) -> list[Message]:
         return list(self._messages.values())
 
     def get(self, seq: int) -> Message | None:
         return self._messages.get(seq)
+
+    def prepend(self, older: Sequence[Message]) -> None:
+        for message in reversed(older):
+            self._messages[message.seq] = message
+            self._messages.move_to_end(message.seq, last=False)
 
     def apply(self, event: Message | Change) -> bool:
         """Returns False for a change that its message already includes."""
@@ -27,7 +36,7 @@ class Timeline:
                 if event.thread is not None and (root := self.get(event.thread)):
                     self._messages[root.seq] = root.apply(event)
                 self._messages[event.seq] = event
-                if len(self._messages) > self._keep:
+                while len(self._messages) > self.keep:
                     self._messages.popitem(last=False)
             case Trimmed():
                 while self._messages and next(iter(self._messages)) < event.oldest:
@@ -36,3 +45,33 @@ class Timeline:
                 after = self._messages[event.seq] = before.apply(event)
                 return after is not before
         return True
+
+
+class ThreadTimeline(Timeline):
+    """A root and its newest replies."""
+
+    def __init__(self, messages: Sequence[Message], keep: int) -> None:
+        self.root = messages[0]
+        self._last_seq = self.root.seq
+        super().__init__(messages[1:], keep)
+
+    def messages(self) -> list[Message]:
+        return [self.root, *super().messages()]
+
+    def get(self, seq: int) -> Message | None:
+        return self.root if seq == self.root.seq else super().get(seq)
+
+    def apply(self, event: Message | Change) -> bool:
+        """Also returns False for an event outside the thread, and for a reply that it has."""
+        before, self.root = self.root, self.root.apply(event)
+        if isinstance(event, Message):
+            if event.thread != self.root.seq or event.seq <= self._last_seq:
+                return False
+            self._last_seq = event.seq
+            self._messages[event.seq] = event
+            if len(self._messages) > self.keep:
+                self._messages.popitem(last=False)
+            return True
+        if isinstance(event, Trimmed) or event.seq not in self._messages:
+            return self.root is not before
+        return super().apply(event)

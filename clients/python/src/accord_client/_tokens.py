@@ -1,49 +1,76 @@
-"""The current token, fetched anew only when a node refuses it or announces its end."""
+"""The current token. A new one is fetched only when a node refuses it or announces its expiry."""
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable
 from typing import TypeAlias
 
 from ._errors import AccordError, UnauthenticatedError, UnavailableError
+from ._threads import run_in_thread
 
-Token: TypeAlias = str | Callable[[], str | Awaitable[str]]
+_Function: TypeAlias = Callable[[], str | Awaitable[str]]
+Token: TypeAlias = str | _Function
 
-# A function that hangs must not hold up reconnecting for ever.
+# A function that hangs must not block reconnecting forever.
 _FETCH_S_MAX = 30.0
 
 
-class Tokens:
+class TokenCache:
+    """Shared by all event loops. The caller keeps a token function alive."""
+
     def __init__(self, source: Token | None) -> None:
-        self._function = source if callable(source) else None
-        self._current = _checked(source) if source and not callable(source) else None
+        self.function: Callable[[], _Function | None] = lambda: None
+        self.current: str | None = None
+        # A valid token that lacks a right. It is used again if the function fails.
+        self.fallback: str | None = None
+        if callable(source):
+            self.function = weakref.ref(source)
+        elif source:
+            self.current = _checked(source)
+
+
+class Tokens:
+    def __init__(self, cache: TokenCache) -> None:
+        self._cache = cache
         # Requests that are refused together share one fresh token.
         self._lock = asyncio.Lock()
 
     @property
     def can_renew(self) -> bool:
-        return self._function is not None
+        return self._cache.function() is not None
+
+    @property
+    def cached(self) -> str | None:
+        return self._cache.current
 
     async def get(self) -> str | None:
         async with self._lock:
-            if self._current is None and self._function:
-                self._current = await _fetch(self._function)
-            return self._current
+            token, fallback = self._cache.current, self._cache.fallback
+            if token is None and (function := self._cache.function()):
+                try:
+                    token = await _fetch(function)
+                except UnavailableError:
+                    if fallback is None:
+                        raise
+                    token = fallback
+                self._cache.current, self._cache.fallback = token, None
+            return token
 
-    def discard(self, token: str | None) -> None:
-        if self.can_renew and self._current == token:
-            self._current = None
+    def discard(self, token: str | None, *, is_valid: bool = False) -> None:
+        if self.can_renew and token and self._cache.current == token:
+            self._cache.current, self._cache.fallback = None, token if is_valid else None
 
 
 def authorization(token: str | None) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
-async def _fetch(function: Callable[[], str | Awaitable[str]]) -> str:
+async def _fetch(function: _Function) -> str:
     try:
         async with asyncio.timeout(_FETCH_S_MAX):
             # A plain function may block.
-            token = await asyncio.to_thread(function)
+            token = await run_in_thread(function)
             return _checked(await token if isawaitable(token) else token)
     except AccordError:
         raise

@@ -1,15 +1,14 @@
 """The client's user, and the requests that concern a user's memberships."""
 
 import asyncio
-import json
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
 
-from ._errors import UNKNOWN_PATH, AccordError, UnavailableError
-from ._http import ANSWER_S_MAX, Http, with_query
+from ._errors import AccordError, UnavailableError
+from ._http import Http, needs_route, with_query
 from ._models import Membership
 from ._retry import Retry
-from ._wire import connect
+from ._wire import connect, receive
 
 _MY_CHANNELS = "/api/me/channels"
 
@@ -60,21 +59,13 @@ class User:
             try:
                 token = await tokens.get()
                 async with connect(self._http, url, "/api/connect", token) as socket:
-                    hello = await asyncio.wait_for(socket.recv(), ANSWER_S_MAX)
-                    return str(json.loads(hello)["username"])
+                    return str((await receive(socket, "hello"))["username"])
             except AccordError as error:
                 await asyncio.sleep(retry.delay(error, url, token))
 
 
-@contextmanager
-def needs_members() -> Iterator[None]:
-    """Tells a node that lacks a route from a channel that does not exist."""
-    try:
-        yield
-    except AccordError as error:
-        if error.problem == UNKNOWN_PATH:
-            raise AccordError("the node is too old for members and read marks", 501) from error
-        raise
+def needs_members() -> AbstractContextManager[None]:
+    return needs_route("members and read marks")
 
 
 def name_list(users: str | Iterable[str]) -> list[str]:
