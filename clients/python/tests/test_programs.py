@@ -177,6 +177,16 @@ def test_an_unclosed_client_sends_its_read_marks(cluster, run, channel, program)
         assert [membership.read_seq for membership in accord.my_channels()] == [2]
 
 
+def test_a_client_works_without_a_thread_of_its_own(cluster, channel, monkeypatch):
+    def refuse(_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    monkeypatch.setattr("threading.Thread.start", refuse)
+    with Accord(cluster.urls, username="ada") as accord:
+        same = accord.channel(channel.server_id, channel.id)
+        assert same.send("no thread") == next(same.messages(after=0))
+
+
 def test_a_client_works_after_a_fork(run, channel):
     run("""
         import warnings
@@ -244,7 +254,8 @@ def test_exceptions_from_a_signal_handler_lose_no_message(channel, kind):
         while frame and frame.f_code.co_filename != __file__:
             callers.append(frame.f_code.co_name)
             frame = frame.f_back
-        if callers[-1:] == ["__next__"]:
+        # Python ignores the exceptions of a finalizer, which the garbage collector runs anywhere.
+        if callers[-1:] == ["__next__"] and not {"__del__", "_remove", "remove"} & set(callers):
             raise AlarmError
 
     def read(events):

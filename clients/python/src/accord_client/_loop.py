@@ -14,7 +14,6 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ._core import Registry
@@ -45,11 +44,11 @@ class LoopThread:
         try:
             timeout = self._registry.timeout if guard_calling_handlers() else None
             worker = self._worker()
-            if worker.thread is threading.current_thread():
+            if worker.is_current():
                 raise AccordError("the client cannot be called from its own thread")
             worker.submit(call.start)
             # A handler blocks all logging, so it must not wait for the calls queued before it.
-            if not call.done.acquire(timeout=timeout + _HANDLER_MARGIN_S if timeout else -1):
+            if not worker.wait(call, timeout and timeout + _HANDLER_MARGIN_S):
                 raise UnavailableError(f"gave up after {timeout} s")
         except BaseException:
             if not (worker and worker.try_submit(call.cancel)):
@@ -72,8 +71,7 @@ class LoopThread:
         if worker := self._workers.get(os.getpid()):
             worker.stop()
             guard_calling_handlers()
-            if worker.thread is not threading.current_thread() and not sys.is_finalizing():
-                worker.thread.join()
+            worker.join(None)
 
     def _worker(self) -> "_Worker":
         if self._is_closed or sys.is_finalizing():
@@ -95,10 +93,16 @@ class _Call(Generic[T]):
         self.done.acquire()
         self._work = work
         self._task: asyncio.Task[T] | None = None
+        self._value: T
+        self._errors: list[BaseException] = []
 
     def start(self) -> None:
         self._task = asyncio.create_task(self._work)
-        self._task.add_done_callback(partial(_release, self.done))
+        self._task.add_done_callback(self._finish)
+
+    async def wait(self, timeout: float | None) -> None:
+        if self._task:
+            await asyncio.wait([self._task], timeout=timeout)
 
     def cancel(self) -> None:
         if self._task:
@@ -110,23 +114,28 @@ class _Call(Generic[T]):
             self._work.close()
 
     def result(self) -> T:
-        if self._task is None or self._task.cancelled():
-            raise ClosedError("the client is closed")
-        try:
-            return self._task.result()
-        finally:
-            # Breaks the cycle from an exception through its traceback to the task.
-            self._task = None
+        # Popped, because the exception's traceback will refer to this object.
+        if self._errors:
+            raise self._errors.pop()
+        return self._value
 
-
-def _release(done: "threading.Lock", task: asyncio.Task[Any]) -> None:
-    if not task.cancelled():
-        task.exception()  # An interrupted caller never retrieves it, which asyncio would log.
-    done.release()
+    def _finish(self, task: asyncio.Task[T]) -> None:
+        # The task is freed on this thread. Its finalizer would swallow the caller's interruption.
+        self._task = None
+        if task.cancelled():
+            self._errors.append(ClosedError("the client is closed"))
+        elif (error := task.exception()) is not None:
+            self._errors.append(error)
+        else:
+            self._value = task.result()
+        self.done.release()
 
 
 class _Worker:
-    """The thread and its loop. It holds no reference to the client."""
+    """The thread and its loop. It holds no reference to the client.
+
+    Python 3.12 starts no thread during exit. The loop then runs on each waiting caller's thread.
+    """
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
@@ -136,12 +145,32 @@ class _Worker:
         # No work may be queued behind the stop. Reentrant, because a signal handler may close.
         self._lock = threading.RLock()
         started = Future[asyncio.AbstractEventLoop]()
-        self.thread = threading.Thread(
-            target=self._serve, args=[started], name=THREAD_NAME, daemon=True
-        )
-        self.thread.start()
-        self._loop = started.result()
+        thread = threading.Thread(target=self._serve, args=[started], name=THREAD_NAME, daemon=True)
+        self._thread: threading.Thread | None = thread
+        try:
+            thread.start()
+        except RuntimeError:
+            self._thread = None
+        self._loop = started.result() if self._thread else _new_loop()
         _workers.add(weakref.ref(self, _workers.discard))
+
+    def is_current(self) -> bool:
+        try:
+            return asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            return False
+
+    def wait(self, call: _Call[Any], timeout: float | None) -> bool:
+        """Returns False if the submitted call has not ended in time."""
+        if self._thread:
+            return call.done.acquire(timeout=-1 if timeout is None else timeout)
+        with self._lock:
+            self._loop.run_until_complete(call.wait(timeout))
+        return not call.done.locked()
+
+    def join(self, timeout: float | None) -> None:
+        if self._thread and not self.is_current() and not sys.is_finalizing():
+            self._thread.join(timeout)
 
     def submit(self, callback: Callable[[], object]) -> None:
         if not self.try_submit(callback):
@@ -160,27 +189,31 @@ class _Worker:
     def stop(self) -> None:
         if self._pid == os.getpid():
             with self._lock:
-                self.try_submit(self._stop.set)
+                was_running = self.try_submit(self._stop.set)
                 self._is_stopped = True
+                if was_running and not self._thread and not self._loop.is_running():
+                    self._run_until_stopped(self._loop)
 
     def flush(self, timeout: float) -> None:
         """Waits for the unsent read marks. The client stays usable."""
         call = _Call(self._registry.flush())
         if self.try_submit(call.start):
-            call.done.acquire(timeout=timeout)
+            self.wait(call, timeout)
         else:
             call.discard()
-            self.thread.join(timeout)
+            self.join(timeout)
 
     def _serve(self, started: Future[asyncio.AbstractEventLoop]) -> None:
         try:
             # Created here, because asyncio logs it, and handlers tell records apart by thread.
-            loop = asyncio.new_event_loop()
-            resolve_without_pool(loop)
+            loop = _new_loop()
         except Exception as error:
             started.set_exception(error)
             return
         started.set_result(loop)
+        self._run_until_stopped(loop)
+
+    def _run_until_stopped(self, loop: asyncio.AbstractEventLoop) -> None:
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
             try:
                 runner.run(self._stop.wait())
@@ -189,6 +222,12 @@ class _Worker:
                 with self._lock:
                     self._is_stopped = True
             runner.run(self._registry.close())
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    loop = asyncio.new_event_loop()
+    resolve_without_pool(loop)
+    return loop
 
 
 _workers: set[weakref.ref[_Worker]] = set()

@@ -28,7 +28,7 @@ def run_in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
     try:
         threading.Thread(target=run, name=THREAD_NAME, daemon=True).start()
     except RuntimeError:
-        # Some versions of Python start no thread during exit.
+        # Python 3.12 starts no thread during exit.
         run()
     return asyncio.wrap_future(future)
 
