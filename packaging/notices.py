@@ -62,7 +62,7 @@ def components() -> Iterator[Component]:
     for file in sorted(Path(os.environ["ROCKSDB_LIB_DIR"]).glob("licences/*")):
         yield f"{file.name} (in the RocksDB archive)", [file]
     for library in sorted((ROOT / "web" / "vendor").iterdir()):
-        if library.name != "README.md":
+        if library.suffix == ".js" or (library.is_dir() and library.name != "node_modules"):
             yield f"{library.name} (in the web page)", licence_files(library)
 
 

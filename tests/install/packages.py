@@ -81,7 +81,7 @@ def test_the_checksums_match() -> None:
 
 def test_the_notices_cover_what_is_linked() -> None:
     notices = artifact("THIRD-PARTY-NOTICES.txt").read_text()
-    embedded = [path.name for path in (ROOT / "web/vendor").iterdir() if path.is_dir()]
+    embedded = {path.parent.name for path in (ROOT / "web/vendor").glob("*/*.js")}
     for name in ["tokio", "openraft", "ring", "librocksdb-sys", "tikv-jemalloc-sys", *embedded]:
         assert re.search(rf"^{name} ", notices, re.MULTILINE), name
     for owner in ["The LevelDB Authors", "Jason Evans", "Yann Collet"]:
