@@ -123,6 +123,8 @@ struct ChannelView<'a> {
     term: u64,
     /// The newest seq applied on this node.
     head: u64,
+    /// The position of the newest message or change applied on this node.
+    pos: String,
     /// The index of the last log entry applied on this node. `last` is the index of the last entry in its
     /// log.
     applied: u64,
@@ -307,7 +309,8 @@ pub async fn channel(
         replicas: &status.replicas,
         leader: status.raft.leader,
         term: status.raft.term,
-        head: status.head,
+        head: status.head.seq,
+        pos: status.head.to_string(),
         applied: hash.map_or(status.raft.applied, |hash| hash.applied),
         last: status.raft.last,
         state_hash: hash.map(|hash| hex(&hash.hash)),

@@ -199,7 +199,7 @@ impl Events {
     /// Waits for events and returns the next chunk, or `None` when the stream has ended.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         // The HTTP server polls for the next chunk only after it has written the previous one.
-        self.catch_up.taken();
+        self.catch_up.take_memory();
         // Check here too, because a busy channel never reaches the `select!` below.
         if self.permit.due().now_or_never().is_some() {
             self.review();

@@ -73,9 +73,7 @@ enum CatchUpState {
     CaughtUp,
     Reading(BoxFuture<'static, (Reservation, Page)>),
     /// The last page has not been fully sent to the client yet.
-    Sending {
-        _memory: Reservation,
-    },
+    Sending(Reservation),
 }
 
 impl CatchUp {
@@ -83,17 +81,26 @@ impl CatchUp {
         matches!(self.state, CatchUpState::Reading(_))
     }
 
-    /// Releases the last page's memory reservation. Call this once its frames have been sent.
-    pub fn taken(&mut self) {
-        if let CatchUpState::Sending { .. } = self.state {
-            self.state = CatchUpState::CaughtUp;
+    /// Takes the last page's memory reservation. The caller drops it once the page's frames have been sent.
+    pub fn take_memory(&mut self) -> Option<Reservation> {
+        match std::mem::take(&mut self.state) {
+            CatchUpState::Sending(memory) => return Some(memory),
+            other => self.state = other,
+        }
+        None
+    }
+
+    /// Returns the memory that is reserved for the frames of the last page.
+    pub fn reserved_bytes(&self) -> usize {
+        match &self.state {
+            CatchUpState::Sending(memory) => memory.bytes(),
+            CatchUpState::CaughtUp | CatchUpState::Reading(_) => 0,
         }
     }
 
     /// Requests the page after the cursor. The read starts once memory has been reserved for it.
     pub fn request_page(&mut self, history: &History, subscription: &Subscription) {
         history.counters.catch_up_pages.one();
-        self.taken();
         let cursor = subscription.cursor();
         // If the tail has served this connection since the previous page, it sent messages as they were posted.
         let previous = self
@@ -124,7 +131,7 @@ impl CatchUp {
             return std::future::pending().await;
         };
         let (memory, read) = read.await;
-        self.state = CatchUpState::Sending { _memory: memory };
+        self.state = CatchUpState::Sending(memory);
         let page = read?;
         self.previous = page
             .included
@@ -183,7 +190,7 @@ impl PageRequest {
                 Ok(Box::new(Replayed {
                     changed_at: found.extent.changed_at,
                     included: included
-                        .or((has_changes && found.snapshot().is_none()).then_some(first)),
+                        .or((has_changes && found.next > Some(after)).then_some(first)),
                     events: found.into_replayed(after),
                 }))
             }

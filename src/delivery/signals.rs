@@ -95,22 +95,26 @@ impl SignalBuffer {
     }
 
     /// Appends the signals from number `first` on to `out`, except for the connection's own. If they do not all fit
-    /// into its window, it gets the newest.
+    /// into its window, it gets the newest. Returns false if none fits, so that the caller tries again later.
     pub(super) fn read(
         &self,
         first: u64,
         framing: Framing,
         window: &mut SignalWindow,
         out: &mut Vec<Bytes>,
-    ) {
+    ) -> bool {
         let count = usize::try_from(self.next - first).unwrap_or(usize::MAX);
         let (before, own) = (out.len(), window.session);
         let newest = self.signals.iter().rev().take(count);
         let others = newest.filter(|signal| signal.session != Some(own));
-        let frames = others.map(|signal| &signal.frames[framing as usize]);
+        let mut frames = others
+            .map(|signal| &signal.frames[framing as usize])
+            .peekable();
+        let is_empty = frames.peek().is_none();
         window.refill(Instant::now());
         out.extend(frames.take_while(|frame| window.take(frame.len())).cloned());
         out[before..].reverse();
+        is_empty || out.len() > before
     }
 }
 

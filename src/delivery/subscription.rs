@@ -289,9 +289,9 @@ impl Subscription {
             return;
         };
         let signals = self.tail.signals();
-        let first = std::mem::replace(&mut progress.next_signal, signals.next());
-        if first < signals.next() {
-            signals.read(first, framing, window(), out);
+        let first = progress.next_signal;
+        if first < signals.next() && signals.read(first, framing, window(), out) {
+            progress.next_signal = signals.next();
         }
     }
 

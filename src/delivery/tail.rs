@@ -46,8 +46,10 @@ use crate::telemetry::counters::Counters;
 /// The capacity of the ephemeral event buffer. A connection that lags further loses events.
 pub(super) const EPHEMERAL_EVENTS_MAX: usize = 64;
 
-/// The time without a signal after which a channel drops the buffered ones.
-const SIGNAL_AGE_MAX: Duration = Duration::from_secs(1);
+/// After the last signal, a channel wakes its subscribers a few more times, for those whose windows were full. It
+/// then drops the buffered signals.
+const SIGNAL_RETRY_DELAY: Duration = Duration::from_millis(400);
+const SIGNAL_RETRIES: u32 = 2;
 
 /// The delivery state of one channel, shared by its subscribers on this node.
 #[derive(Debug)]
@@ -151,6 +153,7 @@ impl Tail {
 
     /// Wakes the subscribers at intervals, for as long as signals arrive.
     async fn announce_signals(self: Arc<Self>) {
+        let mut retries = 0;
         loop {
             let announced = self.signals().next();
             self.head.send_modify(|_| ());
@@ -160,10 +163,15 @@ impl Tail {
                 reason = "this sleep limits the rate of wakeups"
             )]
             tokio::time::sleep(wake_interval(self.subscribers())).await;
-            let arrived = tokio::time::timeout(SIGNAL_AGE_MAX, self.signal_arrived.notified());
-            let has_timed_out = arrived.await.is_err();
+            // The count below tells whether one has arrived.
+            let _ = tokio::time::timeout(SIGNAL_RETRY_DELAY, self.signal_arrived.notified()).await;
             let mut signals = self.signals();
-            if has_timed_out && signals.next() == announced {
+            retries = if signals.next() == announced {
+                retries + 1
+            } else {
+                0
+            };
+            if retries > SIGNAL_RETRIES {
                 signals.has_task = false;
                 return signals.clear();
             }

@@ -32,6 +32,9 @@ pub trait Channels: Send + 'static {
     /// Resets `out` after all of it has been written.
     fn flushed(&mut self, out: &mut Out);
 
+    /// Returns the memory that is already reserved for frames in `out`, because they are pages of history.
+    fn reserved_bytes(&self) -> usize;
+
     /// Whether every send has received its response.
     fn has_no_pending_sends(&self) -> bool;
 

@@ -205,13 +205,18 @@ impl Sender {
         Ok(())
     }
 
-    /// Sends a signal, or silently drops it above the rate limits.
-    pub fn signal(&mut self, target: Target<'_>, data: &str) -> Result<(), Problem> {
-        let is_within_limit = self.ephemeral().sent_signals.try_acquire(Instant::now());
-        if !is_within_limit || self.count(LimitedAction::Signal).is_err() {
+    /// Charges a signal to the rate limits. Returns false if it must be dropped, without a response.
+    pub fn admit_signal(&mut self) -> bool {
+        let is_admitted = self.ephemeral().sent_signals.try_acquire(Instant::now())
+            && self.count(LimitedAction::Signal).is_ok();
+        if !is_admitted {
             self.app.counters.ephemeral_dropped.one();
-            return Ok(());
         }
+        is_admitted
+    }
+
+    /// Sends a signal that [`Sender::admit_signal`] has admitted.
+    pub fn signal(&self, target: Target<'_>, data: &str) -> Result<(), Problem> {
         let allowed = self.check_write_access(target);
         allowed.map_err(|refusal| self.refuse("signal", scope_of(target.channel), refusal))?;
         if self.app.node.feature_level() < STATE_LEVEL {

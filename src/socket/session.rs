@@ -30,6 +30,7 @@ use super::channels::Out;
 use super::liveness::Check;
 use super::liveness::Liveness;
 use super::sender::Sender;
+use super::wire::FLUSH_TIMEOUT;
 use super::wire::Fault;
 use super::wire::Incoming;
 use super::wire::Wire;
@@ -43,8 +44,8 @@ use crate::protocol::frames;
 use crate::protocol::request::FrameError;
 use crate::protocol::request::Request;
 
-/// The timeout for each `FLUSH_BYTES_MAX` of a flush. It tolerates clients that read about one kilobyte per second.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+/// A flush gets `FLUSH_TIMEOUT` for each `FLUSH_BYTES_MAX`, up to this many times: 16 minutes for the largest frames.
+const FLUSH_PARTS_MAX: u32 = 32;
 /// The maximum time that a closing socket waits for the responses to its pending sends.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1_000);
 
@@ -290,7 +291,11 @@ impl<C: Channels> Session<C> {
                     // Charge the blocked output to the memory budget. If the budget is exhausted, close the
                     // slow reader.
                     let bytes = self.out[from..to].iter().map(Bytes::len).sum();
-                    match self.sender.app.responses.try_hold(bytes) {
+                    let memory = match bytes > self.channels.reserved_bytes() {
+                        true => self.sender.app.responses.try_hold(bytes).map(Some),
+                        false => Some(None),
+                    };
+                    match memory {
                         Some(_memory) => {
                             // Box the future to keep it out of the loop's state, which every idle socket
                             // stores.
@@ -407,7 +412,7 @@ fn is_buffered(framing: Framing, flush: &[Bytes]) -> bool {
 
 fn flush_timeout(bytes: usize) -> Duration {
     let parts = u32::try_from(bytes.div_ceil(FLUSH_BYTES_MAX)).unwrap_or(u32::MAX);
-    FLUSH_TIMEOUT.saturating_mul(parts.max(1))
+    FLUSH_TIMEOUT.saturating_mul(parts.clamp(1, FLUSH_PARTS_MAX))
 }
 
 #[cfg(test)]

@@ -115,6 +115,10 @@ impl Channels for Single {
         if self.catch_up.is_reading() {
             return false;
         }
+        // Send the last page before requesting the next one, which replaces its memory reservation.
+        if self.catch_up.reserved_bytes() > 0 && !out.is_empty() {
+            return true;
+        }
         let before = out.len();
         let reading = subscription.read(FLUSH_BYTES_MAX, out);
         let frames = out.len() - before;
@@ -133,7 +137,11 @@ impl Channels for Single {
 
     fn flushed(&mut self, out: &mut Out) {
         out.clear();
-        self.catch_up.taken();
+        self.catch_up.take_memory();
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.catch_up.reserved_bytes()
     }
 
     fn has_no_pending_sends(&self) -> bool {
@@ -257,6 +265,7 @@ impl Channels for Single {
             Ok(Request::Transact(request)) => {
                 sender.transact(target, &mut nonce, *request, &mut self.unacked)
             }
+            Ok(Request::Signal(_)) if !sender.admit_signal() => Ok(()),
             Ok(Request::Signal(data)) => sender.signal(target, &data),
             Ok(Request::Typing) => sender.typing(target),
             Ok(_) => Err(FrameError::UnknownType.into()),

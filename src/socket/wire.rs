@@ -37,6 +37,8 @@ use crate::delivery::websocket::encode_frames;
 use crate::delivery::websocket::text;
 use crate::protocol::close::Close;
 
+/// The timeout for each `FLUSH_BYTES_MAX` of a flush. It tolerates clients that read about one kilobyte per second.
+pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of the read buffer. Every idle socket keeps one, and it is zeroed before each read.
 const READ_BUFFER_BYTES: u16 = 2 << 10;
 /// The size of the write buffer. It exceeds a session's batch of frames, so each batch takes one write.
@@ -138,9 +140,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.stream.flush().await.map_err(fault)?;
         self.has_partial_frame = true;
         let io = self.stream.get_mut().connection();
-        io.write_all(&encode_frames(frames))
-            .await
-            .map_err(|_| Fault::Gone)?;
+        let bytes = encode_frames(frames);
+        let written = match bytes.len() <= 2 * FLUSH_BYTES_MAX {
+            true => io.write_all(&bytes).await,
+            false => Box::pin(write_with_progress(io, &bytes)).await,
+        };
+        written.map_err(|_| Fault::Gone)?;
         self.has_partial_frame = false;
         io.flush().await.map_err(|_| Fault::Gone)
     }
@@ -220,6 +225,17 @@ impl From<Fault> for Option<Close> {
             Fault::TooBig => Some(Close::TOO_BIG),
         }
     }
+}
+
+/// Fails as soon as the client stops reading, so that a large frame does not hold its memory for long.
+async fn write_with_progress(
+    io: &mut (impl AsyncWrite + Unpin),
+    bytes: &[u8],
+) -> std::io::Result<()> {
+    for chunk in bytes.chunks(FLUSH_BYTES_MAX) {
+        tokio::time::timeout(FLUSH_TIMEOUT, io.write_all(chunk)).await??;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -10,7 +10,9 @@ use accord_jepsen::{
     wait_until,
 };
 
+use crate::logical_hash::agreed_hashes;
 use crate::rejoin::rejoin;
+use crate::state::{transact, values};
 use crate::support::{SOON, options, own_cluster, run, started};
 use crate::writer::{read_whole, wait_caught_up};
 
@@ -228,6 +230,39 @@ fn the_only_copy_is_not_set_aside() {
             "{output:?}"
         );
         assert!(cluster.data_dir(1).join("db").exists());
+    });
+}
+
+#[test]
+fn a_copy_that_lacks_a_transaction_does_not_count_for_a_rejoin() {
+    run(120, async {
+        let cluster = own_cluster(3).await;
+        let channel = cluster.api(1).new_channel().await.unwrap();
+        agreed_hashes(&cluster, &channel, 0).await;
+        cluster.stop(3, SOON).await.unwrap();
+        transact(
+            &cluster.api(1),
+            &channel,
+            serde_json::json!({"set": {"a": 1}}),
+        )
+        .await;
+        // The read makes node 1 apply the transaction.
+        values(&cluster.api(1), &channel).await;
+        for node in [1, 2] {
+            cluster.stop(node, SOON).await.unwrap();
+        }
+        cluster.start_node(3).unwrap();
+        let listening = wait_until("node 3", SOON, || async {
+            let view = cluster.api(3).channel_view(&channel.channel).await;
+            view.map_err(|error| error.to_string())
+        });
+        listening.await.unwrap();
+        let output = rejoin(&cluster, 1);
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            said.contains("Cannot check whether node 2 has"),
+            "{output:?}"
+        );
     });
 }
 

@@ -507,8 +507,8 @@ pub struct ChannelStatus {
     /// The current voters, starting with the preferred leader.
     pub replicas: Vec<NodeId>,
     pub raft: GroupStatus,
-    /// The `seq` of the last message applied on this node.
-    pub head: u64,
+    /// The position of the last message or change applied on this node.
+    pub head: Pos,
 }
 
 /// The hashes of a replica's applied state.

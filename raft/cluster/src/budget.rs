@@ -130,6 +130,13 @@ impl Budget {
     }
 }
 
+impl Reservation {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.release_bytes(self.bytes);

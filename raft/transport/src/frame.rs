@@ -7,8 +7,8 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The maximum `len`, which bounds the memory that the receiver needs for one frame. The largest one holds a
-/// channel's whole state: 8 MiB, and the lengths and versions of its keys.
-pub const FRAME_BYTES_MAX: usize = (8 << 20) + (512 << 10);
+/// channel's whole state, which has 8 MiB, and a page of its history.
+pub const FRAME_BYTES_MAX: usize = 10 << 20;
 /// The maximum size of a request or response body, in bytes.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (HEADER_BYTES - LEN_BYTES);
 

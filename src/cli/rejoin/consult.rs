@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use accord_raft::StoredChannel;
+use accord_raft::machine::Pos;
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -37,6 +38,17 @@ pub enum Coverage {
 #[derive(Deserialize)]
 struct ChannelView {
     head: u64,
+    /// Older versions do not report this.
+    pos: Option<String>,
+}
+
+impl ChannelView {
+    fn covers(&self, head: Pos) -> bool {
+        match self.pos.as_deref().and_then(|pos| pos.parse::<Pos>().ok()) {
+            Some(pos) => pos >= head,
+            None => self.head >= head.seq,
+        }
+    }
 }
 
 /// Returns a node that still reports a live link to `node` after the failure detection time, if there is one.
@@ -122,7 +134,9 @@ async fn find_missing(
         );
         let (status, body) = probe.get(&node.api, &path).await.ok()?;
         let has_all = match status {
-            200 => serde_json::from_slice::<ChannelView>(&body).ok()?.head >= holding.head,
+            200 => serde_json::from_slice::<ChannelView>(&body)
+                .ok()?
+                .covers(holding.head),
             404 => false,
             // The channel was deleted after this store's last write, so no copy is needed.
             410 => true,

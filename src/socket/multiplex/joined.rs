@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
+use accord_raft::Reservation;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
@@ -40,6 +41,8 @@ pub struct Joined {
     channels: Vec<Entry>,
     behind: Behind,
     last_gathered: Uuid,
+    /// The memory of the page that is being sent.
+    pub page_memory: Option<Reservation>,
 }
 
 struct Entry {
@@ -56,6 +59,7 @@ impl Joined {
             channels: Vec::new(),
             behind: Behind::default(),
             last_gathered: Uuid::nil(),
+            page_memory: None,
         }
     }
 
@@ -196,7 +200,7 @@ impl Joined {
         }
         app.counters.messages_out.add((out.len() - before) as u64);
         let is_stalled = entry.subscription.cursor() == cursor && out.len() == before;
-        catch_up.taken();
+        self.page_memory = catch_up.take_memory().filter(|_| out.len() > before);
         entry.is_behind = entry.subscription.is_behind();
         match entry.is_behind {
             true => self.behind.push(channel, catch_up, is_stalled),

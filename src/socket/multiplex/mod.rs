@@ -16,6 +16,7 @@ use std::task::Poll;
 use std::task::Waker;
 
 use accord_raft::Pending;
+use accord_raft::Reservation;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::task::unconstrained;
@@ -92,11 +93,13 @@ impl Multiplex {
         request: Request,
         out: &mut Out,
     ) -> Result<(), Problem> {
+        // A signal must not take the place of a write in the queue of a join.
+        if matches!(request, Request::Signal(_))
+            && (!sender.admit_signal() || self.joining.has(channel))
+        {
+            return Ok(());
+        }
         if self.joining.has(channel) {
-            // A signal must not take the place of a write in the queue.
-            if matches!(request, Request::Signal(_)) {
-                return Ok(());
-            }
             return self
                 .joining
                 .defer(&sender.app, channel, nonce.as_deref(), request);
@@ -259,6 +262,14 @@ impl Channels for Multiplex {
 
     fn flushed(&mut self, out: &mut Out) {
         *out = Out::new();
+        self.joined.page_memory = None;
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.joined
+            .page_memory
+            .as_ref()
+            .map_or(0, Reservation::bytes)
     }
 
     fn has_no_pending_sends(&self) -> bool {

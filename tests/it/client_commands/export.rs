@@ -12,6 +12,7 @@ use tokio::process::Command;
 
 use super::{Room, accord, assert_ends, finish, sample, spawn, stdout};
 use crate::backup::Backups;
+use crate::state::{set_and_delete, transact, values};
 use crate::support::{NOBODY, SOON, own_cluster, run, shared};
 
 const DATA: &str = r#"{"z":12345678901234567890123,"a":1.10}"#;
@@ -504,5 +505,41 @@ fn an_import_reports_what_it_skips_and_refuses_what_it_would_garble() {
         }
         assert_eq!(room.transcript().await, ["ada: a", "bo: b"]);
         assert_eq!(views(&room.api, &room.channel).await[0][1]["reply_to"], 0);
+    });
+}
+
+#[test]
+fn an_export_carries_the_state_and_an_import_keeps_newer_values() {
+    run(180, async {
+        let cluster = shared().await;
+        let (api, room) = (cluster.api(1), Room::new(cluster).await);
+        stdout(room.run("send hello", "").await);
+        let set: Value = (0..128)
+            .map(|key| (format!("{key}"), "x".repeat(400)))
+            .collect();
+        for set in [
+            set,
+            json!({"large": "x".repeat(65_000)}),
+            json!({"_a\n\u{9b}": [null], "null": null}),
+        ] {
+            transact(&api, &room.channel, json!({ "set": set })).await;
+        }
+        set_and_delete(&api, &room.channel, "gone", 2_048).await;
+        let export = stdout(room.run("export", "").await);
+        let import = format!("import {} copy -", room.channel.server);
+        stdout(typed(cluster, &import, &export).await);
+        let copy = named(&api, &room.channel.server, "copy").await.remove(0);
+        assert!(values(&api, &copy).await == values(&api, &room.channel).await);
+        assert!(
+            !String::from_utf8_lossy(&typed(cluster, &import, &export).await.stderr)
+                .contains("state")
+        );
+        transact(&api, &copy, json!({"delete": ["0"]})).await;
+        assert_ends(
+            &typed(cluster, &import, &export).await,
+            0,
+            "the state is not imported",
+        );
+        assert!(values(&api, &copy).await.get("0").is_none());
     });
 }

@@ -122,8 +122,10 @@ async fn process_due_work(
     }
     let delivered = deliver(groups, group, &replica).await?;
     let has_expired_all = expire_streams(group, &replica).await?;
-    let dispatched = dispatch_jobs(timers, group, &replica)?;
-    let next_ms = next_due(&replica, delivered.up_to, group.ctx.clocks.now_ms())?;
+    // With two readings of the clock, a job that falls due between them would be missed by both functions.
+    let now_ms = group.ctx.clocks.now_ms();
+    let dispatched = dispatch_jobs(timers, group, &replica, now_ms)?;
+    let next_ms = next_due(&replica, delivered.up_to, now_ms)?;
     Ok(match (delivered.is_all && has_expired_all, dispatched) {
         (false, _) => ProcessResult::Failed,
         (true, DispatchResult::All) => ProcessResult::Accepted { next_ms },
@@ -381,6 +383,7 @@ fn dispatch_jobs(
     timers: &Timers,
     group: &Group,
     replica: &Replica,
+    now_ms: u64,
 ) -> Result<DispatchResult, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let live: Vec<_> = rows.into_iter().filter(|(_, row)| is_live(row)).collect();
@@ -394,7 +397,6 @@ fn dispatch_jobs(
     }
     // The record has already been looked up. It is missing only briefly, while this node's directory lags.
     let channel = group.record().ok_or(ReadError::NoLeader)?;
-    let now_ms = group.ctx.clocks.now_ms();
     let mut dispatched = DispatchResult::Nothing;
     let mut busy_agents = BTreeSet::new();
     for (seq, row) in live {

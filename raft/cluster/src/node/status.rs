@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_machine::Pos;
 use accord_machine::directory::CHANGES_LEVEL;
 use accord_transport::NodeId;
 
@@ -11,6 +12,7 @@ use super::metrics;
 use super::state_hash;
 use crate::api::Channel;
 use crate::api::ChannelStatus;
+use crate::api::Consistency;
 use crate::api::LeaderChange;
 use crate::api::Member;
 use crate::api::MemberStatus;
@@ -92,7 +94,7 @@ impl Node {
                 channel: Arc::clone(channel),
                 replicas,
                 raft: group.status(),
-                head: replica.tap.head(),
+                head: replica.tap.pos(),
             });
         }
         let up = replicas
@@ -103,11 +105,16 @@ impl Node {
             .ok_or(ReadError::NoLeader)?;
         let answer = call.await.map_err(|_| ReadError::NoLeader)?;
         let answer = StatusResponse::decode(&answer).map_err(|_| ReadError::NoLeader)?;
+        // The status has only a `seq`.
+        let extent = self.extent(channel, Consistency::Stale).await;
+        let head = extent
+            .map_or(Pos::default(), |it| it.pos)
+            .max(Pos::of(answer.head));
         Ok(ChannelStatus {
             channel: Arc::clone(channel),
             replicas,
             raft: answer.status(),
-            head: answer.head,
+            head,
         })
     }
 

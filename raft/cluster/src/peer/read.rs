@@ -26,25 +26,31 @@ impl Request for Read {
 
     fn handle(
         services: &Arc<Services>,
-        _: NodeId,
+        from: NodeId,
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
         let services = Arc::clone(services);
         respond_async(reply, async move {
             let request = ReadRequest::decode(&body).map_err(Rejection::of)?;
-            Ok(messages::encode_response(read(&services, request).await))
+            Ok(messages::encode_response(
+                read(&services, from, request).await,
+            ))
         });
         Ok(())
     }
 }
 
-async fn read(services: &Arc<Services>, request: ReadRequest) -> Result<Messages, ReadError> {
+async fn read(
+    services: &Arc<Services>,
+    from: NodeId,
+    request: ReadRequest,
+) -> Result<Messages, ReadError> {
     let request = QueryRequest {
         group: request.group,
         is_linearizable: request.consistency() == Consistency::Linearizable,
         query: request.range().map_or(Query::Extent, Query::Range),
         reader: None,
     };
-    super::query::answer(services, &request).await
+    super::query::answer(services, from, &request).await
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use accord_consensus::GroupRows;
 use accord_machine::DIRECTORY;
+use accord_machine::Pos;
 use accord_machine::channel;
 use accord_machine::directory;
 use accord_machine::directory::moves;
@@ -23,8 +24,8 @@ pub struct StoredChannel {
     pub server: Uuid,
     pub channel: Uuid,
     pub name: String,
-    /// The seq of the last acknowledged message known to this replica.
-    pub head: u64,
+    /// The position of the last acknowledged message or change known to this replica.
+    pub head: Pos,
 }
 
 /// Lists the newest `max` non-empty channels in a data directory, without modifying it. Returns `None` if the
@@ -56,8 +57,8 @@ pub fn holdings(
         };
         let row = store.state_row(GroupId(group), &channel::head_key());
         let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
-        let head = head.map_err(storage_error)?.seq;
-        if head > 0 {
+        let head = head.map_err(storage_error)?.pos();
+        if head > Pos::default() {
             holdings.push(StoredChannel {
                 server: Uuid::from_bytes(found.server),
                 channel: Uuid::from_bytes(found.id),

@@ -10,6 +10,7 @@ use accord_consensus::Membership;
 use accord_consensus::force_voters;
 use accord_consensus::stored_membership;
 use accord_machine::DIRECTORY;
+use accord_machine::Pos;
 use accord_machine::channel;
 use accord_machine::directory;
 use accord_machine::directory::moves;
@@ -221,7 +222,7 @@ fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, 
         let head = channel::decode_head(head.as_deref()).map_err(unreadable)?;
         inventory.channels += 1;
         inventory.messages += head.seq;
-        let written = Some(head.clock_ms).filter(|_| head.seq > 0);
+        let written = Some(head.clock_ms).filter(|_| head.pos() > Pos::default());
         inventory.newest_ms = inventory.newest_ms.max(written);
     }
     Ok(inventory)

@@ -105,6 +105,12 @@ impl Head {
         Pos::of(self.seq).max(self.extension.changed_at)
     }
 
+    /// Returns the size of the state's keys and values.
+    #[must_use]
+    pub fn state_bytes(&self) -> u64 {
+        self.state.bytes
+    }
+
     /// Returns the position of the last change to the state, or 0 if there has been none.
     #[must_use]
     pub fn state_changed_at(&self) -> Pos {

@@ -80,7 +80,7 @@ impl History<'_> {
 
     /// Returns one page of the messages and changes after `after`. A page may advance without any event.
     /// `included` describes the earlier pages of the same replay, and the client has the state at `state_at`. If
-    /// that is too old, the page holds only a snapshot, and does not advance.
+    /// that is too old, the page starts with a snapshot.
     ///
     /// # Errors
     /// If the rows or the log cannot be read.
@@ -92,10 +92,10 @@ impl History<'_> {
         mut limit: PageLimit,
     ) -> Result<Committed, MachineError> {
         if self.needs_snapshot(state_at) {
-            return Ok(Committed {
-                changes: vec![self.state("", after)?],
-                ..Committed::empty(after)
-            });
+            // The page must also advance, or a slow client could get one outdated snapshot after another.
+            let mut page = self.replay_with(after, included, self.head.pos(), limit)?;
+            page.changes.insert(0, self.state("", after)?);
+            return Ok(page);
         }
         let in_this_page = Included {
             after_seq: after.seq,

@@ -80,6 +80,10 @@ impl Replay<'_> {
             let chunk = timeout(STALL_TIMEOUT, response.chunk()).await??;
             let chunk = chunk.ok_or_else(|| Error::Unavailable("the stream ended".to_owned()))?;
             buffer.extend_from_slice(&chunk);
+            // A snapshot of the state spans many chunks, so search only the new one.
+            if memchr::memchr(b'\n', &chunk).is_none() {
+                continue;
+            }
             // A node writes each event's data on one line.
             while let Some(end) = memchr::memchr(b'\n', &buffer) {
                 if let Some(data) = buffer.split_to(end + 1).strip_prefix(b"data:")

@@ -21,11 +21,11 @@ pub struct Lines {
 }
 
 #[derive(Serialize)]
-struct Typed<'a> {
+struct Typed<'a, T> {
     #[serde(rename = "type")]
     kind: &'a str,
     #[serde(flatten)]
-    fields: &'a Object,
+    fields: &'a T,
 }
 
 impl Lines {
@@ -40,7 +40,7 @@ impl Lines {
         }
     }
 
-    pub fn add_object(&mut self, kind: &str, fields: &Object) -> Result<(), Error> {
+    pub fn add_object(&mut self, kind: &str, fields: &impl Serialize) -> Result<(), Error> {
         self.add(&serde_json::to_string(&Typed { kind, fields })?)
     }
 

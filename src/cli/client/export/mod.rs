@@ -10,6 +10,7 @@ mod backup;
 mod history;
 mod lines;
 mod scratch;
+pub mod state;
 
 use serde::Deserialize;
 use serde::Serialize;
@@ -27,6 +28,7 @@ use super::nodes::Nodes;
 use super::output::counted;
 use super::output::note;
 use lines::Lines;
+use lines::Object;
 
 /// The version of the export format. Added fields do not change it.
 pub const FORMAT: u64 = 1;
@@ -108,7 +110,7 @@ async fn write(nodes: &Nodes, scope: Scope) -> Result<(), Error> {
         (channels, messages) = (1, write_channel(&channel, &mut lines).await?);
     } else {
         let path = format!("{}/{}", List::Servers.path(), scope.server);
-        let server = nodes.fetch(&Request::get(path)).await?.into_body();
+        let server: Object = nodes.fetch(&Request::get(path)).await?.into_body();
         lines.add_object("server", &server)?;
         for Listed { id, name } in read_list(nodes, &List::Channels(scope.server).path()).await? {
             let (channel, before) = (Channel::new(nodes, scope.server, id), lines.count());
@@ -138,15 +140,19 @@ async fn write(nodes: &Nodes, scope: Scope) -> Result<(), Error> {
 /// Returns the number of messages.
 async fn write_channel(channel: &Channel<'_>, lines: &mut Lines) -> Result<u64, Error> {
     let (nodes, head) = (channel.nodes, channel.head().await?.position);
-    let settings = nodes.fetch(&Request::get(&channel.path)).await?.into_body();
-    let members = match read_list(nodes, &format!("{}/members", channel.path)).await {
+    let settings: Object = nodes.fetch(&Request::get(&channel.path)).await?.into_body();
+    let members: Vec<Object> = match read_list(nodes, &format!("{}/members", channel.path)).await {
         // A cluster without members has no private channels either.
         Err(error) if is_unknown_path(&error) || error.status() == Some(501) => Vec::new(),
         members => members?,
     };
+    let state = state::read(channel).await?;
     lines.add_object("channel", &settings)?;
     for member in &members {
         lines.add_object("member", member)?;
+    }
+    for line in &state {
+        lines.add_object("state", line)?;
     }
     history::write(channel, head, lines).await
 }

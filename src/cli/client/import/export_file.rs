@@ -1,5 +1,6 @@
 //! Reads the output of `accord export`, one channel at a time.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::io;
 use std::io::BufRead;
@@ -7,6 +8,7 @@ use std::io::Read as _;
 use std::io::Seek;
 use std::io::SeekFrom;
 
+use accord_raft::machine::channel::{InvalidTransaction, STATE_KEY_BYTES_MAX};
 use accord_raft::names::ChannelName;
 use accord_raft::names::ReactionKey;
 use serde::Deserialize;
@@ -26,7 +28,9 @@ use super::report::Remarks;
 use super::time;
 use crate::cli::client::error::Error;
 use crate::cli::client::export::FORMAT;
+use crate::cli::client::export::state::StateLine;
 use crate::config::Limits;
+use crate::parse::data::parse_value;
 
 /// Fits a streamed message of 1 MiB, even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 16 << 20;
@@ -43,6 +47,14 @@ pub struct Export {
     pub channels: Vec<Section>,
     /// The remarks that belong to no channel.
     pub remarks: Remarks,
+}
+
+/// The lines of one channel.
+pub struct Loaded {
+    pub contents: Contents,
+    pub members: Vec<String>,
+    /// In order of key, with compact values.
+    pub state: Vec<StateLine>,
 }
 
 /// The line of a server or a channel.
@@ -194,7 +206,7 @@ impl Export {
                     channels.push(section);
                     is_in_channel = true;
                 }
-                ("member" | "message" | "reaction", true) if is_in_channel => {}
+                ("member" | "state" | "message" | "reaction", true) if is_in_channel => {}
                 _ => {
                     return Err(reader.error(format!(
                         "a line of the type \"{kind:.40}\" is not expected here"
@@ -215,16 +227,13 @@ impl Export {
         }
     }
 
-    /// Returns the messages and the members of a channel.
-    pub fn load(
-        &mut self,
-        section: &Section,
-        keeps_times: bool,
-    ) -> Result<(Contents, Vec<String>), Error> {
+    /// Reads and validates the lines of a channel.
+    pub fn load(&mut self, section: &Section, keeps_times: bool) -> Result<Loaded, Error> {
         let reader = &mut self.reader;
         reader.source.seek(SeekFrom::Start(section.offset))?;
         (reader.line, reader.offset) = (section.line, section.offset);
         let (mut contents, mut members, mut counts) = (Contents::default(), Vec::new(), Vec::new());
+        let mut state = BTreeMap::new();
         while let Some(kind) = reader.next()? {
             let location = Location::line(reader.line);
             match kind.as_str() {
@@ -249,6 +258,17 @@ impl Export {
                     );
                     message.add(location, keeps_times, &mut contents)?;
                 }
+                "state" => {
+                    let StateLine { key, value } = reader.parse()?;
+                    if !(1..=STATE_KEY_BYTES_MAX).contains(&key.len()) {
+                        return Err(location.error(InvalidTransaction::KeySize));
+                    }
+                    let value = parse_value(&value)
+                        .map_err(|error| location.error(error.about("the value")))?;
+                    if state.insert(key, RawValue::from_string(value)?).is_some() {
+                        return Err(location.error("the channel has this key twice"));
+                    }
+                }
                 "reaction" => reader.parse::<Reaction>()?.apply(location, &mut contents)?,
                 _ => break,
             }
@@ -267,7 +287,14 @@ impl Export {
         }
         time::check_order(records)?;
         references::link(records, remarks)?;
-        Ok((contents, members))
+        let state = state
+            .into_iter()
+            .map(|(key, value)| StateLine { key, value });
+        Ok(Loaded {
+            contents,
+            members,
+            state: state.collect(),
+        })
     }
 }
 

@@ -23,6 +23,7 @@ mod record;
 mod references;
 mod report;
 mod slack;
+mod state;
 pub mod time;
 
 use std::collections::BTreeSet;
@@ -40,6 +41,7 @@ use crate::agents::command;
 use builder::Settings;
 use destination::Assignment;
 use export_file::Export;
+use export_file::Loaded;
 use file::Input;
 use plan::Plan;
 use record::Contents;
@@ -206,7 +208,11 @@ impl<'a> Pass<'a> {
         for assignment in assignments {
             let section = &assignment.section;
             let loaded = export.load(section, self.options.keep_times);
-            let (mut contents, members) = loaded.map_err(|error| self.options.in_file(error))?;
+            let Loaded {
+                mut contents,
+                members,
+                state,
+            } = loaded.map_err(|error| self.options.in_file(error))?;
             escape_commands(&mut contents);
             let Some(server) = server.filter(|_| self.writes || assignment.existing.is_some())
             else {
@@ -230,6 +236,14 @@ impl<'a> Pass<'a> {
                 };
                 self.import(&channel, plan, &guests).await?;
                 self.report.remarks.merge(contents.remarks);
+                match state::missing(&channel, &state)
+                    .await?
+                    .filter(|it| is_own || it.is_empty())
+                {
+                    Some(missing) if self.writes => state::write(&channel, missing).await?,
+                    Some(_) => {}
+                    None => self.report.remarks.add(Remark::State, section.location()),
+                }
                 if section.direct {
                     return Ok(());
                 }

@@ -37,6 +37,7 @@ pub enum Remark {
     Manager,
     DirectInUse,
     NotExported,
+    State,
 }
 
 /// The number of records with each remark, and the first of them.
@@ -112,6 +113,7 @@ impl Remark {
                 "the member is not added, because it was banned or could only read"
             }
             Remark::Members => "the members are not added, because the channel is already in use",
+            Remark::State => "the state is not imported, because the channel is already in use",
             Remark::Manager => "the member's right to manage the channel is not imported",
             Remark::DirectInUse => {
                 "the direct conversation is skipped, because its users already have one with other messages"

@@ -48,7 +48,7 @@ pub(super) struct Totals {
     forgotten_at: Pos,
     keys: u32,
     /// The size of all keys and their values.
-    bytes: u64,
+    pub(super) bytes: u64,
     tombstones: u32,
 }
 

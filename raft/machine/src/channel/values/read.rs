@@ -86,7 +86,7 @@ impl History<'_> {
         let last = self.head.state.changed_at;
         // The event at the head is never skipped.
         let is_wanted = |pos: Pos| pos > page.after && (pos > known || pos == self.head.pos());
-        if !is_wanted(last) {
+        if !is_wanted(last) || !is_wanted(page.through) {
             return Ok(());
         }
         let mut keys_at = BTreeMap::<Pos, Vec<(Text, bool)>>::new();

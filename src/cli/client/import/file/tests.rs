@@ -25,7 +25,7 @@ fn load(bytes: &[u8], keeps_times: bool) -> Result<Contents, Error> {
     )? {
         Input::Messages(contents) => Ok(contents),
         Input::Export(mut export) => match export.channels.pop() {
-            Some(section) => Ok(export.load(&section, keeps_times)?.0),
+            Some(section) => Ok(export.load(&section, keeps_times)?.contents),
             None => Ok(Contents::default()),
         },
     }

@@ -1,0 +1,39 @@
+//! Reads a channel's state for an export, and defines its lines.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::is_unknown_path;
+use crate::cli::client::channel::Channel;
+use crate::cli::client::error::Error;
+use crate::cli::client::http::Request;
+
+/// The `state` line of one key.
+#[derive(Deserialize, Serialize)]
+pub struct StateLine {
+    pub key: String,
+    pub value: Box<RawValue>,
+}
+
+#[derive(Deserialize)]
+struct State {
+    values: BTreeMap<String, Entry>,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    value: Box<RawValue>,
+}
+
+/// Returns the keys in order. A cluster that does not support state has none.
+pub async fn read(channel: &Channel<'_>) -> Result<Vec<StateLine>, Error> {
+    let request = Request::get(format!("{}/state", channel.path));
+    let values = match channel.nodes.fetch::<State>(&request).await {
+        Err(error) if is_unknown_path(&error) || error.status() == Some(501) => BTreeMap::new(),
+        state => state?.into_body().values,
+    };
+    let line = |(key, Entry { value })| StateLine { key, value };
+    Ok(values.into_iter().map(line).collect())
+}
