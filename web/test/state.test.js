@@ -52,6 +52,7 @@ test("keys are listed live, and bad input changes nothing", async () => {
       ["name", "[9007199254740993]", "would round"],
       ["moves", "0", "already exists"],
       ["k".repeat(257), "0", "256"],
+      ["large", JSON.stringify("v".repeat(70_000)), /too (large|big|long)|bytes|KiB/i],
       ["_rules", "0", /manage/],
     ]) {
       await submit(page, "Add", { key, value });
