@@ -23,7 +23,7 @@ def test_the_examples_run_as_printed(cluster):
     assert run(stream) == "One token at a time\n"
     assert run(private) == "1 unread in plans\nThanks\n"
     assert run(state) == "{'moves': 1, 'turn': 'ada'}\n"
-    assert run(logs) == "the backup is late\n"
+    assert run(logs) == "WARNING:root:the backup is late\n"
 
 
 def test_the_package_is_typed_and_has_the_version_of_the_server(cluster):

@@ -45,9 +45,15 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
     async with AsyncAccord(cluster.urls[2], username="bea") as bea:
         late = await bea.channel(channel.server_id, channel.id)
         # One has read the lost messages. The other still has them in its queue.
-        async with late.subscribe() as reading, late.subscribe() as idle, late.watch() as watch:
+        async with (
+            late.subscribe() as reading,
+            late.subscribe() as idle,
+            late.watch(state=True) as watch,
+        ):
             lost = [await channel.send(f"lost-{seq}") for seq in (2, 3)]
             assert await take_messages(reading, 2) == lost
+            await channel.transact(set={"lost": 1})
+            await until(watch, lambda _: watch.values)
             old = reading.era
             await asyncio.to_thread(recover_from_node_2, cluster)
             # An imported message is new, although its timestamp is older than the lost ones.
@@ -63,6 +69,7 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
             live = await channel.send("live")
             assert await take_messages(reading, 1) == [live]
             assert await until(watch, lambda event: isinstance(event, Gap)) == Gap(CHANGED)
+            assert (await until(watch, lambda _: not watch.values)).deleted == ("lost",)
             await caught_up(watch, late)
             assert (watch.messages, watch.era) == ([kept, *new, live], reading.era)
     with pytest.raises(EraChangedError):

@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 from support import caught_up, take_messages, until
 
-from accord_client import Accord, Gap, GoneError, NotFoundError, Retention, Trimmed
+from accord_client import Accord, CaughtUp, Gap, GoneError, NotFoundError, Retention, Trimmed
 
 
 def test_settings_are_read_changed_and_inherited(cluster):
@@ -83,3 +83,19 @@ async def test_readers_learn_what_retention_has_removed(accord, channel):
         last = await channel.send("last")
         for events in (new, everything, resumed):
             assert await take_messages(events, 1) == [last]
+
+
+async def test_retention_ends_a_thread_and_keeps_the_state(accord, channel):
+    await channel.transact(set={"kept": 1})
+    await channel.send_many(list("12345"))
+    async with channel.thread(1) as thread:
+        await accord.update_channel(
+            channel.server_id, channel.id, retention=Retention(max_messages=2)
+        )
+        with pytest.raises(GoneError):
+            await until(thread, lambda event: False)
+    async with channel.watch(after=1, state=True, caught_up=True) as late:
+        assert await late.get() == Gap("/problems/gone")
+        await until(late, lambda event: event == CaughtUp())
+        assert (late.values, [it.seq for it in late.messages]) == ({"kept": 1}, [4, 5])
+        assert (await late.load_older(), late.has_older) == ([], False)
