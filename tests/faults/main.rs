@@ -170,7 +170,12 @@ fn state_and_a_serial_agent_on_five_nodes() {
     };
     let episode = survives_as(&settings, &[Kill, PartitionOne], NetworkKind::Proxy, 12);
     let operations = &episode.report.figures.operations;
-    for name in ["state_mismatch", "state_repeat", "state_tally"] {
+    for name in [
+        "state_mismatch",
+        "state_repeat",
+        "state_replacing_snapshot",
+        "state_tally",
+    ] {
         assert!(operations[name].ok > 0, "{operations:?}");
     }
 }

@@ -305,6 +305,25 @@ fn a_snapshot_replaces_no_message() {
 }
 
 #[test]
+fn only_a_replay_from_position_0_skips_trimmed_messages() {
+    let values = "a=2@1.1 b=1@0.1";
+    let heard = |kind, from| {
+        let body = json!({"set": {"a": 2}, "message": {"message": "m"}});
+        let sketch = base(kind).send(body, ack_with_message(1, "m"));
+        let frames = [
+            snapshot(from, "1.1", values),
+            change("1.1", json!({"a": 2}), &[]),
+        ];
+        sketch
+            .listen(Start::Empty, frames)
+            .end("1.1", values, &[seen(1, "m")])
+    };
+    expect(&heard(Counter, "0"), &[]);
+    expect(&heard(Counter, "0.1"), &[P38]);
+    expect(&heard(Register, "0"), &[P38]);
+}
+
+#[test]
 fn a_serial_agent_counts_its_replies_in_order() {
     let answered = |replies: &[(u64, u64)], guard: Value| {
         let (mut sketch, mut log) = (Sketch::new(Tally), Vec::new());

@@ -78,9 +78,11 @@ impl Listener {
             Content::Snapshot(state) => state.pos,
             _ => self.updated,
         };
+        // A replay from position 0 starts at the oldest retained message.
+        let needs_messages = self.cursor != Pos::default() || !model.kind.has_retention();
         let omission_in = |commit: &Commit<'_>| {
             let (pos, first) = (commit.pos, commit.first_pos());
-            if first != pos && self.cursor < first && first < frame.pos {
+            if needs_messages && first != pos && self.cursor < first && first < frame.pos {
                 return Some(format!("skips message {first}"));
             }
             let is_needed = |key: &&String| {

@@ -26,8 +26,7 @@ const TRANSPORTS: [Transport; 3] = [
     Transport::EventStream,
 ];
 const STAY_MS: (u64, u64) = (300, 3_000);
-/// The `churn` workload deletes more keys in the longer absences than a channel remembers.
-const AWAY_MS: (u64, u64) = (100, 5_000);
+const AWAY_MS: (u64, u64) = (100, 3_000);
 /// After one connection in this many, the listener starts again instead of resuming.
 const RESTART_EVERY: u64 = 5;
 
@@ -73,17 +72,33 @@ pub(super) async fn run(client: Client, kind: Kind) {
     };
     listener.restart();
     while *phase.borrow() != Phase::Done {
+        let before = listener.cursor.pos;
         let away = match Box::pin(listener.connect()).await {
             Ok(()) => between_ms(AWAY_MS, &mut listener.rng),
             Err(()) => RETRY_PAUSE,
         };
+        if listener.is_sleeper()
+            && listener.cursor.pos > before
+            && *phase.borrow() == Phase::Running
+        {
+            tokio::select! {
+                () = listener.target.wait_until_forgotten() => continue,
+                () = run_done(&mut phase) => return,
+            }
+        }
         pause(RETRY_PAUSE).await;
-        let _ = tokio::time::timeout(away - RETRY_PAUSE, load_ended(&mut phase)).await;
+        let _ =
+            tokio::time::timeout(away.saturating_sub(RETRY_PAUSE), load_ended(&mut phase)).await;
         pause_over(&mut phase).await;
     }
 }
 
 impl Listener {
+    /// Whether it always stays away until only a replacing snapshot can bring it up to date.
+    fn is_sleeper(&self) -> bool {
+        self.target.kind == Kind::Churn && self.index == 0
+    }
+
     /// Chooses between a replay from position 0, and a snapshot with or without the messages after the cursor.
     fn restart(&mut self) {
         match self.rng.below(3) {
@@ -119,7 +134,7 @@ impl Listener {
                 }
                 self.ask_for_snapshot(StateRequest::AtHead);
             }
-            None if self.rng.below(RESTART_EVERY) == 0 => self.restart(),
+            None if !self.is_sleeper() && self.rng.below(RESTART_EVERY) == 0 => self.restart(),
             None => {}
         }
         ended.map_err(|_| ())

@@ -7,10 +7,11 @@ mod programs;
 mod session;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::changes::requests::{Failure, Request, Requests};
@@ -30,6 +31,8 @@ pub(crate) use session::Session;
 pub const MAX_MESSAGES: u64 = 6;
 /// One for each transport.
 const LISTENERS: u32 = 3;
+/// The number of deleted keys that a channel remembers for replays.
+const DELETIONS_REMEMBERED: u64 = 1_024;
 const READS_PER_SECOND: f64 = 2.0;
 
 /// The state that these clients share.
@@ -46,6 +49,10 @@ pub struct Target {
     next_id: AtomicU64,
     /// The cursor of each listener that has received a frame.
     cursors: Mutex<BTreeMap<u32, Pos>>,
+    /// The number of keys that `churn` has deleted, or the maximum once its writer has ended.
+    deletions: watch::Sender<u64>,
+    /// The number of deletions for which a listener waits.
+    deletions_awaited: AtomicU64,
 }
 
 pub(super) fn start(
@@ -93,6 +100,22 @@ impl Target {
         let cursors = lock(&self.cursors);
         (0..LISTENERS).all(|listener| cursors.get(&listener) >= Some(&pos))
     }
+
+    /// Waits until the channel has forgotten the next deletion, or the writer has ended.
+    async fn wait_until_forgotten(&self) {
+        let awaited = self
+            .deletions
+            .borrow()
+            .saturating_add(DELETIONS_REMEMBERED + 1);
+        self.deletions_awaited.store(awaited, Ordering::Relaxed);
+        let mut deletions = self.deletions.subscribe();
+        // The sender is part of `self`, so it cannot close.
+        let _ = deletions.wait_for(|count| *count >= awaited).await;
+    }
+
+    fn are_deletions_awaited(&self) -> bool {
+        *self.deletions.borrow() < self.deletions_awaited.load(Ordering::Relaxed)
+    }
 }
 
 /// Creates the channel, and then reads and writes until the load has ended and every write has a result.
@@ -114,6 +137,7 @@ async fn run(kind: Kind, mut reader: Client, writers: Vec<Client>) {
         tasks.spawn(write(writer, Arc::clone(&target)));
     }
     tasks.join_all().await;
+    target.deletions.send_replace(u64::MAX);
 }
 
 /// Returns none if the program has no channel state, or if it rejects a request.
@@ -147,6 +171,8 @@ async fn create(context: &Arc<Context>, kind: Kind, rng: &mut Rng) -> Option<Arc
         channel,
         next_id: AtomicU64::new(0),
         cursors: Mutex::default(),
+        deletions: watch::Sender::new(0),
+        deletions_awaited: AtomicU64::new(0),
     });
     target.record(context, created);
     lock(&context.state.channels).insert(kind, Arc::clone(&target));
@@ -187,7 +213,8 @@ async fn write(mut client: Client, target: Arc<Target>) {
     let session = Session::new(context, &target, &client.name, Rng::new(rng.next_u64()));
     let mut program = Program::new(session, Rng::new(rng.next_u64()));
     let (mut pace, mut phase) = (pace(client.per_second, rng), context.phase.clone());
-    while pace.wait(&mut phase).await {
+    // `churn` continues after the load, so that even a short or slow run has a replacing snapshot.
+    while pace.wait(&mut phase).await || target.are_deletions_awaited() {
         Box::pin(program.step()).await;
     }
 }

@@ -171,6 +171,8 @@ impl Program {
             ..Body::default()
         };
         if let Outcome::Committed(_) = self.transact(body).await {
+            let deleted = (self.batch - 1) * BATCH_KEYS;
+            self.session.target.deletions.send_replace(deleted);
             self.batch += 1;
         }
     }
