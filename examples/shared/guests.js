@@ -2,7 +2,7 @@
 
 import { createHmac, randomBytes, randomInt, timingSafeEqual } from "node:crypto";
 
-const COLORS = ["amber", "coral", "golden", "indigo", "ivory", "jade", "olive", "ruby", "silver", "teal"];
+const TRAITS = ["bold", "brave", "calm", "clever", "eager", "gentle", "jolly", "lucky", "quiet", "swift"];
 const ANIMALS = ["badger", "crane", "fox", "heron", "lynx", "moose", "otter", "owl", "seal", "wren"];
 const TOKEN_SECONDS = 3_600;
 
@@ -55,6 +55,6 @@ function userOf(secret, token) {
 
 /** The suffix makes the name unique. Pages do not show it. */
 function randomName() {
-  const [color, animal] = [COLORS, ANIMALS].map((words) => words[randomInt(words.length)]);
-  return `${color}-${animal}-${randomBytes(6).toString("hex")}`;
+  const [trait, animal] = [TRAITS, ANIMALS].map((words) => words[randomInt(words.length)]);
+  return `${trait}-${animal}-${randomBytes(6).toString("hex")}`;
 }

@@ -16,7 +16,7 @@ export function showError(error) {
 }
 
 /**
- * Turns `amber-fox-3f2a…` into "Amber Fox".
+ * Turns `calm-fox-3f2a…` into "Calm Fox".
  * @param {string} username
  */
 export function displayName(username) {

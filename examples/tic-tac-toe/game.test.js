@@ -90,8 +90,7 @@ describe("with long turns", () => {
       const body = { message: "/referee move 1", ...forged };
       await assert.rejects(room.request("/messages", { body }), { status: 403 });
     }
-    const [alarm] = await room.request("/scheduled");
-    await assert.rejects(room.request(`/scheduled/${alarm.id}`, { method: "DELETE" }), { status: 403 });
+    assert.deepEqual(await room.request("/scheduled"), []);
     await room.transact({ set: { game: won } });
     await room.send("/referee timeout");
     await see(o, "Referee: Nobody is out of time.");

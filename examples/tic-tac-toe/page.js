@@ -21,7 +21,9 @@ room.on("state", ({ messages, error }) => {
   // Only an agent's reply has the field `agent`, so a player cannot imitate the referee.
   const command = messages.findLast((message) => message.username === username);
   const reply = messages.find(({ agent, reply_to }) => agent && reply_to === command?.id);
-  element("ruling").textContent = reply ? `Referee: ${reply.message}` : "";
+  // A version begins with the `seq` of the reply that it was committed with.
+  const isCurrent = reply && reply.seq >= Number.parseInt(room.versions._game ?? "0", 10);
+  element("ruling").textContent = isCurrent ? `Referee: ${reply.message}` : "";
   showError(error);
 });
 setInterval(renderClock, 100);
