@@ -20,6 +20,7 @@ type StateFrame = {
     deleted: string[];
 } & {
     snapshot?: boolean;
+    partial?: boolean;
     updated?: string;
     versions?: Record<string, string>;
 };
@@ -380,6 +381,10 @@ type ValuesChange = {
     deleted: readonly string[];
     pos: string;
     snapshot: boolean;
+    /**
+     * In a replay: `values` may mix several states until a change without this field.
+     */
+    partial?: boolean | undefined;
 };
 type StateRead = {
     pos: string;

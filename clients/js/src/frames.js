@@ -8,7 +8,7 @@
  */
 /**
  * @typedef {{type: "state", pos: string, set: Record<string, any>, deleted: string[]}
- *   & {snapshot?: boolean, updated?: string, versions?: Record<string, string>}} StateFrame
+ *   & {snapshot?: boolean, partial?: boolean, updated?: string, versions?: Record<string, string>}} StateFrame
  */
 /** @typedef {Change | {type: "message", pos?: string} & Message} Entry A frame with a position. */
 /** @typedef {Answer & {offset: number}} Delta */

@@ -113,6 +113,7 @@
  * @property {readonly string[]} deleted
  * @property {string} pos
  * @property {boolean} snapshot
+ * @property {boolean} [partial] In a replay: `values` may mix several states until a change without this field.
  */
 
 /** @typedef {{pos: string, values: Record<string, {value: any, version: string}>}} StateRead */

@@ -26,7 +26,7 @@ export class Values {
    * @param {StateFrame} frame
    * @returns {ValuesChange | undefined} Nothing if the last snapshot includes the frame.
    */
-  apply({ pos, set, deleted, snapshot = false, updated, versions }) {
+  apply({ pos, set, deleted, snapshot = false, updated, versions, partial }) {
     if (snapshot) {
       deleted = Object.keys(this.#values).filter((key) => !Object.hasOwn(set, key));
       this.#replace(set, versions);
@@ -41,7 +41,7 @@ export class Values {
         delete this.#versions[key];
       }
     }
-    return { set: dictionary(set), deleted, pos, snapshot };
+    return { set: dictionary(set), deleted, pos, snapshot, ...(partial && { partial }) };
   }
 
   /**

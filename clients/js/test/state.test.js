@@ -51,6 +51,17 @@ it("a later snapshot replaces the state, unasked or after a recovery", async (t)
   assert.deepEqual([deleted, { ...channel.values }], [[[], ["a"], ["b"], []], { c: 1 }]);
 });
 
+it("a replayed change tells that later ones complete it", async (t) => {
+  const { join, receive } = await scripted(t);
+  const channel = await join({ state: true }, "0");
+  const flags = [];
+  channel.on("values", ({ partial }) => flags.push(partial));
+  await receive("state", snapshot("0", "0", {}));
+  await receive("state", { pos: "0.1", set: { a: 1 }, deleted: [], partial: true });
+  await receive("state", { pos: "0.2", set: { b: 1 }, deleted: [] });
+  assert.deepEqual(flags, [undefined, true, undefined]);
+});
+
 it("`__proto__` is an ordinary key", async (t) => {
   const { join, receive, sent } = await scripted(t);
   const channel = await join({ state: true }, "0");
