@@ -90,7 +90,8 @@ def test_the_notices_cover_what_is_linked() -> None:
 
 def test_the_tarball_has_a_stripped_program(unpacked: Path) -> None:
     assert ".symtab" not in run("readelf", "--sections", unpacked / "bin/accord")
-    assert "accord serve" in run("man", "--local-file", unpacked / "share/man/man1/accord-serve.1")
+    page = run("man", "--local-file", unpacked / "share/man/man1/accord-serve.1")
+    assert re.search(r"accord +serve .*--config", page)
     unit = (unpacked / "lib/systemd/system/accord.service").read_text()
     assert "ExecStart=/usr/local/bin/accord " in unit
 
