@@ -7,6 +7,7 @@ import { StateEmitter } from "./src/emitter.js";
 import { checkIntegers } from "./src/error.js";
 import { shareAwareness } from "./yjs/awareness.js";
 import { Link } from "./yjs/link.js";
+import { applyAll } from "./yjs/records.js";
 import { Store } from "./yjs/store.js";
 
 /** @import { Accord } from "./accord.js" */
@@ -152,12 +153,11 @@ export class AccordProvider extends StateEmitter {
 
   /** @param {Uint8Array[]} updates */
   #apply(updates) {
-    for (const update of updates) {
-      try {
-        Y.applyUpdate(this.doc, update);
-      } catch (error) {
-        this.#warn(`An update could not be applied: ${error}`);
-      }
+    try {
+      applyAll(this.doc, updates);
+    } catch (error) {
+      if (updates.length === 1) this.#warn(`An update could not be applied: ${error}`);
+      else for (const update of updates) this.#apply([update]);
     }
   }
 

@@ -78,20 +78,27 @@ export function decodeRecord({ parts }) {
 /**
  * Builds a temporary document, passes it to `use`, and destroys it.
  * @template T
- * @param {readonly Uint8Array[]} updates
+ * @param {Uint8Array[]} updates
  * @param {boolean} gc Whether to drop the content that the updates delete.
  * @param {(doc: Y.Doc) => T} use
  */
 export function withDocument(updates, gc, use) {
   const doc = new Y.Doc({ gc });
   try {
-    doc.transact(() => {
-      for (const update of updates) Y.applyUpdate(doc, update);
-    });
+    applyAll(doc, updates);
     return use(doc);
   } finally {
     doc.destroy();
   }
+}
+
+/**
+ * Merges the updates first. Records have no order, and Yjs takes quadratic time for updates that come too early.
+ * @param {Y.Doc} doc
+ * @param {Uint8Array[]} updates
+ */
+export function applyAll(doc, updates) {
+  if (updates.length > 0) Y.applyUpdate(doc, Y.mergeUpdates(updates));
 }
 
 /** @param {Uint8Array} bytes */
