@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the API description, both clients, the web page and the example, and tests them against the binary $ACCORD.
+# Lints the API description, both clients, the web page and the examples, and tests them against the binary $ACCORD.
 # A suite is skipped if its tools are missing. In CI, a skipped suite is a failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -26,6 +26,7 @@ if command -v chromium >/dev/null && node -e 'const [a, b] = process.versions.no
     clients/js/node_modules/.bin/biome ci --error-on-warnings --config-path clients/js tests/upgrade/client.mjs
     scripts/phase.sh "web page" web/check
     if [[ -n "${tools:-}" ]]; then scripts/phase.sh "assistant example" examples/assistant/check; fi
+    scripts/phase.sh "game and notes examples" examples/check
 else
-    skip "the JavaScript client, the web page and the example are" "Chromium and Node.js 20.11"
+    skip "the JavaScript client, the web page and the examples are" "Chromium and Node.js 20.11"
 fi

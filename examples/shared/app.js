@@ -70,14 +70,17 @@ export async function runApp({ example, port, folder }, { config = "", routes = 
     const { urls, backend } = await startCluster({ folder, port, config });
     const server = ((await backend.servers())[0] ?? (await backend.createServer(basename(example)))).id;
 
-    /** @type {Route} */
-    const enterRoom = async (_, body) => {
+    /**
+     * @param {IncomingMessage} _
+     * @param {Buffer} body
+     */
+    async function enterRoom(_, body) {
       const { room, previous } = JSON.parse(body.toString());
       const { id: channel } = await (room
         ? backend.getChannel(server, room)
         : backend.createChannel(server, randomUUID()));
       return { body: { urls, server, channel, ...guestToken(secret, { server, channel, previous }) } };
-    };
+    }
     return { backend, routes: { ...files, "POST /session": enterRoom, ...routes } };
   }
 }
