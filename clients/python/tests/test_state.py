@@ -90,6 +90,18 @@ async def test_slow_and_resumed_watches_converge(channel, monkeypatch):
         await converge(late, channel)
 
 
+async def test_a_replay_marks_the_changes_that_may_be_incomplete(channel, monkeypatch):
+    async with channel.watch(state=True) as watch:
+        monkeypatch.setattr("accord_client._retry.Backoff.delay", lambda *_: 3600)
+        watch._socket._session._socket.transport.abort()
+        await until(watch, lambda event: event == Connection(None))
+        await channel.transact(set={"a": 1, "b": 1})
+        await channel.transact(set={"b": 2})
+        channel._http.wake()
+        changes = [await until(watch, of(StateChanged)) for _ in range(2)]
+        assert [(it.set, it.partial) for it in changes] == [({"a": 1}, True), ({"b": 2}, False)]
+
+
 def test_a_snapshot_replaces_the_state_and_covers_earlier_changes():
     state = StateCopy()
     state.apply(StateChanged("1.1", {"old": 1, "kept": 1}, ()))

@@ -343,8 +343,7 @@ class AsyncChannel:
         else:
             start = Page([], era, Position.parse(after))
         if state:
-            # An older node would ignore `state` in the join.
-            await self.read_state(prefix=_PROBE_PREFIX)
+            await self._check_state_supported()
         async with self._watch(start, Timeline(start.messages, keep), state, caught_up) as watch:
             yield watch
 
@@ -498,6 +497,15 @@ class AsyncChannel:
             yield watch
         finally:
             watch._close()
+
+    async def _check_state_supported(self) -> None:
+        """Raises an error for an older node, which would ignore `state` in a join."""
+        try:
+            await self.read_state(prefix=_PROBE_PREFIX)
+        except AccordError as error:
+            # Until an upgrade is finalized, a join gets an empty snapshot.
+            if error.problem != "/problems/not-finalized":
+                raise
 
     async def _wait_joined(
         self, changed: asyncio.Event, is_joined: Callable[[], object], socket: Socket

@@ -29,6 +29,7 @@ class StateChanged(Model):
 
     If `snapshot` is true, `set` is the whole state at the position `updated`, and `deleted` has the
     keys that have disappeared. `versions` has the version of each key in `set`.
+    After a replayed change with `partial`, the state may mix two transactions until a later change.
     """
 
     pos: str
@@ -37,6 +38,7 @@ class StateChanged(Model):
     snapshot: bool = False
     updated: str | None = None
     versions: dict[str, str] = field(default_factory=dict, hash=False)
+    partial: bool = False
 
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:
