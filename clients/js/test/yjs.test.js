@@ -212,6 +212,36 @@ test("a compactor that stalls at any step loses nothing, and another one finishe
   }
 });
 
+test("a writer that learns of its own commit only after the lease keeps the parts", async (t) => {
+  const room = await cluster.channel();
+  const { WebSocket } = globalThis;
+  t.after(() => Object.assign(globalThis, { WebSocket }));
+  let isDelayed = false;
+  const held = [];
+  // The ack of the head arrives, but the changes from there on wait until the writer has sent another transaction.
+  globalThis.WebSocket = class extends WebSocket {
+    set onmessage(listener) {
+      super.onmessage = (event) => {
+        if (isDelayed && JSON.parse(event.data).type === "state") held.push(() => listener?.(event));
+        else listener?.(event);
+      };
+    }
+  };
+  const gate = ({ set }) => {
+    isDelayed = Object.entries(set).some(([key, value]) => key.startsWith("yjs/") && value === 2);
+    for (const deliver of held.splice(0)) deliver();
+    if (set["yjs-lock"] === null) releases.push(readValues(room));
+    return releases.at(-1);
+  };
+  const releases = [];
+  const editor = open(t, room, { gate, leaseMs: 1_000 });
+  const pasted = filler(80_000);
+  editor.text.insert(0, pasted);
+  await until("the head", () => isDelayed);
+  const index = releases.length;
+  assert.ok(textOf(await until("the release", () => releases[index])) === pasted);
+});
+
 test("a document outlives more edits than the state holds, up to its size limit", async (t) => {
   const room = await cluster.channel();
   const editors = [open(t, room), open(t, room)];

@@ -52,21 +52,27 @@ export class Lock {
   }
 
   /**
-   * Waits for the lock, and runs `action` with it. After each write, the channel's `values` include that write.
-   * Rejects with 412 if another client takes the lock.
+   * Waits for the lock, and runs `action` with it. Before and after each write, the channel's `values` include
+   * all earlier writes. Rejects with 412 if they do not, or if another client takes the lock.
    * @param {(write: LockedWrite) => Promise<void>} action
    */
   async hold(action) {
     const link = this.#link;
     await link.until(() => this.isAvailable);
     let version = link.channel.versions[KEY] ?? null;
+    const isCurrent = () => (link.channel.versions[KEY] ?? null) === version;
+    const checkCurrent = () => {
+      if (!isCurrent()) throw new AccordError("The lock was lost.", 412);
+    };
     /** @type {LockedWrite} */
     const write = async ({ set, delete: deleted }, growth = 0) => {
+      // In outdated values, the parts of a committed record would look abandoned.
+      checkCurrent();
       const transaction = { if: { [KEY]: version }, set: { ...set, [KEY]: growth }, delete: deleted };
       version = (await link.transact(transaction)).pos;
       const deadline = performance.now() + this.#leaseMs;
-      await link.until(() => link.channel.versions[KEY] === version || performance.now() > deadline);
-      if (link.channel.versions[KEY] !== version) throw new AccordError("The lock was lost.", 412);
+      await link.until(() => isCurrent() || performance.now() > deadline);
+      checkCurrent();
     };
     await write({});
     try {
