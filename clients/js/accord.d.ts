@@ -712,6 +712,7 @@ type Settings = Options & {
 type Route = {
     onState(): void;
     onFrame(frame: ServerFrame): void;
+    isReplaying: boolean;
 };
 type MeRoute = {
     onState(): void;

@@ -115,6 +115,7 @@ export class Channel extends StateEmitter {
       applyState: (frame) => {
         const change = !this.#isClosed && this.#values.apply(frame);
         if (change) this.emit("values", change);
+        return Boolean(change);
       },
       lacksState: () => this.#lacksState(),
       replayed: () => this.#backfill.run(),
@@ -171,12 +172,10 @@ export class Channel extends StateEmitter {
     checkKey(key);
     this.#checkOpen();
     const fields = { type: /** @type {const} */ ("transact"), nonce: key, ...parts };
-    const result = await this.#subscription
-      .write(fields, parts.if || parts.message?.thread)
-      .catch(async (error) => {
-        // An older node takes the frame for a malformed one.
-        throw error.status === 400 && (await this.#lacksState()) ? unsupported() : error;
-      });
+    const result = await this.#subscription.write(fields, parts.message?.thread).catch(async (error) => {
+      // An older node takes the frame for a malformed one.
+      throw error.status === 400 && (await this.#lacksState()) ? unsupported() : error;
+    });
     if (result.message) this.#host.marks.posted(this.id, this.#path, result.message.seq);
     return { ...result, sums: dictionary(result.sums) };
   }

@@ -18,7 +18,7 @@ import { ABNORMAL, Socket } from "./socket.js";
  *   timeoutMs: number,
  * }} Settings
  */
-/** @typedef {{onState(): void, onFrame(frame: ServerFrame): void}} Route */
+/** @typedef {{onState(): void, onFrame(frame: ServerFrame): void, isReplaying: boolean}} Route */
 /** @typedef {{onState(): void, onFrame(frame: MeFrame): void, onDialFailure(): void}} MeRoute */
 
 /** Accord's own close codes are this plus an HTTP status. */
@@ -35,6 +35,11 @@ const STABLE_MS = 5_000;
 const REFUSALS_MAX = 3;
 /** The least wait after a rate limit, and between renewals of a token. */
 const PAUSE_MS = 1_000;
+/**
+ * A snapshot is one frame of up to 11 MiB, and the node seems silent until all of it has arrived. During a replay,
+ * the timeout is therefore multiplied by these, according to how many connections in a row have ended in one.
+ */
+const REPLAY_TIMEOUT_FACTORS = [1, 4, 16];
 
 export class Connection {
   /** @type {ConnectionState} */
@@ -63,6 +68,7 @@ export class Connection {
   #isWaiting = false;
   #failures = 0;
   #refusals = 0;
+  #brokenReplays = 0;
 
   /**
    * @param {Settings} settings
@@ -141,6 +147,15 @@ export class Connection {
     return this.state.status === "closed";
   }
 
+  get #isReplaying() {
+    return [...this.routes.values()].some((route) => route.isReplaying);
+  }
+
+  get #timeoutMs() {
+    const step = this.#isReplaying ? Math.min(this.#brokenReplays, REPLAY_TIMEOUT_FACTORS.length - 1) : 0;
+    return this.#settings.timeoutMs * REPLAY_TIMEOUT_FACTORS[step];
+  }
+
   async #open() {
     this.#isWaiting = false;
     this.#retry.clear();
@@ -163,7 +178,7 @@ export class Connection {
     this.#socket = new Socket(
       withQuery(`${url.replace("http", "ws")}/api/connect`, { username, me: this.hasMe || undefined }),
       this.#token,
-      this.#settings,
+      { pingMs: this.#settings.pingMs, timeoutMs: () => this.#timeoutMs },
       (frame) => this.#receive(frame, url),
       (code, reason) => {
         const mayLackMe = this.hasMe && !this.state.node;
@@ -261,6 +276,7 @@ export class Connection {
   #ended(code, reason) {
     const { nodes, tokens } = this.#settings;
     this.#socket = undefined;
+    if (this.state.node) this.#brokenReplays = this.#isReplaying ? this.#brokenReplays + 1 : 0;
     this.#settings.reachability.onDisconnect();
     this.#joins.clear();
     this.#renewal.clear();

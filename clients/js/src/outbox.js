@@ -20,7 +20,8 @@ import { randomKey } from "./retry.js";
  * @property {number} [seq]
  * @property {string} [key]
  * @property {boolean} [on]
- * @property {string} [era] The era of `seq` or `thread`. It is not sent.
+ * @property {Record<string, unknown>} [if] A transaction's conditions.
+ * @property {string} [era] The era of `seq`, `thread` or `if`. It is not sent.
  */
 /** @typedef {Fields & {nonce: string, timestamp: number}} Write */
 

@@ -210,5 +210,5 @@ export class Pipeline {
  * @param {AccordError} error
  */
 function isVerdict({ problem }) {
-  return /\/(version-mismatch|not-an-integer|overflow)$/.test(problem);
+  return /\/(version-mismatch|not-an-integer|overflow|state-full)$/.test(problem);
 }

@@ -23,7 +23,7 @@ export class Socket {
   /**
    * @param {string} url
    * @param {string | undefined} token
-   * @param {{pingMs: number, timeoutMs: number}} timing
+   * @param {{pingMs: number, timeoutMs: () => number}} timing
    * @param {(frame: ServerFrame) => void} onFrame
    * @param {(code: number, reason: string) => void} onEnd
    */
@@ -89,6 +89,6 @@ export class Socket {
   }
 
   #setDeadline() {
-    this.#timer.set(this.#timing.timeoutMs, () => this.end(ABNORMAL, "the node does not answer"));
+    this.#timer.set(this.#timing.timeoutMs(), () => this.end(ABNORMAL, "the node does not answer"));
   }
 }

@@ -26,7 +26,7 @@ import { Saved } from "./saved.js";
  * @property {(change: Partial<ChannelState>) => void} update
  * @property {(page: Page) => void} begin Takes the page of the `history` option.
  * @property {(frame: Entry, isNew: boolean) => void} apply `isNew` is true once for each message.
- * @property {(frame: StateFrame) => void} applyState
+ * @property {(frame: StateFrame) => boolean} applyState False if a snapshot includes the frame.
  * @property {() => Promise<boolean>} lacksState Asks whether the cluster is too old to have key-value state.
  * @property {() => void} replayed Reports that `isReplayed` has become true.
  * @property {(frame: ServerFrame) => void} activity
@@ -57,6 +57,10 @@ export class Subscription {
   #joinedPos = "0";
   /** Whether the owner has the key-value state up to the cursor. */
   #hasState = false;
+  /** @type {string | undefined} The era of the owner's versions. It outlasts a recovery until the next snapshot. */
+  #stateEra;
+  /** Whether the owner's state has only part of a transaction. A later frame completes it. */
+  #isPartial = false;
   #awaitsSnapshot = false;
   #snapshotWait = new Timer();
   #connection;
@@ -112,6 +116,10 @@ export class Subscription {
     this.onState();
   }
 
+  get isReplaying() {
+    return this.#isJoined && !this.isReplayed;
+  }
+
   /** Adds the key-value state to a subscription that began without it. */
   addState() {
     if (this.#target.state) return;
@@ -120,11 +128,14 @@ export class Subscription {
   }
 
   /**
+   * A write that names a `seq` or a version is tied to its era, because a recovery may reuse both.
    * @param {Fields} fields
-   * @param {unknown} [dependsOnEra] Whether it names a `seq` or a version, which a recovery may reuse.
+   * @param {unknown} [namesSeq]
    */
-  write(fields, dependsOnEra = fields.seq || fields.thread) {
-    const answered = this.#outbox.add({ ...fields, era: dependsOnEra ? this.era : undefined });
+  write(fields, namesSeq = fields.seq || fields.thread) {
+    let era = namesSeq ? this.era : undefined;
+    if (Object.values(fields.if ?? {}).some(Boolean)) era = this.#stateEra ?? this.era;
+    const answered = this.#outbox.add({ ...fields, era });
     this.#pipeline.flush();
     return answered;
   }
@@ -296,7 +307,8 @@ export class Subscription {
   }
 
   #checkReplay() {
-    if (this.isReplayed || this.#awaitsSnapshot || isAfter(this.#joinedPos, this.cursor)) return;
+    if (this.isReplayed || this.#awaitsSnapshot || this.#isPartial) return;
+    if (isAfter(this.#joinedPos, this.cursor)) return;
     this.isReplayed = true;
     this.#owner.replayed();
   }
@@ -332,8 +344,9 @@ export class Subscription {
       this.#snapshotWait.clear();
       this.#awaitsSnapshot = false;
       this.#hasState = true;
+      this.#stateEra = this.era;
     }
-    if (this.#target.state) this.#owner.applyState(frame);
+    if (this.#target.state && this.#owner.applyState(frame)) this.#isPartial = Boolean(frame.partial);
     this.#owner.update({ pos: this.cursor });
   }
 

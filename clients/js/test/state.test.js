@@ -62,6 +62,71 @@ it("a replayed change tells that later ones complete it", async (t) => {
   assert.deepEqual(flags, [undefined, true, undefined]);
 });
 
+it("a replay has not caught up while the state shows part of a transaction", async (t) => {
+  const { join, receive, reconnect } = await scripted(t);
+  const channel = await join({ state: true }, "0");
+  await receive("state", snapshot("0", "0", { a: 5, b: 5 }));
+  await reconnect("0.1");
+  // A transaction after the join has overwritten `b`, so the replay omits it.
+  await receive("state", { pos: "0.1", set: { a: 4 }, deleted: [], partial: true });
+  assert.equal(channel.isCaughtUp, false);
+  await reconnect("0.2");
+  await receive("state", { pos: "0.2", set: { b: 6 }, deleted: [] });
+  assert.equal(channel.isCaughtUp, true);
+});
+
+it("a version from before a recovery is never sent", async (t) => {
+  const { accord, hello, receive, sent, tick } = await scripted(t);
+  const channel = accord.channel(ID, ID, { state: true });
+  const joined = (era) => receive("joined", { seq: 0, pos: "0.1", era, count: 0, users: [] });
+  const increment = () =>
+    channel.transact({ if: { n: channel.versions.n }, set: { n: channel.values.n + 1 } });
+  const statuses = [];
+  await hello();
+  await joined("0-0");
+  await receive("state", snapshot("0.1", "0.1", { n: 1 }));
+  await receive("left", { status: 410, problem: "/problems/era-changed" });
+  increment().catch(({ status }) => statuses.push(status));
+  await tick(1000);
+  await joined("0-1");
+  increment().catch(({ status }) => statuses.push(status));
+  // This condition means the same in every era.
+  channel.transact({ if: { m: null }, set: { m: 0 } });
+  await receive("state", snapshot("0.1", "0.1", { n: 7 }));
+  increment();
+  await receive("ack", { nonce: sent("transact")[0].nonce, pos: "0.2", sums: {} });
+  assert.deepEqual(
+    [statuses, sent("transact").map(({ set }) => set)],
+    [
+      [410, 410],
+      [{ m: 0 }, { n: 8 }],
+    ],
+  );
+});
+
+it("a snapshot that takes longer than the timeout gets more time in the next attempt", async (t) => {
+  const { accord, join, hello, joined, receive, tick } = await scripted(t);
+  const stayConnected = async (seconds) => {
+    for (let count = 0; count < 2 * seconds && accord.state.node; count++) await tick(500);
+    return Boolean(accord.state.node);
+  };
+  const channel = await join({ state: true }, "0");
+  for (const [seconds, expected] of [
+    [8, false],
+    [60, false],
+    [60, true],
+  ]) {
+    if (!accord.state.node) {
+      await tick(1000);
+      await hello();
+      await joined(0, "0");
+    }
+    assert.equal(await stayConnected(seconds), expected);
+  }
+  await receive("state", snapshot("0", "0", { a: 1 }));
+  assert.deepEqual([channel.isCaughtUp, await stayConnected(8)], [true, false]);
+});
+
 it("`__proto__` is an ordinary key", async (t) => {
   const { join, receive, sent } = await scripted(t);
   const channel = await join({ state: true }, "0");
@@ -107,6 +172,15 @@ it("a transaction is repeated unchanged, and a failed condition leaves no doubt"
     versions,
   });
   assert.deepEqual([(await failed).versions, (await failed).key], [versions, undefined]);
+});
+
+it("a full state leaves no doubt either", async (t) => {
+  const { join, receive, reconnect, sent } = await scripted(t);
+  const channel = await join({}, "0");
+  const failed = channel.transact({ set: { a: 1 } }).catch((error) => error);
+  await reconnect("0");
+  await receive("error", { nonce: sent("transact")[0].nonce, status: 413, problem: "/problems/state-full" });
+  assert.equal((await failed).key, undefined);
 });
 
 it("bad transactions and signals are rejected before they are sent", async (t) => {
