@@ -27,7 +27,12 @@ export function referee(secret, turnMs) {
     // The alarm is set before the move commits. If the move then fails, the alarm is harmless.
     if (game.clock) {
       const alarm = { username: "clock", message: "/referee timeout", deliver_at: game.clock.deadline };
-      await backend.request(`/api/servers/${server}/channels/${channel}/messages`, { body: alarm });
+      await backend
+        .request(`/api/servers/${server}/channels/${channel}/messages`, { body: alarm })
+        .catch((error) => {
+          // Guests can fill the channel's schedule to block a move. The waiting player's next click replaces the alarm.
+          if (error.problem !== "/problems/too-many-scheduled") throw error;
+        });
     }
     const transaction = {
       if: { _game: stored?.version ?? null },
