@@ -10,7 +10,7 @@ import pytest
 from support import ANONYMOUS_MANAGE, Cluster, caught_up, take_messages, until
 from websockets.asyncio.server import serve
 
-from accord_client import Accord, AsyncAccord, EraChangedError, Gap
+from accord_client import Accord, AsyncAccord, EraChangedError, Gap, StateChanged
 
 CHANGED = "/problems/era-changed"
 
@@ -69,7 +69,9 @@ async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel,
             live = await channel.send("live")
             assert await take_messages(reading, 1) == [live]
             assert await until(watch, lambda event: isinstance(event, Gap)) == Gap(CHANGED)
-            assert (await until(watch, lambda _: not watch.values)).deleted == ("lost",)
+            assert (watch.values, watch.versions) == ({}, {})
+            snapshot = await until(watch, lambda event: isinstance(event, StateChanged))
+            assert snapshot.deleted == ("lost",)
             await caught_up(watch, late)
             assert (watch.messages, watch.era) == ([kept, *new, live], reading.era)
     with pytest.raises(EraChangedError):

@@ -27,7 +27,8 @@ async def refused_send(*statuses, problem="about:blank"):
         with closing(writer):
             request = (await reader.readuntil(b"}")).decode()
             keys.append(re.search(r"Idempotency-Key: (\S+)", request)[1])
-            body = json.dumps({"type": problem, "detail": "Refused."})
+            kind = problem if isinstance(problem, str) else problem[len(keys) - 1]
+            body = json.dumps({"type": kind, "detail": "Refused."})
             writer.write(f"HTTP/1.0 {statuses[len(keys) - 1]} Refused\r\n\r\n{body}".encode())
 
     node = await asyncio.start_server(answer, "127.0.0.1", 0)
@@ -59,6 +60,12 @@ async def test_a_send_keeps_its_key_and_names_it_if_any_outcome_is_unknown(first
     assert isinstance(error, ForbiddenError)
     assert keys[0] == keys[1]
     assert error.key == (keys[0] if is_unknown else None)
+
+
+@pytest.mark.parametrize(("status", "name"), [(412, "version-mismatch"), (413, "state-full")])
+async def test_a_remembered_rejection_settles_an_unknown_outcome(status, name):
+    error, _ = await refused_send(504, status, problem=["about:blank", f"/problems/{name}"])
+    assert (error.status, error.key) == (status, None)
 
 
 async def test_too_many_jobs_is_final():

@@ -1,12 +1,15 @@
 """State, transactions and signals."""
 
 import asyncio
+import json
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from uuid import uuid4
 
+import httpx
 import pytest
 from support import until
+from websockets.asyncio.server import serve
 
 from accord_client import (
     Accord,
@@ -23,6 +26,9 @@ from accord_client import (
     VersionMismatchError,
 )
 from accord_client._state import StateCopy
+
+EMPTY = '{"pos":"0","values":{}}'
+SNAPSHOT = {"pos": "0", "snapshot": True, "updated": "0", "versions": {}}
 
 
 def of(kind):
@@ -100,6 +106,73 @@ async def test_a_replay_marks_the_changes_that_may_be_incomplete(channel, monkey
         channel._http.wake()
         changes = [await until(watch, of(StateChanged)) for _ in range(2)]
         assert [(it.set, it.partial) for it in changes] == [({"a": 1}, True), ({"b": 2}, False)]
+
+
+@asynccontextmanager
+async def scripted(send_state, **options):
+    """A channel at position 0.1. Its node runs `send_state` after `joined`. /readyz hangs."""
+
+    async def answer_http(connection, request):
+        if request.path == "/readyz":
+            await connection.wait_closed()
+        return None if "Upgrade" in request.headers else connection.respond(200, EMPTY)
+
+    async def handle(socket):
+        await socket.send(json.dumps({"type": "hello", "node": 1}))
+        channel = {"channel": json.loads(await socket.recv())["channel"]}
+        await socket.send(json.dumps(channel | {"type": "joined", "pos": "0.1", "count": 0}))
+        await send_state(socket, channel | {"type": "state", "set": {}, "deleted": []})
+        await socket.wait_closed()
+
+    node = await serve(handle, "127.0.0.1", 0, process_request=answer_http, compression=None)
+    url = f"http://127.0.0.1:{node.sockets[0].getsockname()[1]}"
+    async with node, AsyncAccord(url, **options) as accord:
+        yield await accord.channel(str(uuid4()), str(uuid4()))
+
+
+async def test_a_partial_state_is_not_caught_up():
+    async def send_state(socket, frame):
+        for fields in (SNAPSHOT, {"pos": "0.1", "partial": True}, {"pos": "0.2"}):
+            await socket.send(json.dumps(frame | fields))
+
+    async with (
+        scripted(send_state) as channel,
+        channel.watch(after=0, state=True, caught_up=True) as watch,
+    ):
+        await until(watch, lambda _: watch.pos == "0.1")
+        assert not watch.is_caught_up
+        assert ((await watch.get()).pos, await watch.get()) == ("0.2", CaughtUp())
+
+
+async def test_a_snapshot_may_arrive_slower_than_every_timeout(monkeypatch):
+    for name in ("_session._READY_CHECK_S", "_session._PING_S", "_http.ANSWER_S_MAX"):
+        monkeypatch.setattr(f"accord_client.{name}", 0.3)
+    monkeypatch.setattr("accord_client._session._PONG_S_MAX", 1)
+    monkeypatch.setattr("accord_client._http.Http.get", empty_state)
+    values = {"a": "x" * 2_000_000}
+
+    async def send_state(socket, frame):
+        async def pieces():
+            text = json.dumps(frame | SNAPSHOT | {"set": values})
+            for start in range(0, len(text), 50_000):
+                yield text[start : start + 50_000]
+                await asyncio.sleep(0.04)
+
+        socket.transport.pause_reading()  # No pong arrives meanwhile.
+        await socket.send(pieces())
+        socket.transport.resume_reading()
+
+    async with (
+        scripted(send_state, timeout=1) as channel,
+        channel.watch(after=0, state=True) as watch,
+    ):
+        assert watch.values == values
+        assert not watch._socket.last_error
+
+
+async def empty_state(*_):
+    """Replaces a request, which the short timeouts could fail on a busy machine."""
+    return httpx.Response(200, text=EMPTY)
 
 
 def test_a_snapshot_replaces_the_state_and_covers_earlier_changes():

@@ -29,6 +29,8 @@ from ._watch import AsyncWatch
 
 KEEP_DEFAULT = 1000
 _SIGNAL_BYTES_MAX = 2048
+# More than a socket receives in pongs and presence while its join makes no progress.
+_PROGRESS_BYTES_MIN = 16 << 10
 # Selects few keys or none, to learn cheaply whether the node has state.
 _PROBE_PREFIX = "\U0010ffff"
 
@@ -488,6 +490,7 @@ class AsyncChannel:
                 feed.changed,
                 lambda: feed.error or (feed.joins and not feed.needs_snapshot),
                 watch._socket,
+                lambda: feed.node is not None,
             )
             # The watch reports a GoneError as its first event.
             has_begun = feed.joins and not feed.needs_snapshot
@@ -508,16 +511,28 @@ class AsyncChannel:
                 raise
 
     async def _wait_joined(
-        self, changed: asyncio.Event, is_joined: Callable[[], object], socket: Socket
+        self,
+        changed: asyncio.Event,
+        is_joined: Callable[[], object],
+        socket: Socket,
+        awaits_snapshot: Callable[[], bool] = lambda: False,
     ) -> None:
-        try:
-            async with asyncio.timeout(self._http.timeout):
-                while not is_joined():
-                    changed.clear()
-                    await changed.wait()
-        except TimeoutError:
-            detail = f"the channel was not joined in time: {socket.last_error or 'no answer'}"
-            raise UnavailableError(detail) from socket.last_error
+        """Waits beyond the timeout while a snapshot is arriving over a slow link."""
+        while not is_joined():
+            before = socket.received_bytes
+            try:
+                async with asyncio.timeout(self._http.timeout):
+                    while not is_joined():
+                        changed.clear()
+                        await changed.wait()
+            except TimeoutError:
+                is_loading = (
+                    awaits_snapshot() and socket.received_bytes - before >= _PROGRESS_BYTES_MIN
+                )
+                if not is_loading:
+                    cause = socket.last_error
+                    detail = f"the channel was not joined in time: {cause or 'no answer'}"
+                    raise UnavailableError(detail) from cause
 
 
 def message_list(

@@ -183,6 +183,8 @@ class ChangeFeed(Feed):
         self.has_room.set()
         self._pos = after
         self._is_replaying = False
+        self._is_state_partial = False
+        self._snapshot_pos = Position(0)
         self._events = deque[_Queued]()
 
     def join_fields(self) -> Json:
@@ -204,7 +206,11 @@ class ChangeFeed(Feed):
             super().handle(frame, hello)
             self._is_replaying |= kind == "joined"
         has_reached_head = self.joined_pos is not None and self._pos >= self.joined_pos
-        if self._is_replaying and has_reached_head and not self.needs_snapshot:
+        if (
+            self._is_replaying
+            and has_reached_head
+            and not (self.needs_snapshot or self._is_state_partial)
+        ):
             self._is_replaying = False
             self._publish(CaughtUp())
 
@@ -224,11 +230,14 @@ class ChangeFeed(Feed):
     def _handle_entry(self, frame: Json) -> None:
         pos = Position.parse(frame.get("pos") or frame["seq"])
         if frame["type"] == "state" and frame.get("snapshot"):
-            self.needs_snapshot = False
+            self.needs_snapshot = self._is_state_partial = False
+            self._snapshot_pos = Position.parse(frame["updated"])
         elif self.needs_snapshot:
             self.fail(AccordError("the node is too old for state", 501))
         elif pos <= self._pos:
             return
+        elif frame["type"] == "state" and pos > self._snapshot_pos:
+            self._is_state_partial = frame.get("partial", False)
         self._pos = max(self._pos, pos)
         self._publish(self._parse(frame))
 

@@ -33,6 +33,10 @@ _CONNECT_S_MAX = 4.0
 # More requests wait outside httpx, whose pool slows down with the square of its queue.
 _REQUESTS_MAX = 16
 _KEY_HEADER = "Idempotency-Key"
+# A repeated transaction returns its first result, so these prove that no attempt was applied.
+_REMEMBERED_PROBLEMS = {
+    f"/problems/{name}" for name in ("version-mismatch", "not-an-integer", "overflow", "state-full")
+}
 
 
 class Http:
@@ -94,12 +98,12 @@ class Http:
         return await self._write(method, path, body, {_KEY_HEADER: key} | (headers or {}), key)
 
     async def check_ready(self, url: str) -> None:
-        """Raises UnavailableError if this node cannot serve."""
+        """Raises UnavailableError if this node reports that it cannot serve."""
         try:
             await self._attempt("GET", f"{url}/readyz", None, {})
         except AccordError as error:
-            # Other refusals say nothing of the node; a proxy may keep this path to itself.
-            if isinstance(error, UnavailableError) and error.status != 429:
+            # A proxy may block this path, and a large frame on a slow link can delay the answer.
+            if isinstance(error, UnavailableError) and error.status not in (None, 429):
                 raise
 
     async def call(
@@ -184,7 +188,7 @@ class Http:
                         last = error
                     may_be_written |= is_outcome_unknown(last)
                     # The refusal of a later attempt says nothing about an earlier one.
-                    if key and may_be_written:
+                    if key and may_be_written and last.problem not in _REMEMBERED_PROBLEMS:
                         last._set_key(key)
                     delay = retry.delay(last, url, token)
                     if not retries and isinstance(last, UnavailableError):

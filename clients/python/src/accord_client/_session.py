@@ -57,6 +57,10 @@ class Session(ABC):
         self._is_quiet = True
         self._tasks = asyncio.TaskGroup()
 
+    @property
+    def received_bytes(self) -> int:
+        return self._socket.received_bytes
+
     async def run(self) -> None:
         """Returns when the socket is idle, or raises what ended the connection."""
         try:

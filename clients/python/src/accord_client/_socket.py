@@ -147,6 +147,11 @@ class Socket(ReconnectingSocket[ChannelSession]):
         super().__init__(http, with_query("/api/connect", username=username))
         self.feeds: dict[str, Feed] = {}
 
+    @property
+    def received_bytes(self) -> int:
+        """Counts from the start of the current connection."""
+        return self._session.received_bytes if self._session else 0
+
     def add(self, feed: Feed) -> None:
         self.feeds[feed.channel] = feed
         if self._session:

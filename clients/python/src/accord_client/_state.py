@@ -51,12 +51,22 @@ class StateCopy:
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
         self.versions: dict[str, str] = {}
+        self.is_partial = False
         self._snapshot_pos = Position(0)
+        # The reader's keys from before `clear`. The next snapshot reports the missing ones.
+        self._cleared_keys: dict[str, None] = {}
+
+    def clear(self) -> None:
+        self._cleared_keys |= dict.fromkeys(self.values)
+        self.values, self.versions = {}, {}
 
     def apply(self, change: StateChanged) -> StateChanged | None:
         """Returns the event for the reader, or None if a snapshot has included the change."""
         if change.snapshot:
-            deleted = tuple(key for key in self.values if key not in change.set)
+            deleted = tuple(
+                key for key in self._cleared_keys | self.values if key not in change.set
+            )
+            self._cleared_keys, self.is_partial = {}, False
             self.values, self.versions = dict(change.set), dict(change.versions)
             self._snapshot_pos = Position.parse(change.updated or change.pos)
             return replace(change, deleted=deleted)
@@ -67,7 +77,7 @@ class StateCopy:
         for key in change.deleted:
             values.pop(key, None)
             versions.pop(key, None)
-        self.values, self.versions = values, versions
+        self.values, self.versions, self.is_partial = values, versions, change.partial
         return replace(change, versions=written)
 
 

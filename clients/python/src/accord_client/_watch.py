@@ -97,7 +97,8 @@ class AsyncWatch(LoopBound, AsyncReader[WatchEvent]):
     def is_caught_up(self) -> bool:
         """True if the watch is connected, and has returned all that preceded that connection."""
         head = self._feed.joined_pos
-        is_current = self._feed.error is None and not self._needs_snapshot
+        lacks_state = self._needs_snapshot or (self._state is not None and self._state.is_partial)
+        is_current = self._feed.error is None and not lacks_state
         return is_current and head is not None and self._pos >= head
 
     @property
@@ -236,6 +237,9 @@ class AsyncWatch(LoopBound, AsyncReader[WatchEvent]):
                     return
                 self._restart(page, keep, ERA_CHANGED)
                 self._oldest = 1
+                if self._state:
+                    # The new era reuses positions, so an old version could match another value.
+                    self._state.clear()
             case GoneError():
                 # Every message up to the cursor was trimmed. 0 starts at the oldest that remains.
                 self._restart(Page([], self.era, Position(0)), keep, GONE)

@@ -30,9 +30,11 @@ class Wire(client.ClientConnection):
     """Records when bytes last arrived. A large frame can delay a pong, but shows the node is up."""
 
     received_at = 0.0
+    received_bytes = 0
 
     def data_received(self, data: bytes) -> None:
         self.received_at = time.monotonic()
+        self.received_bytes += len(data)
         super().data_received(data)
 
 
