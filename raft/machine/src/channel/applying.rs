@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::index::{AcceptedSlots, ChangeRecord, IndexRow, RecordKind};
 use super::message::{Change, Committed, Message};
 use super::ops::Original;
+use super::values::results::ResultKeys;
 use crate::Pos;
 
 pub(super) struct Applying {
@@ -20,6 +21,8 @@ pub(super) struct Applying {
     pub(super) edited_bytes: usize,
     /// See [`Applied::transaction_bytes`](crate::Applied::transaction_bytes).
     pub(super) transaction_bytes: usize,
+    /// The keys under which the batch has stored results of transactions.
+    pub(super) result_keys: ResultKeys,
     accepted: AcceptedSlots,
     records: Vec<ChangeRecord>,
 }
@@ -38,6 +41,7 @@ impl Applying {
             originals: Vec::new(),
             edited_bytes: 0,
             transaction_bytes: 0,
+            result_keys: Vec::new(),
             accepted: AcceptedSlots::default(),
             records: Vec::new(),
         }

@@ -1,4 +1,4 @@
-//! The deduplication window for the idempotency keys of edits, reactions and transactions.
+//! The deduplication window for the idempotency keys of edits and reactions.
 //!
 //! Changes do not advance `seq`, so these keys are numbered separately from those of posts (`window.rs`), and
 //! have the same limits: a day, and 100,000 further keys. A record holds no hash of a message's text, because
@@ -12,13 +12,11 @@ use bincode::{Decode, Encode};
 
 use super::Head;
 use super::keys::{self, KeyHash};
-use super::ops::{Changed, StoredTransaction};
+use super::ops::Changed;
 use super::window::{self, Expiry, Fingerprint, KEY_AGE_MS_MAX, KEY_MESSAGES_MAX};
 use crate::{MachineError, Overlay, View, codec};
 
-/// The version of a record also tells the type of its result.
-const CHANGE_VERSION: u8 = 1;
-const TRANSACTION_VERSION: u8 = 2;
+const RECORD_VERSION: u8 = 1;
 
 /// The range of numbers that stored keys may have.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -29,17 +27,12 @@ pub(super) struct ChangeKeys {
     next: u64,
 }
 
-/// The fields of a record that precede its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct Record {
     number: u64,
     stored_ms: u64,
     fingerprint: Fingerprint,
-}
-
-enum StoredResult {
-    Change(Changed),
-    Transaction(StoredTransaction),
+    result: Changed,
 }
 
 /// The result of looking up the key of a change.
@@ -47,12 +40,12 @@ pub(super) struct ChangeKey {
     key_hash: KeyHash,
     fingerprint: Fingerprint,
     /// The stored record, even if it has expired: reusing the key must delete the old expiry row.
-    found: Option<(Record, StoredResult)>,
+    found: Option<Record>,
 }
 
 /// The stored result for a key.
-pub(super) enum Stored<T> {
-    Same(T),
+pub(super) enum Stored {
+    Same(Changed),
     /// The key belongs to a different request.
     Conflict,
 }
@@ -72,80 +65,41 @@ impl ChangeKey {
         key: Option<&str>,
         request: &impl Encode,
     ) -> Result<Option<ChangeKey>, MachineError> {
-        key.map(|key| Self::of(view, username, key, request))
-            .transpose()
-    }
-
-    /// Like [`ChangeKey::find`], for a request that always has a key.
-    pub(super) fn of(
-        view: &dyn View,
-        username: &str,
-        key: &str,
-        request: &impl Encode,
-    ) -> Result<ChangeKey, MachineError> {
+        let Some(key) = key else {
+            return Ok(None);
+        };
         let key_hash = window::key_hash(username, key);
         let row = view.get(Table::State, &keys::change_key(&key_hash))?;
-        let found = row.map(|row| match row.first() {
-            Some(&TRANSACTION_VERSION) => codec::decode_record(TRANSACTION_VERSION, &row)
-                .map(|(record, result)| (record, StoredResult::Transaction(result))),
-            _ => codec::decode_record(CHANGE_VERSION, &row)
-                .map(|(record, result)| (record, StoredResult::Change(result))),
-        });
-        Ok(ChangeKey {
+        let found = row
+            .map(|row| codec::decode_record(RECORD_VERSION, &row))
+            .transpose();
+        Ok(Some(ChangeKey {
             key_hash,
             fingerprint: window::hash_of(&codec::encode(request)),
-            found: found
-                .transpose()
-                .map_err(|_| MachineError::Row("idempotency key"))?,
-        })
+            found: found.map_err(|_| MachineError::Row("idempotency key"))?,
+        }))
     }
 
-    /// Returns the stored result of a change, unless the key is new or has expired.
-    pub(super) fn stored(&self, head: &Head) -> Option<Stored<Changed>> {
-        Some(match self.live_result(head)? {
-            (true, StoredResult::Change(changed)) => Stored::Same(*changed),
-            _ => Stored::Conflict,
+    /// Returns the stored result, unless the key is new or has expired.
+    pub(super) fn stored(&self, head: &Head) -> Option<Stored> {
+        let record = self
+            .found
+            .filter(|found| is_live(head, found.number, found.stored_ms))?;
+        Some(match record.fingerprint == self.fingerprint {
+            true => Stored::Same(record.result),
+            false => Stored::Conflict,
         })
-    }
-
-    /// Like [`ChangeKey::stored`], for a transaction.
-    pub(super) fn stored_transaction(&self, head: &Head) -> Option<Stored<StoredTransaction>> {
-        Some(match self.live_result(head)? {
-            (true, StoredResult::Transaction(result)) => Stored::Same(result.clone()),
-            _ => Stored::Conflict,
-        })
-    }
-
-    /// Also returns whether the result belongs to the same request. A rejected transaction wrote nothing, so
-    /// another request may take its key.
-    fn live_result(&self, head: &Head) -> Option<(bool, &StoredResult)> {
-        let (record, result) = self.found.as_ref()?;
-        let is_same = record.fingerprint == self.fingerprint;
-        let is_free = !is_same && matches!(result, StoredResult::Transaction(Err(_)));
-        (is_live(head, record.number, record.stored_ms) && !is_free).then_some((is_same, result))
     }
 
     pub(super) fn store(&self, rows: &mut Overlay<'_>, head: &mut Head, result: Changed) {
-        self.write(rows, head, CHANGE_VERSION, &result);
-    }
-
-    pub(super) fn store_transaction(
-        &self,
-        rows: &mut Overlay<'_>,
-        head: &mut Head,
-        result: &StoredTransaction,
-    ) {
-        self.write(rows, head, TRANSACTION_VERSION, result);
-    }
-
-    fn write(&self, rows: &mut Overlay<'_>, head: &mut Head, version: u8, result: &impl Encode) {
-        if let Some((replaced, _)) = &self.found {
-            rows.delete(Table::State, keys::change_key_expiry(replaced.number));
+        if let Some(expired) = self.found {
+            rows.delete(Table::State, keys::change_key_expiry(expired.number));
         }
         let record = Record {
             number: head.extension.change_keys.next,
             stored_ms: head.clock_ms,
             fingerprint: self.fingerprint,
+            result,
         };
         let expiry = Expiry {
             timestamp_ms: head.clock_ms,
@@ -155,7 +109,7 @@ impl ChangeKey {
         rows.put(
             Table::State,
             keys::change_key(&self.key_hash),
-            codec::encode_record(version, &(record, result)),
+            codec::encode_record(RECORD_VERSION, &record),
         );
         rows.put(
             Table::State,

@@ -9,6 +9,7 @@ use bincode::{Decode, Encode};
 use super::change_keys::ChangeKeys;
 use super::keys;
 use super::values::Totals;
+use super::values::results::Results;
 use crate::{DecodeError, MachineError, Pos, View, codec};
 
 const HEAD_VERSION: u8 = 1;
@@ -18,7 +19,7 @@ const AGENDA_HEAD_VERSION: u8 = 2;
 const BANS_HEAD_VERSION: u8 = 3;
 /// Adds the [`Extension`] to version 3.
 const EXTENDED_HEAD_VERSION: u8 = 4;
-/// Adds the totals of the state to version 4.
+/// Adds the totals of the state and the range of stored results to version 4.
 const STATE_HEAD_VERSION: u8 = 5;
 
 /// A channel's last `seq`, its clock, and its row counts.
@@ -39,6 +40,7 @@ pub struct Head {
     pub(super) bans: u64,
     pub(super) extension: Extension,
     pub(super) state: Totals,
+    pub(super) results: Results,
 }
 
 /// The part of the head that only commands from feature level 5 on change.
@@ -152,8 +154,15 @@ impl Head {
             oldest_key: self.oldest_key,
         };
         let counts = (self.jobs, self.scheduled);
-        if self.state != Totals::default() {
-            let fields = (plain, counts, self.bans, self.extension, self.state);
+        if (self.state, self.results) != Default::default() {
+            let fields = (
+                plain,
+                counts,
+                self.bans,
+                self.extension,
+                self.state,
+                self.results,
+            );
             codec::encode_record(STATE_HEAD_VERSION, &fields)
         } else if self.extension != Extension::default() {
             let fields = (plain, counts, self.bans, self.extension);
@@ -168,11 +177,12 @@ impl Head {
     }
 
     pub(super) fn decode(row: &[u8]) -> Result<Self, DecodeError> {
-        let (none, mut state) = (Extension::default(), Totals::default());
+        let none = Extension::default();
+        let (mut state, mut results) = Default::default();
         let (plain, (jobs, scheduled), bans, extension): (HeadV1, _, _, _) = match row.first() {
             Some(&STATE_HEAD_VERSION) => {
                 let fields;
-                (fields, state) = codec::decode_record(STATE_HEAD_VERSION, row)?;
+                (fields, state, results) = codec::decode_record(STATE_HEAD_VERSION, row)?;
                 fields
             }
             Some(&EXTENDED_HEAD_VERSION) => codec::decode_record(EXTENDED_HEAD_VERSION, row)?,
@@ -195,6 +205,7 @@ impl Head {
             bans,
             extension,
             state,
+            results,
         })
     }
 }

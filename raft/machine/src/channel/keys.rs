@@ -16,10 +16,12 @@
 //! | State | `0b` seq u64 BE, user | the keys of the user's reactions to the message |
 //! | State | `0c` root seq u64 BE, seq u64 BE | a reply in a thread: only a version byte |
 //! | State | `0d` seq u64 BE | the deadline of an open stream |
-//! | State | `0e` key hash (16 bytes) | stored result for the idempotency key of a change or a transaction |
+//! | State | `0e` key hash (16 bytes) | stored result for the idempotency key of a change |
 //! | State | `0f` number u64 BE | expiry index of those keys |
-//! | State | `10` key | the version of a state key and the size of its value, see `values/` |
-//! | State | `11` key | the version and the value of a state key |
+//! | State | `10` key | the version of a state key, and its value if that is small, see `values/` |
+//! | State | `11` key | a large value of a state key |
+//! | State | `12` key hash (16 bytes) | stored result of a transaction |
+//! | State | `13` number u64 BE | expiry index of a batch's results |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -49,6 +51,8 @@ const CHANGE_KEY_TAG: u8 = 0x0e;
 const CHANGE_KEY_EXPIRY_TAG: u8 = 0x0f;
 const STATE_VERSION_TAG: u8 = 0x10;
 const STATE_VALUE_TAG: u8 = 0x11;
+const RESULT_TAG: u8 = 0x12;
+const RESULT_EXPIRY_TAG: u8 = 0x13;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 4] = [TEXT_TAG, MESSAGE_TAG, USER_REACTIONS_TAG, REPLY_TAG];
@@ -61,7 +65,7 @@ pub(super) type KeyHash = [u8; 16];
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
     matches!(
         key.first(),
-        Some(&(0..=SESSION_TAG | EXPIRY_TAG | CHANGE_KEY_EXPIRY_TAG))
+        Some(&(0..=SESSION_TAG | EXPIRY_TAG | CHANGE_KEY_EXPIRY_TAG | RESULT_EXPIRY_TAG))
     )
 }
 
@@ -196,6 +200,14 @@ pub(super) fn state_version(key: &str) -> Vec<u8> {
 
 pub(super) fn state_value(key: &str) -> Vec<u8> {
     tagged(STATE_VALUE_TAG, key.as_bytes())
+}
+
+pub(super) fn result(key_hash: &KeyHash) -> Vec<u8> {
+    tagged(RESULT_TAG, key_hash)
+}
+
+pub(super) fn result_expiry(first_number: u64) -> Vec<u8> {
+    numbered(RESULT_EXPIRY_TAG, first_number, &[])
 }
 
 pub(super) fn parse_state_key(key: &[u8]) -> Option<&str> {

@@ -156,6 +156,7 @@ impl ChannelMachine {
             head,
             usize::try_from(change_keys_added).unwrap_or(0),
         )?;
+        values::results::finish_batch(overlay, head, &applying.result_keys)?;
         agenda.jobs.delete_expired(overlay, head.clock_ms);
         (head.jobs, head.scheduled) = (agenda.jobs.len(), agenda.scheduled.len());
         head.extension.streams = agenda.streams.len();

@@ -7,7 +7,7 @@ use super::{
     AgentCall, ChannelOp, Content, Extended, JobRejection, Post, PostRejection, Posted, Reply,
     State,
 };
-use crate::channel::change_keys::{ChangeKey, Stored};
+use crate::channel::values::results::{ResultKey, Stored};
 use crate::channel::values::{StateRejection, Transaction};
 use crate::channel::window::{KeyLookup, Replay};
 use crate::directory::STATE_LEVEL;
@@ -63,11 +63,11 @@ impl Operation for Transact<'_> {
 impl ChannelOp for Transact<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         state.batch.transaction_bytes += self.transaction.text_bytes();
-        let request = ("transact", &self.transaction, self.message.is_some());
-        let key = ChangeKey::of(state.rows, self.username, self.key, &request)?;
-        let is_conflict = match key.stored_transaction(state.head) {
+        let request = (&self.transaction, self.message.is_some());
+        let key = ResultKey::find(state.rows, self.username, self.key, &request)?;
+        let is_conflict = match key.stored(state.head) {
             Some(Stored::Same(first)) if !self.has_other_message(state)? => {
-                return Ok(first.map_err(TransactRejection::State));
+                return Ok(first.clone().map_err(TransactRejection::State));
             }
             Some(_) => true,
             None => false,
@@ -79,8 +79,7 @@ impl ChannelOp for Transact<'_> {
             return Ok(Err(TransactRejection::Post(PostRejection::KeyReused)));
         }
         let result = or_reject!(self.run(state)?.map_err(TransactRejection::Post));
-        key.store_transaction(state.rows, state.head, &result);
-        Ok(result.map_err(TransactRejection::State))
+        Ok(key.store(state, result)?.map_err(TransactRejection::State))
     }
 
     fn message(&self) -> Option<Content<'_>> {

@@ -1,8 +1,8 @@
 //! A channel's key-value state (docs/adr/0044).
 //!
-//! Each key has two rows. The *version row* is small, and answers conditions, quotas and replays. The *value
-//! row* holds the value. A deleted key keeps its version row as a tombstone, so that a replay can report the
-//! deletion.
+//! Each key has a *version row*, which is small and answers conditions, quotas and replays. It also holds a small
+//! value. A larger one has its own *value row*. A deleted key keeps its version row as a tombstone, so that a replay
+//! can report the deletion.
 //!
 //! Invariants:
 //! - [`Totals`] counts exactly the rows that exist.
@@ -10,6 +10,7 @@
 //! - No read needs a value from the log, so erasure can blank every applied transaction.
 
 mod read;
+pub(super) mod results;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -23,7 +24,7 @@ pub use read::{StateEntry, StateSnapshot};
 pub use transaction::{InvalidTransaction, StateRejection, StateWrite, Transaction};
 
 use super::keys;
-use crate::{MachineError, Overlay, Pos, Row, View, codec};
+use crate::{MachineError, Overlay, Pos, Row, Text, View, codec};
 
 /// The maximum size of a key.
 pub const STATE_KEY_BYTES_MAX: usize = 256;
@@ -36,6 +37,9 @@ pub const STATE_KEYS_MAX: u32 = 10_000;
 pub const STATE_BYTES_MAX: u64 = 8 << 20;
 /// The number of deletions that are always remembered. The older ones are dropped at twice this number.
 pub const TOMBSTONES_KEPT: u32 = 1_024;
+
+/// The maximum size of a value in a version row. One row is cheaper to write than two, but replays scan all of them.
+const INLINE_BYTES_MAX: usize = 256;
 
 const ROW_VERSION: u8 = 1;
 
@@ -52,12 +56,52 @@ pub(super) struct Totals {
     tombstones: u32,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct VersionRow {
     /// The position of the key's last change.
     version: Pos,
-    /// The size of the value, or `None` for a tombstone.
-    value_bytes: Option<u64>,
+    value: Place,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+enum Place {
+    Deleted,
+    Inline(Text),
+    /// The value is in the value row, and has this size.
+    Separate(u64),
+}
+
+impl Place {
+    fn of(value: Option<&Text>) -> Place {
+        match value {
+            None => Place::Deleted,
+            Some(value) if value.as_bytes().len() <= INLINE_BYTES_MAX => {
+                Place::Inline(value.clone())
+            }
+            Some(value) => Place::Separate(value.as_bytes().len() as u64),
+        }
+    }
+
+    /// Returns the size of the value, unless the key is deleted.
+    fn bytes(&self) -> Option<u64> {
+        match self {
+            Place::Deleted => None,
+            Place::Inline(value) => Some(value.as_bytes().len() as u64),
+            Place::Separate(bytes) => Some(*bytes),
+        }
+    }
+
+    /// Returns the value of `key`, unless it is deleted.
+    fn read(self, view: &dyn View, key: &str) -> Result<Option<Text>, MachineError> {
+        match self {
+            Place::Deleted => Ok(None),
+            Place::Inline(value) => Ok(Some(value)),
+            Place::Separate(_) => {
+                let row = view.get(Table::State, &keys::state_value(key))?;
+                decode(&row.ok_or(MachineError::Row("state"))?).map(Some)
+            }
+        }
+    }
 }
 
 impl VersionRow {
@@ -71,23 +115,17 @@ fn decode<T: Decode<()>>(row: &[u8]) -> Result<T, MachineError> {
     codec::decode_record(ROW_VERSION, row).map_err(|_| MachineError::Row("state"))
 }
 
-/// Returns the value of a key that exists.
-fn value(view: &dyn View, key: &str) -> Result<crate::Text, MachineError> {
-    let row = view.get(Table::State, &keys::state_value(key))?;
-    let (_, value): (Pos, _) = decode(&row.ok_or(MachineError::Row("state"))?)?;
-    Ok(value)
-}
-
-/// Returns the rows whose keys start with `prefix`, in key order.
-fn scan(view: &dyn View, prefix: &[u8]) -> Result<Vec<Row>, MachineError> {
+/// Returns the version rows of the keys that start with `prefix`, in key order.
+fn scan(view: &dyn View, prefix: &str) -> Result<Vec<Row>, MachineError> {
+    let from = keys::state_version(prefix);
     // 0xff never occurs in UTF-8.
-    let end = [prefix, &[0xff]].concat();
-    let (from, to) = (Bound::Included(prefix), Bound::Excluded(&end[..]));
+    let to = [&from[..], &[0xff]].concat();
+    let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
     let limit = (STATE_KEYS_MAX + 2 * TOMBSTONES_KEPT) as usize + TRANSACTION_KEYS_MAX;
     Ok(view.scan(Table::State, from, to, Order::Ascending, limit)?)
 }
 
-/// Returns the state key in the key of a version row or a value row.
+/// Returns the state key in the key of a version row.
 fn key_of(row_key: &[u8]) -> Result<&str, MachineError> {
     keys::parse_state_key(row_key).ok_or(MachineError::Row("state"))
 }
@@ -98,9 +136,9 @@ fn drop_tombstones(rows: &mut Overlay<'_>, totals: &mut Totals) -> Result<(), Ma
         return Ok(());
     }
     let mut tombstones = Vec::new();
-    for (key, row) in scan(rows, &keys::state_version(""))? {
+    for (key, row) in scan(rows, "")? {
         let row: VersionRow = decode(&row)?;
-        if row.value_bytes.is_none() {
+        if row.value == Place::Deleted {
             tombstones.push((row.version, key));
         }
     }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bincode::{Decode, Encode};
 
-use super::{VersionRow, decode, key_of, scan};
+use super::{Place, VersionRow, decode, key_of, scan};
 use crate::channel::history::{History, PageLimit};
-use crate::channel::keys;
 use crate::channel::message::{Change, ChangeKind, Committed};
 use crate::{MachineError, Pos, Text};
 
@@ -46,13 +45,15 @@ impl History<'_> {
     pub fn state(&self, prefix: &str, at: Pos) -> Result<Change, MachineError> {
         let mut entries = Vec::new();
         if self.head.state.keys > 0 {
-            for (key, row) in scan(self.view, &keys::state_value(prefix))? {
-                let (key, (version, value)) = (key_of(&key)?.into(), decode(&row)?);
-                entries.push(StateEntry {
-                    key,
-                    value,
-                    version,
-                });
+            for (key, row) in scan(self.view, prefix)? {
+                let (key, VersionRow { version, value }) = (key_of(&key)?, decode(&row)?);
+                if let Some(value) = value.read(self.view, key)? {
+                    entries.push(StateEntry {
+                        key: key.into(),
+                        value,
+                        version,
+                    });
+                }
             }
         }
         let snapshot = StateSnapshot {
@@ -89,18 +90,18 @@ impl History<'_> {
         if !is_wanted(last) || !is_wanted(page.through) {
             return Ok(());
         }
-        let mut keys_at = BTreeMap::<Pos, Vec<(Text, bool)>>::new();
-        for (key, row) in scan(self.view, &keys::state_version(""))? {
+        let mut keys_at = BTreeMap::<Pos, Vec<(Text, Place)>>::new();
+        for (key, row) in scan(self.view, "")? {
             let row: VersionRow = decode(&row)?;
             if is_wanted(row.version) && row.version <= page.through {
                 let keys = keys_at.entry(row.version).or_default();
-                keys.push((key_of(&key)?.into(), row.value_bytes.is_some()));
+                keys.push((key_of(&key)?.into(), row.value));
             }
         }
         for (pos, keys) in keys_at {
             let mut writes = Vec::with_capacity(keys.len());
-            for (key, exists) in keys {
-                let value = exists.then(|| super::value(self.view, &key)).transpose()?;
+            for (key, place) in keys {
+                let value = place.read(self.view, &key)?;
                 writes.push((key, value));
             }
             let is_partial = pos < last;

@@ -56,6 +56,11 @@ impl Channel {
             })
     }
 
+    fn rows_with(&self, tag: u8) -> usize {
+        let keys = self.replicas.rows().state.keys();
+        keys.filter(|key| key[0] == tag).count()
+    }
+
     fn history(&self) -> History<'_> {
         History::new(self.replicas.rows()).unwrap()
     }
@@ -200,11 +205,43 @@ fn golden() {
         b"\x1a\x01\x01a\x01\x03\x04\x03\x01a\x00\x011\x01b\x01\x03\x01c\x02\x03ada\x01k\x00\x00"
     );
     let mut channel = Channel::new();
-    channel.transact(writing([("a", set("[]"))])).unwrap();
+    let large = "1".repeat(257);
+    channel
+        .transact(writing([("a", set("[]")), ("b", set(&large))]))
+        .unwrap();
     let rows = channel.replicas.rows();
-    assert_eq!(rows.state[&b"\x10a"[..]], [1, 0, 1, 1, 2]);
-    assert_eq!(rows.state[&b"\x11a"[..]], b"\x01\x00\x01\x02[]");
-    assert!(rows.state[&[1][..]].ends_with(&[0, 1, 0, 0, 1, 3, 0]) && rows.index.is_empty());
+    assert_eq!(rows.state[&b"\x10a"[..]], b"\x01\x00\x01\x01\x02[]");
+    assert_eq!(rows.state[&b"\x10b"[..]], [1, 0, 1, 2, 251, 1, 1]);
+    assert_eq!(
+        rows.state[&b"\x11b"[..]],
+        [&[1, 251, 1, 1], large.as_bytes()].concat()
+    );
+    let totals = [0, 1, 0, 0, 2, 251, 5, 1, 0];
+    assert!(
+        rows.state[&[1][..]].ends_with(&[&totals[..], &[0, 0, 1]].concat())
+            && rows.index.is_empty()
+    );
+}
+
+#[test]
+fn results_expire_by_batch_and_a_reused_key_keeps_its_newer_result() {
+    let mut channel = Channel::new();
+    let add = |key| keyed(key, writing([("n", StateWrite::Add(1))]), None);
+    let rejected = |key| {
+        keyed(
+            key,
+            only_if("none", Some("1"), Transaction::default()),
+            None,
+        )
+    };
+    channel.apply(&[add("a"), rejected("b"), rejected("c"), add("c")].map(Command::Transact));
+    channel.clock_ms += KEY_AGE_MS_MAX - 1;
+    let newer = channel.run(add("b"));
+    assert_eq!((channel.rows_with(0x12), channel.rows_with(0x13)), (3, 2));
+    channel.clock_ms += 1;
+    assert_eq!(channel.run(add("a")).unwrap().sums, [4]);
+    assert_eq!((channel.rows_with(0x12), channel.rows_with(0x13)), (2, 2));
+    assert_eq!(channel.run(add("b")), newer);
 }
 
 #[test]
@@ -430,6 +467,7 @@ proptest! {
             let write = |(key, kind): (u8, u8)| (key.to_string(), match kind {
                 0 => StateWrite::Delete,
                 1 => StateWrite::Add(1),
+                2 => set(&format!("{number:1<300}")),
                 _ => set(&number.to_string()),
             });
             let commands: Vec<_> = match step {
@@ -451,6 +489,8 @@ proptest! {
             prop_assert_eq!((&client.values, client.cursor), (&live.values, channel.history().head().pos()));
             prop_assert!(client.complete.iter().all(|copy| live.complete.contains(copy)));
         }
+        let large = live.values.values().filter(|(value, _)| value.len() > INLINE_BYTES_MAX);
+        prop_assert_eq!(channel.rows_with(0x11), large.count());
         let totals = channel.history().head().state;
         let bytes: usize = live.values.iter().map(|(key, (value, _))| key.len() + value.len()).sum();
         prop_assert_eq!((totals.keys as usize, totals.bytes as usize), (live.values.len(), bytes));

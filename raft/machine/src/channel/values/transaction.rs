@@ -5,15 +5,12 @@ use accord_types::Table;
 use bincode::{Decode, Encode};
 
 use super::{
-    ROW_VERSION, STATE_BYTES_MAX, STATE_KEY_BYTES_MAX, STATE_KEYS_MAX, TRANSACTION_BYTES_MAX,
-    TRANSACTION_KEYS_MAX, Totals, VersionRow,
+    Place, ROW_VERSION, STATE_BYTES_MAX, STATE_KEY_BYTES_MAX, STATE_KEYS_MAX,
+    TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX, Totals, VersionRow,
 };
 use crate::channel::message::ChangeKind;
 use crate::channel::{State, keys};
 use crate::{MachineError, Pos, Text, View, codec};
-
-/// The length of the longest 64-bit integer.
-const INTEGER_BYTES_MAX: u64 = 20;
 
 /// Conditions and writes that apply as one step. Both lists are sorted by key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -65,6 +62,8 @@ pub enum StateRejection {
 pub(in crate::channel) struct Plan {
     /// The keys that change, with their new values. `None` deletes a key.
     writes: Vec<(Text, Option<Text>)>,
+    /// The keys whose value rows are no longer needed.
+    shrunk: Vec<Text>,
     /// The result of each [`StateWrite::Add`], in order.
     sums: Vec<i64>,
     totals: Totals,
@@ -138,27 +137,29 @@ impl Transaction {
         for (key, _) in &self.conditions {
             found.push(VersionRow::find(view, key)?);
         }
-        let versions = || found.iter().map(|row| live_version(*row));
+        let versions = || found.iter().map(|row| live_version(row.as_ref()));
         let expected = self.conditions.iter().map(|(_, expected)| *expected);
         if !expected.zip(versions()).all(is_met) {
             return Ok(Err(StateRejection::Mismatch(versions().collect())));
         }
         let mut plan = Plan {
             writes: Vec::with_capacity(self.writes.len()),
+            shrunk: Vec::new(),
             sums: Vec::new(),
             totals: state.head.state,
         };
         for (index, (key, write)) in self.writes.iter().enumerate() {
             let old = match self.conditions.binary_search_by(|it| it.0.cmp(key)) {
-                Ok(at) => found[at],
+                Ok(at) => found[at].take(),
                 Err(_) => VersionRow::find(view, key)?,
             };
+            let old = old.map(|row| row.value);
             let value = match write {
                 StateWrite::Set(value) => Some(value.clone()),
-                StateWrite::Delete if live_version(old).is_none() => continue,
+                StateWrite::Delete if matches!(old, None | Some(Place::Deleted)) => continue,
                 StateWrite::Delete => None,
                 StateWrite::Add(amount) => {
-                    let Some(number) = integer(view, key, old)? else {
+                    let Some(number) = integer(old.as_ref()) else {
                         return Ok(Err(StateRejection::NotAnInteger { write: index }));
                     };
                     let Some(sum) = number.checked_add(*amount) else {
@@ -168,7 +169,11 @@ impl Transaction {
                     Some(sum.to_string().into())
                 }
             };
-            plan.totals.replace(key, old, value.as_ref());
+            let new = Place::of(value.as_ref());
+            if matches!(old, Some(Place::Separate(_))) && !matches!(new, Place::Separate(_)) {
+                plan.shrunk.push(key.clone());
+            }
+            plan.totals.replace(key, old.as_ref(), &new);
             plan.writes.push((key.clone(), value));
         }
         let fits = plan.totals.keys <= STATE_KEYS_MAX && plan.totals.bytes <= STATE_BYTES_MAX;
@@ -187,20 +192,19 @@ impl Plan {
         }
         let version = state.head.pos().next_change();
         for (key, value) in &self.writes {
-            let value_bytes = value.as_ref().map(|value| value.as_bytes().len() as u64);
             let row = VersionRow {
                 version,
-                value_bytes,
+                value: Place::of(value.as_ref()),
             };
+            if let (Place::Separate(_), Some(value)) = (&row.value, value) {
+                let row = codec::encode_record(ROW_VERSION, value);
+                state.rows.put(Table::State, keys::state_value(key), row);
+            }
             let row = codec::encode_record(ROW_VERSION, &row);
             state.rows.put(Table::State, keys::state_version(key), row);
-            match value {
-                Some(value) => {
-                    let row = codec::encode_record(ROW_VERSION, &(version, value));
-                    state.rows.put(Table::State, keys::state_value(key), row);
-                }
-                None => state.rows.delete(Table::State, keys::state_value(key)),
-            }
+        }
+        for key in &self.shrunk {
+            state.rows.delete(Table::State, keys::state_value(key));
         }
         self.totals.changed_at = version;
         super::drop_tombstones(state.rows, &mut self.totals)?;
@@ -213,9 +217,9 @@ impl Plan {
 
 impl Totals {
     /// Counts the replacement of a key's row by a value, or by a tombstone.
-    fn replace(&mut self, key: &Text, old: Option<VersionRow>, new: Option<&Text>) {
+    fn replace(&mut self, key: &Text, old: Option<&Place>, new: &Place) {
         let key_bytes = key.as_bytes().len() as u64;
-        match old.map(|row| row.value_bytes) {
+        match old.map(Place::bytes) {
             Some(Some(value_bytes)) => {
                 self.keys = self.keys.saturating_sub(1);
                 self.bytes = self.bytes.saturating_sub(key_bytes + value_bytes);
@@ -223,18 +227,19 @@ impl Totals {
             Some(None) => self.tombstones = self.tombstones.saturating_sub(1),
             None => {}
         }
-        match new {
-            Some(value) => {
+        match new.bytes() {
+            Some(value_bytes) => {
                 self.keys += 1;
-                self.bytes += key_bytes + value.as_bytes().len() as u64;
+                self.bytes += key_bytes + value_bytes;
             }
             None => self.tombstones += 1,
         }
     }
 }
 
-fn live_version(row: Option<VersionRow>) -> Option<Pos> {
-    row.and_then(|row| row.value_bytes.and(Some(row.version)))
+fn live_version(row: Option<&VersionRow>) -> Option<Pos> {
+    row.filter(|row| row.value != Place::Deleted)
+        .map(|row| row.version)
 }
 
 fn is_met((expected, current): (Option<Pos>, Option<Pos>)) -> bool {
@@ -246,14 +251,10 @@ fn is_met((expected, current): (Option<Pos>, Option<Pos>)) -> bool {
 }
 
 /// Returns a key's value as an integer, 0 if the key is missing, or `None` if it has another value.
-fn integer(
-    view: &dyn View,
-    key: &str,
-    row: Option<VersionRow>,
-) -> Result<Option<i64>, MachineError> {
-    Ok(match row.and_then(|row| row.value_bytes) {
-        None => Some(0),
-        Some(..=INTEGER_BYTES_MAX) => super::value(view, key)?.parse().ok(),
-        Some(_) => None,
-    })
+fn integer(value: Option<&Place>) -> Option<i64> {
+    match value {
+        None | Some(Place::Deleted) => Some(0),
+        Some(Place::Inline(value)) => value.parse().ok(),
+        Some(Place::Separate(_)) => None,
+    }
 }
