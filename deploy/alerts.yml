@@ -9,11 +9,11 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
       - alert: AccordUnavailable
-        expr: max by (job) (accord_ready) == 0
+        expr: max by (job) (accord_ready) == 0 or max by (job) (up{job=~"accord.*"}) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No node can serve writes."
+          summary: "No node is reachable and can serve writes."
       - alert: AccordNotReady
         expr: accord_ready == 0
         for: 1m

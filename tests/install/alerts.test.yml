@@ -1,6 +1,7 @@
-# Input for `promtool test rules`: node 3 of three fails after five minutes.
+# Input for `promtool test rules`.
 rule_files: [../../deploy/alerts.yml]
 tests:
+  # Node 3 of three fails after five minutes.
   - interval: 1m
     input_series:
       - { series: 'up{job="accord", instance="a"}', values: 1x20 }
@@ -27,3 +28,17 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: accord }
             exp_annotations: { summary: 7 channel replicas are missing or incomplete. }
+  # All nodes fail, so they export no metric.
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="accord", instance="a"}', values: 1x4 0x15 }
+      - { series: 'up{job="accord", instance="b"}', values: 1x4 0x15 }
+      - { series: 'accord_ready{job="accord", instance="a"}', values: 1x4 stale }
+      - { series: 'accord_ready{job="accord", instance="b"}', values: 1x4 stale }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AccordUnavailable }
+      - eval_time: 7m
+        alertname: AccordUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, job: accord }
+            exp_annotations: { summary: No node is reachable and can serve writes. }
