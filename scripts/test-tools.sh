@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs the tools that only tests need: Chromium as a system package, and nginx, SeaweedFS, Docker Compose and
-# promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached. Tests that need a missing tool
-# report that they are skipped.
+# Installs the tools that only tests need: Chromium and iproute2 as system packages, and nginx, SeaweedFS, Docker
+# Compose and promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached. Tests that need a
+# missing tool report that they are skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
@@ -18,6 +18,12 @@ tools="$ACCORD_CACHE/tools"
 lacks_nginx() { ! have nginx && [[ ! -x "$tools/nginx/usr/sbin/nginx" ]]; }
 lacks_promtool() { ! have promtool && [[ ! -x "$tools/prometheus/usr/bin/promtool" ]]; }
 lacks_browser() { ! have chromium && ! have google-chrome; }
+# Only root runs the tests in network namespaces.
+lacks_ip() { [[ "$(id -u)" == 0 ]] && ! have ip; }
+
+packages=()
+if lacks_browser; then packages+=(chromium); fi
+if lacks_ip; then packages+=(iproute2); fi
 
 # from_conda NAME PROGRAM PACKAGE: installs a package's statically linked program as tools/NAME/bin/PROGRAM.
 from_conda() {
@@ -43,13 +49,13 @@ have weed || from_conda seaweedfs weed \
 from_conda docker-compose docker-compose \
     "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0 linux-64/docker-compose-5.5.1-hfc2019e_0.conda"
 
-if ! have apt-get || { ! lacks_nginx && ! lacks_promtool && ! lacks_browser; }; then
+if ! have apt-get || { ! lacks_nginx && ! lacks_promtool && ((${#packages[@]} == 0)); }; then
     exit 0
 fi
 
 confirm_changes() {
-    if lacks_browser; then
-        confirm_install chromium
+    if ((${#packages[@]})); then
+        confirm_install "${packages[@]}"
     else
         confirm "Run apt-get update as root, to download nginx and promtool to $tools?"
     fi
@@ -75,12 +81,10 @@ unpack() {
 
 if lacks_nginx; then unpack nginx; fi
 if lacks_promtool; then unpack prometheus; fi
+if [[ -n "$prefix" ]] && ((${#packages[@]})); then
+    say "apt-get install ${packages[*]}"
+    apt "$prefix" install -qq -y --no-install-recommends "${packages[@]}" >/dev/null || true
+fi
 if lacks_browser; then
-    if [[ -n "$prefix" ]]; then
-        say "apt-get install chromium"
-        apt "$prefix" install -qq -y --no-install-recommends chromium >/dev/null || true
-    fi
-    if lacks_browser; then
-        say "Chromium is not installed, so the browser tests are skipped. To install it:  $(install_command chromium)"
-    fi
+    say "Chromium is not installed, so the browser tests are skipped. To install it:  $(install_command chromium)"
 fi
