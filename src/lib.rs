@@ -29,6 +29,7 @@ mod delivery;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod json;
 mod net;
 mod ops;
 mod parse;

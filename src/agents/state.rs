@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::retry::{Failure, FailureKind};
 use super::runner::{AttemptContext, AttemptId};
-use crate::delivery::encode::{write_text, write_values};
+use crate::json::{write_text, write_values};
 
 /// The `state` of a request, with the idempotency key that belongs to it.
 #[derive(Debug)]

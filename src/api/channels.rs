@@ -29,7 +29,7 @@ use super::objects::SettingsView;
 use super::paging::PageQuery;
 use crate::access::Caller;
 use crate::access::audit::ActionDetails;
-use crate::delivery::encode::write_json;
+use crate::json::write_json;
 use crate::ops;
 use crate::ops::app::App;
 use crate::ops::create::ChannelRequest;

@@ -22,7 +22,7 @@ use super::paging;
 use super::paging::ITEMS_MAX;
 use crate::access::Caller;
 use crate::access::rights::Scope;
-use crate::delivery::encode::write_json;
+use crate::json::write_json;
 use crate::ops::app::App;
 use crate::ops::me::Me;
 use crate::ops::members;

@@ -36,12 +36,12 @@ use crate::ops::app::App;
 use crate::ops::post::NewMessage;
 use crate::ops::post::Sent;
 use crate::ops::schedule::Schedule;
+use crate::parse::fields::PostExtras;
+use crate::parse::fields::optional_data;
 use crate::parse::parse_id;
 use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 use crate::protocol::era;
-use crate::protocol::fields::PostExtras;
-use crate::protocol::fields::optional_data;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::Problem;
 

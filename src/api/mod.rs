@@ -58,7 +58,7 @@ fn json_body(body: Body) -> Response {
 /// Builds a JSON response from a serializable value.
 fn json_of<T: serde::Serialize>(value: &T) -> Response {
     let mut out = Vec::with_capacity(256);
-    crate::delivery::encode::write_json(&mut out, value);
+    crate::json::write_json(&mut out, value);
     json(out)
 }
 

@@ -26,7 +26,7 @@ use crate::access::Caller;
 use crate::access::audit::ActionDetails;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
-use crate::delivery::encode::write_json;
+use crate::json::write_json;
 use crate::ops;
 use crate::ops::app::App;
 use crate::ops::lists::ChannelList;

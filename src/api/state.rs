@@ -13,16 +13,16 @@ use super::reads::Reading;
 use super::{add_position, json};
 use crate::access::Caller;
 use crate::access::rights::Scope;
-use crate::delivery::encode::{write_text, write_values};
+use crate::json::{write_text, write_values};
 use crate::ops::app::App;
 use crate::ops::change::Actor;
 use crate::ops::{self, post};
+use crate::parse::fields::SignalFields;
 use crate::parse::query::{Query, QueryError};
+use crate::parse::transaction::TransactionFields;
 use crate::protocol::era;
-use crate::protocol::fields::SignalFields;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::problem::{Problem, RetryAdvice};
-use crate::protocol::transaction::TransactionFields;
 
 pub async fn show(State(app): State<Arc<App>>, reading: Reading) -> Result<Response, Problem> {
     let prefix = reading.query.text("prefix")?.unwrap_or_default().to_owned();

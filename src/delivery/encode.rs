@@ -3,7 +3,6 @@
 //! Only this module defines the names and order of a message's fields. REST arrays, subscriber frames and
 //! acknowledgements each write their own prefix and then call [`MessageView::write_fields`].
 
-use std::io::Write as _;
 use std::ops::Range;
 
 use accord_raft::machine::Committed;
@@ -14,10 +13,11 @@ use accord_raft::machine::channel::Change;
 use accord_raft::machine::channel::ChangeKind;
 use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::Event;
-use accord_raft::machine::channel::{StateEntry, StateSnapshot};
+use accord_raft::machine::channel::StateSnapshot;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::json::{write_json, write_map, write_raw, write_text};
 use crate::presence::DisplayNames;
 
 /// The approximate JSON size of a message without its username and body. Used to preallocate buffers.
@@ -249,38 +249,6 @@ fn write_snapshot(out: &mut Vec<u8>, pos: Pos, snapshot: &StateSnapshot) {
     out.push(b'}');
 }
 
-/// Writes `{KEY:{"value":…,"version":…},…}`.
-pub fn write_values(out: &mut Vec<u8>, entries: &[StateEntry]) {
-    write_map(out, entries.iter().map(|it| (&it.key, it)), |out, entry| {
-        out.extend_from_slice(br#"{"value":"#);
-        write_raw(out, &entry.value);
-        write_text(out, format_args!(r#","version":"{}"}}"#, entry.version));
-    });
-}
-
-/// Writes a JSON object.
-pub fn write_map<'a, V>(
-    out: &mut Vec<u8>,
-    entries: impl Iterator<Item = (&'a Text, V)>,
-    write_value: impl Fn(&mut Vec<u8>, V),
-) {
-    out.push(b'{');
-    for (index, (key, value)) in entries.enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        write_json(out, key.as_str());
-        out.push(b':');
-        write_value(out, value);
-    }
-    out.push(b'}');
-}
-
-/// Writes a value of the state unchanged. It was validated when it was set.
-fn write_raw(out: &mut Vec<u8>, json: &Text) {
-    out.extend_from_slice(json.as_bytes());
-}
-
 /// Writes `data` unchanged. It was validated when it was posted.
 fn write_data(out: &mut Vec<u8>, data: Option<&str>) {
     if let Some(data) = data {
@@ -300,10 +268,6 @@ fn write_field<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, name: &str, valu
         out.extend_from_slice(part.as_bytes());
     }
     write_json(out, value);
-}
-
-pub fn write_text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
-    out.write_fmt(text).expect("writing to a Vec cannot fail");
 }
 
 /// Encodes messages as a JSON array, in the given order.
@@ -370,12 +334,6 @@ pub fn named(frame: &[u8], channel: Uuid) -> Bytes {
     let id = channel.hyphenated().encode_lower(&mut id).as_bytes();
     let fields = frame.strip_suffix(b"}").unwrap_or(frame);
     [fields, b",\"channel\":\"", id, b"\"}"].concat().into()
-}
-
-/// Appends a value as JSON.
-pub fn write_json<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
-    serde_json::to_writer(out, value)
-        .expect("serializing strings and numbers to a Vec cannot fail");
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::encode::{Framing, named, write_json, write_text};
+use super::encode::{Framing, named};
+use crate::json::{write_json, write_text};
 
 const PREFIX: &str = r#"{"type":"signal","#;
 const SESSION_FIELD: &str = r#""session":""#;

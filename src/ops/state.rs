@@ -14,9 +14,9 @@ use axum::http::StatusCode;
 use super::app::App;
 use super::change::Actor;
 use super::post::{self, NewMessage, Sent};
-use crate::delivery::encode::{write_json, write_map, write_text};
+use crate::json::{write_json, write_map, write_text};
+use crate::parse::transaction::TransactionRequest;
 use crate::protocol::problem::{Kind, Problem, RetryAdvice};
-use crate::protocol::transaction::TransactionRequest;
 
 const VERSION_MISMATCH: Kind = Kind::new(
     "version-mismatch",

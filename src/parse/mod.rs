@@ -1,7 +1,9 @@
 //! Parses the ids and JSON objects in requests, frames and tokens.
 
 pub mod data;
+pub mod fields;
 pub mod query;
+pub mod transaction;
 
 use serde::de::DeserializeOwned;
 use uuid::Uuid;

@@ -12,7 +12,7 @@ use super::problem::FrameFields;
 use super::problem::Problem;
 use crate::delivery::Cursor;
 use crate::delivery::encode::MessageView;
-use crate::delivery::encode::write_json;
+use crate::json::write_json;
 use crate::presence::DisplayNames;
 use crate::presence::Named;
 use crate::presence::Occupancy;

@@ -335,7 +335,7 @@ impl Problem {
     pub fn to_json(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
         let kind = self.type_uri();
-        crate::delivery::encode::write_json(
+        crate::json::write_json(
             &mut out,
             &ProblemFields {
                 kind,

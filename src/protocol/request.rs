@@ -8,18 +8,18 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use super::fields::Action;
-use super::fields::AppendFields;
-use super::fields::ChangeRequest;
-use super::fields::EditFields;
-use super::fields::PostExtras;
-use super::fields::SignalFields;
-use super::fields::optional_data;
 use super::resume::Resume;
-use super::transaction::{TransactionFields, TransactionRequest};
 use crate::parse::data::DataError;
+use crate::parse::fields::Action;
+use crate::parse::fields::AppendFields;
+use crate::parse::fields::ChangeRequest;
+use crate::parse::fields::EditFields;
+use crate::parse::fields::PostExtras;
+use crate::parse::fields::SignalFields;
+use crate::parse::fields::optional_data;
 use crate::parse::object;
 use crate::parse::parse_id;
+use crate::parse::transaction::{TransactionFields, TransactionRequest};
 
 /// The maximum length of an era, which a pending join keeps in memory. Valid eras are much shorter.
 const ERA_BYTES_MAX: usize = 128;

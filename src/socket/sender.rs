@@ -29,15 +29,15 @@ use crate::ops::post;
 use crate::ops::post::NewMessage;
 use crate::ops::post::Sent;
 use crate::ops::{signal, state};
-use crate::protocol::fields::Action;
-use crate::protocol::fields::ChangeRequest;
-use crate::protocol::fields::PostExtras;
+use crate::parse::fields::Action;
+use crate::parse::fields::ChangeRequest;
+use crate::parse::fields::PostExtras;
+use crate::parse::transaction::TransactionRequest;
 use crate::protocol::frames;
 use crate::protocol::frames::SentChange;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::request::OwnLimit;
-use crate::protocol::transaction::TransactionRequest;
 
 /// The maximum number of typing events per second that one socket can broadcast.
 const TYPING_PER_SECOND_MAX: u32 = 10;

@@ -21,7 +21,7 @@ const LAYERS: &[&[&str]] = &[
     &["net"],
     &["config"],
     &["telemetry"],
-    &["parse"],
+    &["parse", "json"],
 ];
 
 /// Returns every dependency that does not point down, and every module outside the layers.

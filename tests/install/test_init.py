@@ -84,6 +84,10 @@ def test_certificates_can_be_renewed_from_the_output(tmp_path: Path) -> None:
     ("arguments", "cause"),
     [
         (["--hosts", "a,b,A"], "twice"),
+        (["--hosts", "localhost,127.0.0.1"], "twice"),
+        (["--hosts", "::ffff:10.0.0.1,10.0.0.1"], "twice"),
+        (["--hosts", "a,localhost,c"], "loopback"),
+        (["--hosts", "a", "--config", "my.toml"], "--out"),
         (["--hosts", "a,,b"], "host name"),
         (["--hosts", ""], "host name"),
         (["--hosts", "a:8081"], "--api-port"),

@@ -72,8 +72,8 @@ impl Header {
     /// Encodes the header for a body of `body_bytes`, which must be at most [`BODY_BYTES_MAX`].
     pub(super) fn encode(self, body_bytes: usize) -> [u8; HEADER_BYTES] {
         assert!(body_bytes <= BODY_BYTES_MAX, "callers refuse larger bodies");
-        let len =
-            u32::try_from(HEADER_BYTES - LEN_BYTES + body_bytes).expect("8 MiB fit in 32 bits");
+        let len = u32::try_from(HEADER_BYTES - LEN_BYTES + body_bytes)
+            .expect("a frame's length fits in 32 bits");
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&len.to_le_bytes());
         bytes[4] = match self.frame_type {
@@ -208,7 +208,7 @@ mod tests {
             |bytes: &[u8], expected| assert_eq!(decode(&mut BytesMut::from(bytes)), expected);
         check(&[9, 0, 0, 0], Err(FrameError::Undersize(9)));
         check(
-            &[1, 0, 0x80, 0],
+            &[1, 0, 0xa0, 0],
             Err(FrameError::Oversize(FRAME_BYTES_MAX + 1)),
         );
         check(&[0, 0, 0x80, 0], Ok(None));

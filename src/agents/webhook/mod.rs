@@ -33,7 +33,7 @@ use super::state::{ProposedTransaction, SentState};
 use crate::config::agents::WebhookConfig;
 use crate::config::secret::Secret;
 use crate::parse::object;
-use crate::protocol::transaction::TransactionFields;
+use crate::parse::transaction::TransactionFields;
 
 /// The maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;

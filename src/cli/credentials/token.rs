@@ -66,7 +66,13 @@ fn config_path(file: &FoundConfig) -> PathBuf {
     let path = file.path();
     let lacks_secret = || Config::load_common(&path).is_ok_and(|config| !has_secret(&config));
     match file.config.is_none() && Path::new(DEV_CONFIG).exists() && lacks_secret() {
-        true => DEV_CONFIG.into(),
+        true => {
+            eprintln!(
+                "{} has no token secret, so this token is for {DEV_CONFIG}.",
+                path.display()
+            );
+            DEV_CONFIG.into()
+        }
         false => path,
     }
 }

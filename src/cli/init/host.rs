@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::net::Ipv4Addr;
 
 use tokio_rustls::rustls::pki_types::DnsName;
 
@@ -19,6 +20,7 @@ impl Host {
             .strip_prefix('[')
             .and_then(|rest| rest.strip_suffix(']'));
         if let Ok(address) = unbracketed.unwrap_or(text).parse::<IpAddr>() {
+            let address = address.to_canonical();
             return match address.is_unspecified() || address.is_multicast() {
                 true => Err("expected the address of one machine"),
                 false => Ok(Host::Address(address)),
@@ -34,6 +36,22 @@ impl Host {
             true => Ok(Host::Name(name.to_ascii_lowercase())),
             false => Err("expected a host name or an IP address"),
         }
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        match self {
+            Host::Address(address) => address.is_loopback(),
+            Host::Name(name) => name == "localhost",
+        }
+    }
+
+    /// Whether both hosts are known to be one machine.
+    pub fn is_same(&self, other: &Host) -> bool {
+        let resolved = |host: &Host| match host {
+            Host::Name(_) if host.is_loopback() => Host::Address(Ipv4Addr::LOCALHOST.into()),
+            other => other.clone(),
+        };
+        resolved(self) == resolved(other)
     }
 
     pub fn with_port(&self, port: u16) -> String {

@@ -82,10 +82,18 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let (hosts, out) = (&options.hosts, &options.out);
     if let Some((_, host)) =
-        (hosts.iter().enumerate()).find(|(at, host)| hosts[..*at].contains(host))
+        (hosts.iter().enumerate()).find(|(at, host)| hosts[..*at].iter().any(|it| it.is_same(host)))
     {
         return Err(format!(
             "--hosts lists {host} twice. For several nodes on one machine, use `accord dev`"
+        )
+        .into());
+    }
+    if let Some(host) = hosts.iter().find(|host| host.is_loopback())
+        && !hosts.iter().all(Host::is_loopback)
+    {
+        return Err(format!(
+            "the other machines cannot reach {host}, because it is a loopback address"
         )
         .into());
     }

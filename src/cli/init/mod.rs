@@ -33,9 +33,19 @@ pub struct Options {
     machines: machines::Options,
 }
 
+impl Options {
+    /// Whether `config` has another source than its default and its environment variable.
+    fn has_config_flag(&self) -> bool {
+        self.config != Path::new("cluster.toml") && std::env::var_os("ACCORD_CONFIG").is_none()
+    }
+}
+
 pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     match options.machines.hosts.is_empty() {
         true => Ok(write_example(&options.config)?),
+        false if options.has_config_flag() => {
+            Err("--config does not apply to --hosts; --out sets the directory for its files".into())
+        }
         false => machines::run(&options.machines),
     }
 }

@@ -106,7 +106,7 @@ async fn bodies_of_all_sizes_arrive_whole() {
         .call(ECHO, vec![0; BODY_BYTES_MAX + 1].into(), LONG)
         .await;
     assert!(
-        matches!(answer, Err(CallError::Refused(why)) if why.contains("is larger than 8388598"))
+        matches!(answer, Err(CallError::Refused(why)) if why.contains("is larger than 10485750"))
     );
     assert!(peer.is_up());
     cluster.stop().await;

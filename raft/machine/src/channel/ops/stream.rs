@@ -8,6 +8,8 @@ use super::change::or_reject;
 use super::{ChangeRejection, Changed, ChannelOp, State};
 use crate::channel::message::ChangeKind;
 use crate::channel::message_row::{MessageRow, StreamStage};
+#[cfg(feature = "planted-bugs")]
+use crate::channel::planted::is_doubling;
 use crate::directory::CHANGES_LEVEL;
 use crate::{ApplyResult, MachineError, NoRejection, Operation, Text};
 
@@ -43,10 +45,7 @@ impl ChannelOp for Append<'_> {
         let expected = stream.next_index;
         let is_repeated = self.index < expected;
         #[cfg(feature = "planted-bugs")]
-        if is_repeated
-            && stream.stage == StreamStage::Open
-            && crate::channel::planted::is_doubling()
-        {
+        if is_repeated && stream.stage == StreamStage::Open && is_doubling() {
             stream.append(state.rows, self.seq, self.text);
             stream.next_index = expected;
             state.store_row(self.seq, &row);
