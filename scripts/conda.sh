@@ -37,5 +37,5 @@ conda_fetch_with_py-rattler() {
     python3 -m venv "$1/venv" || return
     timeout "$CONDA_SECONDS_MAX" "$1/venv/bin/pip" install --quiet --no-deps --only-binary :all: --requirement /dev/stdin \
         <<<"py-rattler==0.28.0 --hash=sha256:4f4ab1d34d5394e7ce130a86e59009c95ace4f5757d9c3af04de1351bcea47eb" || return
-    timeout "$CONDA_SECONDS_MAX" "$1/venv/bin/python" "$ACCORD_ROOT/scripts/rocksdb/fetch.py" "$1" <<<"$2"
+    timeout "$CONDA_SECONDS_MAX" "$1/venv/bin/python" "$ACCORD_ROOT/scripts/conda.py" "$1" <<<"$2"
 }

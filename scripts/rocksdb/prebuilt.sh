@@ -7,6 +7,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
+# shellcheck source=scripts/conda.sh
+. scripts/conda.sh
 
 folder="$1"
 log="$folder.log"
@@ -30,41 +32,11 @@ give_up() {
 
 # ---- fetching --------------------------------------------------------------
 
-# After this timeout, RocksDB is compiled instead.
-FETCH_SECONDS_MAX=300
-
 fetch() {
     local tool
-    if command -v micromamba >/dev/null; then
-        tool=micromamba
-    elif python3 -c 'import ensurepip, venv' 2>/dev/null; then
-        tool=py-rattler
-    else
-        give_up "downloading it needs micromamba, or python3 with venv (Debian's python3-venv)"
-    fi
+    tool="$(conda_tool)" || give_up "downloading it needs micromamba, or python3 with venv (Debian's python3-venv)"
     echo "rocksdb: downloading conda-forge's build of RocksDB with $tool (ACCORD_ROCKSDB=source compiles it instead, in 10 to 40 minutes)" >&2
-    "fetch_with_$tool" >"$log" 2>&1 || give_up "conda-forge's packages could not be fetched (see $log)"
-}
-
-# Both functions verify each package's checksum, and unpack it into a directory named after it.
-
-fetch_with_micromamba() {
-    local specs sha256 path
-    # linux-64/NAME-VERSION-BUILD.conda is requested as NAME=VERSION=BUILD.
-    mapfile -t specs < <(packages | sed -E 's|.*/(.*)-([^-]*)-([^-]*)\.conda|\1=\2=\3|')
-    CONDA_PKGS_DIRS="$work" timeout "$FETCH_SECONDS_MAX" \
-        micromamba create --yes --quiet --prefix "$work/unused" --download-only \
-        --override-channels --channel conda-forge --no-deps "${specs[@]}" || return
-    while read -r sha256 path; do
-        find "$work" -name "$(basename "$path")" -printf "$sha256  %p\n" | sha256sum --check --quiet || return
-    done < <(packages)
-}
-
-fetch_with_py-rattler() {
-    python3 -m venv "$work/venv" || return
-    timeout "$FETCH_SECONDS_MAX" "$work/venv/bin/pip" install --quiet --no-deps --only-binary :all: --requirement /dev/stdin \
-        <<<"py-rattler==0.28.0 --hash=sha256:4f4ab1d34d5394e7ce130a86e59009c95ace4f5757d9c3af04de1351bcea47eb" || return
-    packages | timeout "$FETCH_SECONDS_MAX" "$work/venv/bin/python" scripts/rocksdb/fetch.py "$work"
+    conda_fetch "$work" "$(packages)" >"$log" 2>&1 || give_up "conda-forge's packages could not be fetched (see $log)"
 }
 
 # ---- assembling ------------------------------------------------------------

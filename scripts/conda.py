@@ -1,4 +1,4 @@
-"""fetch.py FOLDER: downloads conda-forge packages with py-rattler, and unpacks each in FOLDER.
+"""conda.py FOLDER: downloads conda-forge packages with py-rattler, and unpacks each in FOLDER.
 
 Standard input lists one package per line: the archive's SHA-256 and its path in the channel.
 """
