@@ -167,10 +167,10 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     world.heal().await?;
     let ending = ending::look(&world, &context, healed, settings.seed, say).await;
     reasons.extend(drained(&mut finishers, "a writer").await);
-    tokio::join!(
-        Box::pin(ending::changes::look(&context, &ending, settings.seed)),
-        Box::pin(ending::state::look(&context, &ending, settings.seed)),
-    );
+    // `changes::look` waits until nothing is left to erase, so no transaction may follow it.
+    Box::pin(ending::state::finish(&context, &ending, settings.seed)).await;
+    Box::pin(ending::changes::look(&context, &ending, settings.seed)).await;
+    Box::pin(ending::state::look(&context, &ending, settings.seed)).await;
     for workload in &settings.workloads {
         if matches!(workload, Workload::State(kind) if context.state.channel(*kind).is_none()) {
             say(&format!(

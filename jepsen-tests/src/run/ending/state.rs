@@ -19,7 +19,18 @@ use crate::workload::context::{Context, NodeAddress};
 use crate::workload::rest::{PAGE_MAX, seen};
 use crate::workload::state::{COMMAND_COUNT, MAX_MESSAGES, Session, Target};
 
-/// Reads every channel from every node, once the listeners have received everything.
+/// Makes the last change in every channel, and waits until the listeners have received it.
+pub async fn finish(context: &Arc<Context>, ending: &Ending, seed: u64) {
+    let patience = Patience::after_healing(ending);
+    let targets = context.state.channels();
+    let finishes = targets.iter().map(|target| {
+        let session = Session::new(context, target, "ending", Rng::new(seed));
+        Box::pin(finish_channel(context, target, session, patience))
+    });
+    join_all(finishes).await;
+}
+
+/// Reads every finished channel from every node.
 pub async fn look(context: &Arc<Context>, ending: &Ending, seed: u64) {
     let patience = Patience::after_healing(ending);
     let targets = context.state.channels();
@@ -30,7 +41,12 @@ pub async fn look(context: &Arc<Context>, ending: &Ending, seed: u64) {
     join_all(looks).await;
 }
 
-async fn look_at(context: &Context, target: &Target, mut session: Session, patience: Patience) {
+async fn finish_channel(
+    context: &Context,
+    target: &Target,
+    mut session: Session,
+    patience: Patience,
+) {
     wait_until_quiet(context, target, &session, patience).await;
     // A replay never skips the newest change, so every listener must reach this one.
     let last = session.transact_with_key(Body {
@@ -42,6 +58,9 @@ async fn look_at(context: &Context, target: &Target, mut session: Session, patie
         eventually(patience.streams, have_arrived).await;
         target.record(context, Event::End(ack.pos));
     }
+}
+
+async fn look_at(context: &Context, target: &Target, session: Session, patience: Patience) {
     let session = &session;
     let reads = context.nodes().into_iter().map(|node| async move {
         let is_read = || async { read_final(context, target, session, node).await.is_some() };

@@ -219,7 +219,8 @@ impl Session {
         if link.via == Transport::MultiplexedSocket {
             frame["channel"] = json!(channel.channel);
         }
-        let answer = tokio::time::timeout(ANSWER_WITHIN, exchange(link, &frame)).await;
+        let exchange = exchange(link, &frame, self.target.kind.has_retention());
+        let answer = tokio::time::timeout(ANSWER_WITHIN, exchange).await;
         answer.unwrap_or_else(|_| {
             context.shun(route.0.id);
             Err(Failure::LOST)
@@ -233,10 +234,12 @@ fn key(transaction: &Transaction) -> Option<String> {
 }
 
 /// Sends a frame, and waits for its response. No other write is in flight on the socket.
-async fn exchange(link: &mut Link, sent: &Value) -> Result<Outcome, Failure> {
-    // The end of a socket or subscription says nothing about the write in flight.
+async fn exchange(link: &mut Link, sent: &Value, has_retention: bool) -> Result<Outcome, Failure> {
+    // The end of a socket or subscription says nothing about the write in flight. Retention ends the
+    // subscriptions of a node that has fallen far behind.
     let as_unknown = |failure| match failure {
         Failure::Transient { .. } => Failure::LOST,
+        Failure::Rejected { status: 410, .. } if has_retention => Failure::LOST,
         rejection => rejection,
     };
     link.send(sent).await?;
