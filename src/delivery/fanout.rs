@@ -12,7 +12,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::thread;
 
-use accord_os::transfers::BATCH_MAX;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use uuid::Uuid;
@@ -23,9 +22,9 @@ use super::outlet::Outlet;
 use super::outlet::deliver;
 use super::tail::Tail;
 
-/// The maximum number of sockets in a shard, which is written as one batch. Writing a small message to a full
-/// shard takes about a third of a millisecond.
-const SHARD_SOCKETS_MAX: usize = BATCH_MAX;
+/// The maximum number of sockets in a shard. Writing a small message to a full shard takes
+/// about a third of a millisecond.
+const SHARD_SOCKETS_MAX: usize = 32;
 /// The number of bytes that a task writes before it yields.
 const YIELD_AFTER_BYTES: usize = 256 << 10;
 
@@ -234,10 +233,10 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use super::super::outlet::tests::pair;
     use super::super::tests::hub;
     use super::*;
     use crate::delivery::tests::push;
+    use crate::net::shared::tests::pair;
     use accord_raft::Delivery as _;
     use accord_raft::GroupId;
     use bytes::Bytes;
@@ -251,8 +250,8 @@ mod tests {
     async fn sockets_that_sleep_get_more_than_one_write_takes() {
         let hub = hub();
         let mut sockets = Vec::new();
-        for _ in 0..SOCKETS {
-            let (stream, client) = pair().await;
+        for index in 0..SOCKETS {
+            let (stream, client) = pair(index % 8 == 0).await;
             let mut subscription = hub.join(CHANNEL, Uuid::nil());
             subscription.seat(Outlet::new(Some(stream), Framing::Bare));
             subscription.delegate();
@@ -294,7 +293,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_keeps_nobody_busy() {
         let hub = hub();
-        let (stream, _client) = pair().await;
+        let (stream, _client) = pair(false).await;
         while stream.try_write(&[b'x'; 1 << 16]).is_ok() {}
         let mut subscription = hub.join(CHANNEL, Uuid::nil());
         subscription.seat(Outlet::new(Some(stream), Framing::Bare));

@@ -11,8 +11,6 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::AsFd as _;
-use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -22,30 +20,26 @@ use std::task::Poll;
 use std::task::Waker;
 use std::task::ready;
 
-use accord_os::transfers;
-use accord_os::transfers::Transfer;
-use accord_os::transfers::transfer_all;
 use accord_raft::machine::Pos;
 use bytes::Buf as _;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
-use tokio::io::Interest;
 use tokio::io::ReadBuf;
-use tokio::net::TcpStream;
 use uuid::Uuid;
 
 use super::cursors::Cursor;
 use super::cursors::Cursors;
 use super::encode::Framing;
 use super::lock;
+use crate::net::shared::SharedStream;
+use crate::net::shared::would_block;
 
-/// A socket's TCP stream and the state that coordinates its writers.
+/// A socket's connection and the state that coordinates its writers.
 #[derive(Debug)]
 pub struct Outlet {
-    /// `None` for TLS, which encrypts separately for each socket. The session is then woken for every
-    /// message.
-    stream: Option<TcpStream>,
+    /// `None` only in a placeholder for a socket whose upgrade is incomplete.
+    stream: Option<SharedStream>,
     framing: Framing,
     state: Mutex<WriteState>,
 }
@@ -64,18 +58,6 @@ struct WriteState {
     /// Whether the session has a pending wakeup.
     needs_wakeup: bool,
     session: Option<Waker>,
-}
-
-/// A direct write to one socket. It holds the outlet's lock, which excludes other writers.
-#[derive(Debug)]
-struct PendingWrite<'a> {
-    socket: BorrowedFd<'a>,
-    state: MutexGuard<'a, WriteState>,
-    channel: Uuid,
-    bytes: Bytes,
-    /// The cursor before the write; `upto` is the cursor after it.
-    cursor: Cursor,
-    upto: Cursor,
 }
 
 /// Statistics of one call to [`deliver`].
@@ -102,7 +84,7 @@ pub trait MessageSource {
 }
 
 impl Outlet {
-    pub fn new(stream: Option<TcpStream>, framing: Framing) -> Arc<Outlet> {
+    pub fn new(stream: Option<SharedStream>, framing: Framing) -> Arc<Outlet> {
         Arc::new(Outlet {
             stream,
             framing,
@@ -120,14 +102,13 @@ impl Outlet {
 
     /// Allows direct writes after the lent cursors. The session must have no pending output.
     pub fn delegate(&self) {
-        self.state().is_delegated = self.stream.is_some();
+        self.state().is_delegated = true;
     }
 
     /// Stops direct writes. Returns true if a partial direct write still needs to be flushed.
     pub fn undelegate(&self) -> bool {
-        let mut state = self.state();
-        state.is_delegated = false;
-        !state.unsent.is_empty()
+        self.state().is_delegated = false;
+        self.needs_flush()
     }
 
     pub(super) fn enable_changes(&self) {
@@ -143,9 +124,9 @@ impl Outlet {
         self.state().wake_session(channel);
     }
 
-    /// Returns true if a partial direct write still needs to be flushed.
+    /// Returns true if part of an earlier write has not reached the kernel.
     fn needs_flush(&self) -> bool {
-        !self.state().unsent.is_empty()
+        !self.state().unsent.is_empty() || self.stream().needs_flush()
     }
 
     /// Waits until the session is woken. This method is cancel safe.
@@ -164,52 +145,51 @@ impl Outlet {
         .await;
     }
 
-    /// Prepares a direct write of the messages after the cursor. Wakes the session instead if a direct write
-    /// is not possible.
-    fn pending_write<'a>(
-        &'a self,
-        mut state: MutexGuard<'a, WriteState>,
-        news: &mut impl MessageSource,
-    ) -> Option<PendingWrite<'a>> {
-        let channel = news.channel();
+    /// Writes the messages after the cursor, and wakes the session for anything that is left to do. Returns the
+    /// cursor before and after the write and the size of the messages, or `None` if nothing was written.
+    fn write_directly(&self, news: &mut impl MessageSource) -> Option<(Cursor, Cursor, usize)> {
+        let (channel, mut state) = (news.channel(), self.state());
         let is_free = state.is_delegated && state.unsent.is_empty() && !state.has_partial_write;
         let lent = state.cursors.lent(channel).filter(|_| is_free);
         let found = lent.and_then(|lent| Some((lent, news.after(lent, self.framing)?)));
-        let Some((cursor, (bytes, upto))) = found else {
+        let Some((cursor, (mut bytes, upto))) = found else {
             state.wake_session(channel);
             return None;
         };
-        (!bytes.is_empty()).then(|| PendingWrite {
-            socket: self.stream().as_fd(),
-            state,
-            channel,
-            bytes,
-            cursor,
-            upto,
+        let size = bytes.len();
+        if size == 0 {
+            return None;
+        }
+        // Count an error as zero bytes sent. The session determines whether the socket is full or closed.
+        let sent = self.stream().try_write(&bytes).unwrap_or(0);
+        if sent < size || self.stream().needs_flush() {
+            state.wake_session(channel);
+        }
+        (sent > 0).then(|| {
+            state.cursors.lend(channel, upto);
+            state.unsent = bytes.split_off(sent);
+            (cursor, upto, size)
         })
     }
 
-    fn stream(&self) -> &TcpStream {
+    fn stream(&self) -> &SharedStream {
         let stream = self.stream.as_ref();
-        stream.expect("an outlet without a stream is never delegated or used as a connection")
+        stream.expect("a placeholder is replaced before its session runs")
     }
 
     fn state(&self) -> MutexGuard<'_, WriteState> {
         lock(&self.state)
     }
 
-    /// Writes the remainder of a partial direct write. Returns true once all of it is sent.
-    fn write_unsent(&self, state: &mut WriteState) -> io::Result<bool> {
+    /// Writes the remainder of a partial direct write.
+    fn write_unsent(&self, state: &mut WriteState) -> io::Result<()> {
         while !state.unsent.is_empty() {
-            match self.stream().try_write(&state.unsent) {
-                Ok(written) => state.unsent.advance(written),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-                Err(error) => return Err(error),
-            }
+            let written = self.stream().try_write(&state.unsent)?;
+            state.unsent.advance(written);
         }
         // An empty remainder still holds its frame's memory.
         state.unsent = Bytes::new();
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -221,66 +201,20 @@ pub fn deliver(
     bytes_max: usize,
 ) -> DeliveryStats {
     let mut delivered = DeliveryStats::default();
-    let pending_max = transfers::batch_size();
-    let mut pending = Vec::with_capacity(outlets.len().min(pending_max));
     for outlet in outlets {
         if delivered.bytes >= bytes_max {
             break;
         }
-        if pending.len() == pending_max {
-            delivered.send(&mut pending);
-        }
-        let state = match outlet.state.try_lock() {
-            Ok(state) => state,
-            // Release the held outlets before blocking on this one, or two threads could deadlock.
-            Err(in_use) => {
-                drop(in_use);
-                delivered.send(&mut pending);
-                outlet.state()
-            }
-        };
         delivered.sockets += 1;
-        if let Some(write) = outlet.pending_write(state, news) {
-            delivered.bytes += write.bytes.len();
-            pending.push(write);
+        if let Some((from, Cursor { pos: upto, .. }, bytes)) = outlet.write_directly(news) {
+            let messages = upto.seq - from.pos.seq;
+            delivered.bytes += bytes;
+            delivered.messages += messages;
+            delivered.messages_max = delivered.messages_max.max(messages);
+            delivered.reached = Some(delivered.reached.map_or(upto, |least| least.min(upto)));
         }
     }
-    delivered.send(&mut pending);
     delivered
-}
-
-impl DeliveryStats {
-    /// Sends the pending writes with one system call and unlocks their outlets.
-    fn send(&mut self, pending: &mut Vec<PendingWrite<'_>>) {
-        let sends = pending.iter().map(|p| Transfer::Send(p.socket, &p.bytes));
-        let sent = transfer_all(sends);
-        // Unlock in reverse order, so that a thread blocked on the first outlet finds the others unlocked.
-        for (write, sent) in pending.drain(..).zip(sent).rev() {
-            let (messages, upto) = (write.upto.pos.seq - write.cursor.pos.seq, write.upto.pos);
-            // Count an error as zero bytes sent. The session determines whether the socket is full or
-            // closed.
-            if write.complete(sent.unwrap_or(0)) {
-                self.messages += messages;
-                self.messages_max = self.messages_max.max(messages);
-                self.reached = Some(self.reached.map_or(upto, |least| least.min(upto)));
-            }
-        }
-    }
-}
-
-impl PendingWrite<'_> {
-    /// Records that the kernel accepted `sent` bytes. Returns true if the cursor advanced.
-    fn complete(mut self, sent: usize) -> bool {
-        if sent < self.bytes.len() {
-            // The client is slow or disconnected. The session handles both cases.
-            self.state.wake_session(self.channel);
-        }
-        if sent > 0 {
-            self.state.cursors.lend(self.channel, self.upto);
-            self.state.unsent = self.bytes.split_off(sent);
-        }
-        sent > 0
-    }
 }
 
 impl WriteState {
@@ -302,16 +236,14 @@ impl Connection {
     fn poll_write_after_flush<T>(
         &self,
         context: &mut Context<'_>,
-        mut write: impl FnMut(&TcpStream, &mut WriteState) -> io::Result<T>,
+        mut write: impl FnMut(&SharedStream, &mut WriteState) -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
         loop {
             ready!(self.0.stream().poll_write_ready(context))?;
             let mut state = self.0.state();
-            if !self.0.write_unsent(&mut state)? {
-                continue;
-            }
-            match write(self.0.stream(), &mut state) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            let flushed = self.0.write_unsent(&mut state);
+            match flushed.and_then(|()| write(self.0.stream(), &mut state)) {
+                Err(error) if would_block(&error) => {}
                 done => return Poll::Ready(done),
             }
         }
@@ -324,32 +256,11 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let stream = self.0.stream();
-        loop {
-            ready!(stream.poll_read_ready(context))?;
-            let room = buffer.initialize_unfilled();
-            let mut read = None;
-            let result = stream.try_io(Interest::READABLE, || {
-                let bytes = rustix::io::read(stream, &mut *room)?;
-                read = Some(bytes);
-                // A short read drained the socket. Clear readiness, as Tokio does, to save a system call.
-                match bytes {
-                    0 => Ok(()),
-                    bytes if bytes == room.len() => Ok(()),
-                    _ => Err(io::ErrorKind::WouldBlock.into()),
-                }
-            });
-            match (read, result) {
-                (Some(bytes), _) => {
-                    buffer.advance(bytes);
-                    return Poll::Ready(Ok(()));
-                }
-                (None, Err(error)) if error.kind() != io::ErrorKind::WouldBlock => {
-                    return Poll::Ready(Err(error));
-                }
-                (None, _) => {}
-            }
-        }
+        let read = self
+            .0
+            .stream()
+            .poll_read(context, buffer.initialize_unfilled());
+        read.map_ok(|bytes| buffer.advance(bytes))
     }
 }
 
@@ -368,32 +279,25 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.0.needs_flush() {
-            true => self.poll_write_after_flush(context, |_, _| Ok(())),
+            true => self.poll_write_after_flush(context, |stream, _| stream.try_flush()),
             false => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(
-            self.as_ref()
-                .get_ref()
-                .poll_write_after_flush(context, |_, _| Ok(()))
-        )?;
-        let shut = rustix::net::shutdown(self.0.stream(), rustix::net::Shutdown::Write);
-        Poll::Ready(shut.map_err(io::Error::from))
+        self.poll_write_after_flush(context, |stream, _| stream.try_shutdown())
     }
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-    use accord_os::transfers::BATCH_MAX;
-    use std::io::Read as _;
+    use crate::net::shared::tests::Client;
+    use crate::net::shared::tests::pair;
     use std::sync::atomic::AtomicU64;
     use std::sync::atomic::Ordering;
     use tokio::io::AsyncReadExt as _;
     use tokio::io::AsyncWriteExt as _;
-    use tokio::net::TcpListener;
 
     /// The seq that marks a frame written by the session itself, rather than a message.
     const WORD: u64 = 0;
@@ -401,7 +305,7 @@ pub(super) mod tests {
 
     const ID: Uuid = Uuid::nil();
 
-    fn seated(stream: TcpStream) -> Arc<Outlet> {
+    fn seated(stream: SharedStream) -> Arc<Outlet> {
         let outlet = Outlet::new(Some(stream), Framing::Bare);
         outlet.cursors(|cursors| cursors.insert(ID));
         outlet
@@ -446,17 +350,7 @@ pub(super) mod tests {
         deliver(&outlets, &mut Numbers(head), usize::MAX).messages
     }
 
-    /// Returns both ends of a TCP connection. The first is already writable.
-    pub async fn pair() -> (TcpStream, TcpStream) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = TcpStream::connect(listener.local_addr().unwrap());
-        let (client, accepted) = tokio::join!(client, listener.accept());
-        let stream = accepted.unwrap().0;
-        stream.writable().await.unwrap();
-        (stream, client.unwrap())
-    }
-
-    async fn read(client: &mut TcpStream) -> u64 {
+    async fn read(client: &mut Client) -> u64 {
         let mut bytes = vec![0; FRAME_BYTES];
         client.read_exact(&mut bytes).await.unwrap();
         let seq = u64::from_be_bytes(bytes[..8].try_into().unwrap());
@@ -466,84 +360,82 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn a_sleeping_session_gets_its_cursor_back() {
-        let (stream, mut client) = pair().await;
-        let outlet = seated(stream);
-        let head = AtomicU64::new(7);
-        lend(&outlet, 5);
-        assert_eq!(deliver_to(&outlet, &head), 2);
-        assert_eq!(deliver_to(&outlet, &head), 0);
-        assert_eq!((read(&mut client).await, read(&mut client).await), (6, 7));
-        assert!(!outlet.state().needs_wakeup);
-        assert_eq!(reclaim(&outlet), Some(7));
-        head.store(8, Ordering::SeqCst);
-        assert_eq!(deliver_to(&outlet, &head), 0);
-        outlet.news().await;
-        assert_eq!(reclaim(&outlet), None);
+        for is_encrypted in [false, true] {
+            let (stream, mut client) = pair(is_encrypted).await;
+            let outlet = seated(stream);
+            let head = AtomicU64::new(7);
+            lend(&outlet, 5);
+            assert_eq!(deliver_to(&outlet, &head), 2);
+            assert_eq!(deliver_to(&outlet, &head), 0);
+            assert_eq!((read(&mut client).await, read(&mut client).await), (6, 7));
+            assert!(!outlet.state().needs_wakeup);
+            assert_eq!(reclaim(&outlet), Some(7));
+            head.store(8, Ordering::SeqCst);
+            assert_eq!(deliver_to(&outlet, &head), 0);
+            outlet.news().await;
+            assert_eq!(reclaim(&outlet), None);
+        }
     }
 
     #[tokio::test]
     async fn nothing_comes_between_two_halves_of_what_a_session_writes() {
-        let (stream, mut client) = pair().await;
-        let outlet = seated(stream);
-        let head = AtomicU64::new(1);
-        lend(&outlet, 0);
-        // Larger than the socket buffer.
-        let words = vec![0; 32 << 20];
-        let mut connection = Connection(Arc::clone(&outlet));
-        let written = connection.write(&words).await.unwrap();
-        assert!(written < words.len());
-        client.read_exact(&mut vec![0; written]).await.unwrap();
-        outlet.stream().writable().await.unwrap();
-        assert_eq!(deliver_to(&outlet, &head), 0);
-        assert!(outlet.state().needs_wakeup);
-        connection.write_all(&words[..FRAME_BYTES]).await.unwrap();
-        assert_eq!(deliver_to(&outlet, &head), 1);
+        for is_encrypted in [false, true] {
+            let (stream, mut client) = pair(is_encrypted).await;
+            let outlet = seated(stream);
+            let head = AtomicU64::new(1);
+            lend(&outlet, 0);
+            // Larger than the socket buffer.
+            let words = vec![0; 32 << 20];
+            let mut connection = Connection(Arc::clone(&outlet));
+            let written = connection.write(&words).await.unwrap();
+            assert!(written < words.len());
+            client.read_exact(&mut vec![0; written]).await.unwrap();
+            outlet.stream().tcp().writable().await.unwrap();
+            assert_eq!(deliver_to(&outlet, &head), 0);
+            assert!(outlet.state().needs_wakeup);
+            connection.write_all(&words[..FRAME_BYTES]).await.unwrap();
+            assert_eq!(deliver_to(&outlet, &head), 1);
+        }
     }
 
-    /// The threads lock the outlets in opposite orders, so each reaches outlets that the other holds.
+    /// TLS accepts a whole message although the kernel is full, and then only the session can send it.
     #[tokio::test]
-    async fn two_that_write_to_the_same_sockets_do_not_wait_for_each_other() {
-        const MESSAGES: u64 = 2_000;
-        let (mut outlets, mut clients) = (Vec::new(), Vec::new());
-        for _ in 0..BATCH_MAX {
-            let (stream, client) = pair().await;
-            outlets.push(seated(stream));
-            lend(&outlets[outlets.len() - 1], 0);
-            clients.push(client.into_std().unwrap());
-        }
-        let head = AtomicU64::new(0);
-        let deliver_all =
-            |outlets: &[_]| deliver(outlets, &mut Numbers(&head), usize::MAX).messages;
-        let reversed: Vec<_> = outlets.iter().rev().cloned().collect();
-        let delivered = std::thread::scope(|scope| {
-            let other = scope.spawn(|| {
-                let mut messages = 0;
-                while head.load(Ordering::SeqCst) < MESSAGES {
-                    messages += deliver_all(&reversed);
-                }
-                messages
-            });
-            let mut messages = 0;
-            for seq in 1..=MESSAGES {
-                head.store(seq, Ordering::SeqCst);
-                messages += deliver_all(&outlets);
-                // Drain the sockets before their buffers fill.
-                for client in &mut clients {
-                    while client.read(&mut [0; 1 << 16]).is_ok_and(|read| read > 0) {}
-                }
+    async fn the_session_flushes_the_last_message_of_a_full_socket() {
+        for is_encrypted in [false, true] {
+            let (stream, mut client) = pair(is_encrypted).await;
+            let outlet = seated(stream);
+            let head = AtomicU64::new(0);
+            lend(&outlet, 0);
+            while !outlet.state().needs_wakeup {
+                head.fetch_add(1, Ordering::SeqCst);
+                deliver_to(&outlet, &head);
             }
-            messages + other.join().unwrap()
-        });
-        assert_eq!(delivered, MESSAGES * BATCH_MAX as u64);
+            let must_flush = outlet.undelegate();
+            assert!(must_flush || !is_encrypted);
+            let last = reclaim(&outlet).unwrap();
+            let reading = async {
+                for seq in 1..=last {
+                    assert_eq!(read(&mut client).await, seq);
+                }
+            };
+            let mut connection = Connection(outlet);
+            let (flushed, ()) = tokio::join!(connection.flush(), reading);
+            flushed.unwrap();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_client_gets_every_message_once_in_order_and_whole() {
+        interleave_writers(false).await;
+        interleave_writers(true).await;
     }
 
     /// A small send buffer makes both writers stop in the middle of frames.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_client_gets_every_message_once_in_order_and_whole() {
+    async fn interleave_writers(is_encrypted: bool) {
         const MESSAGES: u64 = 1_000;
-        let (stream, mut client) = pair().await;
+        let (stream, mut client) = pair(is_encrypted).await;
         let outlet = seated(stream);
-        rustix::net::sockopt::set_socket_send_buffer_size(outlet.stream(), 4_000).unwrap();
+        rustix::net::sockopt::set_socket_send_buffer_size(outlet.stream().tcp(), 4_000).unwrap();
         let head = Arc::new(AtomicU64::new(0));
         let session = tokio::spawn({
             let (outlet, head) = (Arc::clone(&outlet), Arc::clone(&head));

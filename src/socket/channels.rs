@@ -23,7 +23,7 @@ pub trait Channels: Send + 'static {
     type Change: Send;
 
     /// Registers the outlet through which fan-out tasks write directly to the socket. Called before the loop
-    /// starts, and only without TLS.
+    /// starts.
     fn seat(&mut self, outlet: &Arc<Outlet>);
 
     /// Appends unsent frames to `out`, up to about one flush. Returns true if more are ready.

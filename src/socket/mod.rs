@@ -224,19 +224,10 @@ fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
         let Some((stream, read)) = upgraded(on_upgrade).await else {
             return;
         };
-        match stream {
-            Stream::Plain(tcp) => {
-                let outlet = Outlet::new(Some(tcp), C::FRAMING);
-                session.channels.seat(&outlet);
-                let mut wire = session.wire(Connection(outlet), read).await;
-                session.run(&mut wire).await;
-            }
-            // TLS encrypts separately for each socket, so fan-out tasks cannot write to it directly.
-            Stream::Encrypted(tls) => {
-                let mut wire = session.wire(tls, read).await;
-                session.run(&mut wire).await;
-            }
-        }
+        let outlet = Outlet::new(Some(stream.into()), C::FRAMING);
+        session.channels.seat(&outlet);
+        let mut wire = session.wire(Connection(outlet), read).await;
+        session.run(&mut wire).await;
     });
     response
 }

@@ -21,8 +21,6 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::future::Either;
-use tokio::io::AsyncRead;
-use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::channels::Channels;
@@ -34,6 +32,7 @@ use super::wire::FLUSH_TIMEOUT;
 use super::wire::Fault;
 use super::wire::Incoming;
 use super::wire::Wire;
+use crate::delivery::Connection;
 use crate::delivery::encode::Framing;
 use crate::delivery::websocket::FLUSH_BYTES_MAX;
 use crate::ops::app::OpenGuard;
@@ -110,17 +109,18 @@ impl<C: Channels> Session<C> {
     /// Wraps a connection in a WebSocket. `read` holds the bytes already read from it. The frame limit
     /// exceeds the message limit, so a slightly oversized message gets an error instead of closing the
     /// socket.
-    pub fn wire<S>(&self, io: S, read: Vec<u8>) -> impl Future<Output = Wire<S>> + use<S, C>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    pub fn wire(
+        &self,
+        io: Connection,
+        read: Vec<u8>,
+    ) -> impl Future<Output = Wire<Connection>> + use<C> {
         let budget = Arc::clone(self.sender.app.node.commands());
         Wire::new(io, read, self.sender.app.limits.request_bytes_max, budget)
     }
 
     /// Serves the socket until it closes. Call this once. It borrows its arguments, because a future stores
     /// an owned argument twice.
-    pub async fn run<S: AsyncRead + AsyncWrite + Unpin>(&mut self, wire: &mut Wire<S>) {
+    pub async fn run(&mut self, wire: &mut Wire<Connection>) {
         self.sender.app.counters.sockets_opened.one();
         let end = match self.serve(wire).await {
             Ok(never) => match never {},
@@ -133,10 +133,7 @@ impl<C: Channels> Session<C> {
         }
     }
 
-    async fn serve<S>(&mut self, wire: &mut Wire<S>) -> Result<Infallible, End>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn serve(&mut self, wire: &mut Wire<Connection>) -> Result<Infallible, End> {
         let mut must_close = self.sender.app.close_signals.subscribe();
         // Register the waiter once, not in each iteration. A dropped sender also means that the process is
         // exiting.
@@ -268,10 +265,7 @@ impl<C: Channels> Session<C> {
             && self.channels.can_read_frame(&self.sender.app)
     }
 
-    async fn write<S>(&mut self, wire: &mut Wire<S>) -> Result<(), End>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn write(&mut self, wire: &mut Wire<Connection>) -> Result<(), End> {
         if self.out.is_empty() && !self.must_flush {
             return Ok(());
         }
@@ -322,10 +316,7 @@ impl<C: Channels> Session<C> {
         Ok(())
     }
 
-    async fn take<S>(&mut self, wire: &mut Wire<S>, incoming: Incoming) -> Result<(), End>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn take(&mut self, wire: &mut Wire<Connection>, incoming: Incoming) -> Result<(), End> {
         self.liveness.record_activity(Instant::now());
         match incoming {
             Incoming::Text(text) => {
@@ -371,10 +362,7 @@ impl<C: Channels> Session<C> {
         None
     }
 
-    async fn check<S>(&mut self, wire: &mut Wire<S>) -> Result<(), End>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn check(&mut self, wire: &mut Wire<Connection>) -> Result<(), End> {
         match self.liveness.check(Instant::now()) {
             Check::Alive => Ok(()),
             Check::Ping => {

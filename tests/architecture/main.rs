@@ -227,12 +227,12 @@ const RULES: &[Rule] = &[
         tests_too: false,
     },
     Rule {
-        statement: "`unsafe` appears only in `os/src/transfers.rs`, `storage/src/mark.rs` and `jepsen-tests/src/world/ioctl.rs`.",
+        statement: "`unsafe` appears only in `benches/load/src/bench/receive.rs`, `storage/src/mark.rs` and `jepsen-tests/src/world/ioctl.rs`.",
         words: &["unsafe"],
         packages: &[],
         forbidden_in: |path| {
             ![
-                "os/src/transfers.rs",
+                "benches/load/src/bench/receive.rs",
                 "storage/src/mark.rs",
                 "jepsen-tests/src/world/ioctl.rs",
             ]

@@ -72,7 +72,7 @@ fn a_forbidden_name_in_code_is_found_with_its_line() {
     check("src/a.rs", "unsafe { f() }", &["src/a.rs:1 names `unsafe`"]);
     check("src/a.rs", "#![forbid(unsafe_code)]", &[]);
     check("jepsen-tests/src/world/ioctl.rs", "unsafe { f() }", &[]);
-    check("os/src/transfers.rs", "unsafe { f() }", &[]);
+    check("benches/load/src/bench/receive.rs", "unsafe { f() }", &[]);
 }
 
 #[test]

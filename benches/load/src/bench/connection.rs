@@ -5,14 +5,14 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::os::fd::AsFd as _;
 
-use accord_os::transfers::Transfer;
-use accord_os::transfers::TransferResult;
 use rustix::io::Errno;
 
 use super::checks::Arrival;
 use super::checks::Seen;
 use super::plan::Plan;
 use super::plan::Seating;
+use super::receive::Receive;
+use super::receive::Received;
 use super::stamp;
 use super::stamp::Said;
 use super::stamp::Stamp;
@@ -225,10 +225,10 @@ impl Connection {
     }
 
     /// Where bytes are to be received, in a buffer of the thread's: sockets keep only what is no whole frame yet.
-    pub fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> Transfer<'a> {
+    pub fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> Receive<'a> {
         let (kept, channel) = buffer.split_at_mut(self.left.len());
         kept.copy_from_slice(&self.left);
-        Transfer::Receive(self.stream.as_fd(), channel)
+        Receive(self.stream.as_fd(), channel)
     }
 
     /// Takes what came there by `now_ns`; true if there may be more.
@@ -236,7 +236,7 @@ impl Connection {
         &mut self,
         plan: &Plan,
         tally: &mut Tally,
-        received: TransferResult,
+        received: Received,
         buffer: &[u8],
         now_ns: u64,
     ) -> bool {

@@ -20,6 +20,7 @@ mod load;
 mod plan;
 pub mod product;
 mod progress;
+mod receive;
 mod rounds;
 mod stamp;
 mod table;

@@ -5,12 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
-use std::iter;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use accord_os::transfers::BATCH_MAX;
-use accord_os::transfers::transfer_all;
 use rustix::event::Timespec;
 use rustix::event::epoll;
 use rustix::time::Itimerspec;
@@ -23,6 +20,8 @@ use rustix::time::timerfd_settime;
 use super::connection::Connection;
 use super::connection::Ended;
 use super::plan::Plan;
+use super::receive::BATCH_MAX;
+use super::receive::receive_all;
 use super::tally::Tally;
 use super::wire::FRAME_BYTES_MAX;
 
@@ -161,10 +160,8 @@ impl Worker {
             .filter(|(_, flags)| *flags != epoll::EventFlags::OUT);
         let received = {
             let buffers = self.buffers.chunks_exact_mut(BUFFER_BYTES);
-            let transfers = reads.clone().zip(buffers);
-            transfer_all(
-                transfers.map(|((index, _), buffer)| self.connections[index].receive(buffer)),
-            )
+            let reads = reads.clone().zip(buffers);
+            receive_all(reads.map(|((index, _), buffer)| self.connections[index].receive(buffer)))
         };
         let mut now = self.plan.now_ns();
         let buffers = self.buffers.chunks_exact_mut(BUFFER_BYTES);
@@ -175,7 +172,7 @@ impl Worker {
                 && (connection.take(&self.plan, &mut self.tally, received, buffer, now)
                     || has_ended)
             {
-                received = transfer_all(iter::once(connection.receive(buffer)))[0];
+                received = connection.receive(buffer).execute();
                 now = self.plan.now_ns();
             }
         }
