@@ -189,8 +189,9 @@ bench-micro: setup ## Run microbenchmarks of codecs, the state machine and fan-o
 	@$(WITH_ENV) cargo bench $(LOCKED) --package accord --bench edge -- $(ARGS)
 
 .PHONY: bench-peers
-bench-peers: setup ## Benchmark NATS JetStream, etcd and Accord in alternating rounds; needs Go
+bench-peers: setup ## Benchmark NATS JetStream, etcd, Centrifugo and Accord in alternating rounds; needs Go
 	@$(WITH_ENV) cd benches/peers && go build -o "$$ACCORD_CACHE/peers/" . tool
+	@$(WITH_ENV) cd benches/peers/centrifugo && go build -o "$$ACCORD_CACHE/peers/" tool
 	@$(WITH_ENV) cargo build --release $(LOCKED) --bin accord
 	@$(WITH_ENV) exec "$$ACCORD_CACHE/peers/peers" --accord "$$CARGO_TARGET_DIR/release/accord" --rounds $(ROUNDS) $(ARGS) $(CASES)
 

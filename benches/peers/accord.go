@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// Accord runs `accord bench`. In the compare-and-set cases, it gets the same load generator as etcd.
+// Accord runs `accord bench`. In the compare-and-set and fan-out cases, it gets the same load
+// generator as the other systems.
 type Accord struct{ binary string }
 
 func (Accord) Name() string { return "Accord" }
@@ -18,6 +19,9 @@ func (Accord) Name() string { return "Accord" }
 func (Accord) Supports(Case) bool { return true }
 
 func (a Accord) Measure(c Case, dir string, measured time.Duration) (Result, error) {
+	if c.IsFanOut() {
+		return a.measureFanOut(c, dir, measured)
+	}
 	if c.IsCompareAndSet {
 		return Peer{a.Name(), a.binary, func() kind { return &accordState{} }}.Measure(c, dir, measured)
 	}
@@ -52,5 +56,5 @@ func (a Accord) Measure(c Case, dir string, measured time.Duration) (Result, err
 		p50, p99 = told.DeliveryOtherNodeP50, told.DeliveryOtherNodeP99
 	}
 	milliseconds := func(ms float64) time.Duration { return time.Duration(ms * float64(time.Millisecond)) }
-	return Result{told.AckedPerS, told.ServerUsPerAck, milliseconds(p50), milliseconds(p99)}, nil
+	return Result{AckedPerSecond: told.AckedPerS, ServerMicros: told.ServerUsPerAck, P50: milliseconds(p50), P99: milliseconds(p99)}, nil
 }

@@ -4,12 +4,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,19 +18,13 @@ import (
 // accordState keeps the keys in the state of one channel, so they share one log, as in etcd.
 // The nodes have their default settings.
 type accordState struct {
-	clients [nodes]string
-	path    string // of the channel
-	leader  int
+	accordChannel
 	sockets []*websocket.Conn
 	nonces  atomic.Uint64
 }
 
 func (*accordState) arguments(i int, dir string, clients, peers [nodes]string) ([]string, error) {
-	text := fmt.Sprintf("[cluster]\nname = \"peers\"\nreplication = %d\n", nodes)
-	for node := range nodes {
-		data := filepath.Join(filepath.Dir(dir), strconv.Itoa(node), "data")
-		text += fmt.Sprintf("[[node]]\nid = %d\napi = %q\npeer = %q\ndata_dir = %q\n", node+1, clients[node], peers[node], data)
-	}
+	text := clusterConfig(filepath.Dir(dir), clients, peers)
 	config := filepath.Join(dir, "cluster.toml")
 	return []string{"serve", "--config", config, "--node", strconv.Itoa(i + 1)}, os.WriteFile(config, []byte(text), 0o644)
 }
@@ -43,36 +35,7 @@ func (a *accordState) close() {
 	}
 }
 
-func (a *accordState) openStore(clients [nodes]string) (Store, error) {
-	a.clients = clients
-	for node := range nodes {
-		if err := a.request(node, "GET", "/readyz", "", nil); err != nil {
-			return nil, err
-		}
-	}
-	var server, channel struct{ ID string }
-	if err := a.request(0, "POST", "/api/servers", `{"name":"peers"}`, &server); err != nil {
-		return nil, err
-	}
-	channels := "/api/servers/" + server.ID + "/channels"
-	if err := a.request(0, "POST", channels, `{"name":"keys"}`, &channel); err != nil {
-		return nil, err
-	}
-	a.path = channels + "/" + channel.ID
-	// A new channel gets its leader with the first write.
-	if err := a.request(0, "POST", a.path+"/messages", `{"username":"peers","message":"start"}`, nil); err != nil {
-		return nil, err
-	}
-	var view struct{ Leader int }
-	if err := a.request(0, "GET", "/api/cluster/channels/"+channel.ID, "", &view); err != nil {
-		return nil, err
-	}
-	if view.Leader == 0 {
-		return nil, errors.New("there is no leader yet")
-	}
-	a.leader = view.Leader - 1
-	return a, nil
-}
+func (a *accordState) openStore(clients [nodes]string) (Store, error) { return a, a.create(clients) }
 
 func (a *accordState) Leader() int { return a.leader }
 
@@ -95,30 +58,6 @@ func (a *accordState) Connect(node int) (CompareAndSet, error) {
 	socket := &accordSocket{connection: connection, nonces: &a.nonces, closed: make(chan struct{})}
 	go socket.receive()
 	return socket.compareAndSet, nil
-}
-
-// request sends a JSON request, and decodes the response into result unless that is nil.
-func (a *accordState) request(node int, method, path, body string, result any) error {
-	request, err := http.NewRequest(method, "http://"+a.clients[node]+path, strings.NewReader(body))
-	if err != nil {
-		return err
-	}
-	request.Header.Set("Content-Type", "application/json")
-	response, err := (&http.Client{Timeout: writeWithin}).Do(request)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	switch {
-	case err != nil:
-		return err
-	case response.StatusCode >= http.StatusMultipleChoices:
-		return fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
-	case result == nil:
-		return nil
-	}
-	return json.Unmarshal(text, result)
 }
 
 // accordSocket matches responses to transactions by their nonces.

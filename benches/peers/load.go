@@ -16,7 +16,7 @@ const (
 	writeWithin  = time.Minute
 )
 
-// Case is a case of `accord bench`, or a compare-and-set case.
+// Case is a case of `accord bench`, a compare-and-set case or a fan-out case.
 type Case struct {
 	Name     string
 	Letter   string // an alias of the name, for the cases of `accord bench`
@@ -27,7 +27,12 @@ type Case struct {
 	Readers  int           // on each node; then the time is that until receipt on another one
 	// IsCompareAndSet makes each write in flight a client that updates its own key.
 	IsCompareAndSet bool
+	// Subscribers makes a fan-out case: one publisher and this many subscribers, over TLS.
+	// InFlight then also applies to a publisher with a rate.
+	Subscribers int
 }
+
+func (c Case) IsFanOut() bool { return c.Subscribers > 0 }
 
 var allCases = []Case{
 	{Name: "single-sender", Letter: "a", Channels: 1, Senders: 1, InFlight: 1},
@@ -37,6 +42,8 @@ var allCases = []Case{
 	{Name: "cas-1", Senders: 1, InFlight: 1, IsCompareAndSet: true},
 	{Name: "cas-256", Senders: 256, InFlight: 1, IsCompareAndSet: true},
 	{Name: "cas-256-pipelined", Senders: 4, InFlight: 64, IsCompareAndSet: true},
+	{Name: "tls-large-channel", Subscribers: 1000, InFlight: 64, Every: 100 * time.Millisecond},
+	{Name: "tls-saturated-fanout", Subscribers: 1000, InFlight: 64},
 }
 
 // Channel is an ordered log with a leader.

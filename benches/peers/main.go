@@ -6,6 +6,9 @@
 //
 // The compare-and-set cases run Accord and etcd under the same load generator. Each client updates
 // its own key on the condition that the key still has the version of the client's last write.
+//
+// The fan-out cases run Accord and Centrifugo over TLS under the same load generator. There, every
+// subscriber checks what it receives. Centrifugo is one process, and stores nothing durably.
 package main
 
 import (
@@ -14,6 +17,7 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -23,6 +27,7 @@ type Result struct {
 	AckedPerSecond float64
 	ServerMicros   float64 // processor time of all nodes for an acknowledged message
 	P50, P99       time.Duration
+	FanOut
 }
 
 // System is a program that is measured.
@@ -39,12 +44,14 @@ func main() {
 	accord := flag.String("accord", "accord", "the accord binary to measure")
 	data := flag.String("data-dir", os.TempDir(), "directory for the clusters' data, on the disk that you want to measure")
 	rounds := flag.Int("rounds", 3, "number of rounds")
-	measured := flag.Duration("measured", 10*time.Second, "time to measure each case")
+	measured := flag.Duration("measured", 3*time.Second, "time to measure each case, after 2s of warm-up")
+	chart := flag.String("chart", "", "also write an SVG bar chart of the main cases to this `file`")
 	flag.Usage = func() {
 		fmt.Fprintln(flag.CommandLine.Output(), "usage: peers [flags] [CASE]...")
 		fmt.Fprintln(flag.CommandLine.Output(), "cases:", caseList())
 		fmt.Fprintln(flag.CommandLine.Output(), "`accord bench --help` describes those with a letter. The cas cases are compare-and-set on")
 		fmt.Fprintln(flag.CommandLine.Output(), "one key per client. Each client has its own connection, or shares one of four if pipelined.")
+		fmt.Fprintln(flag.CommandLine.Output(), "The tls cases compare fan-out to 1,000 subscribers over TLS with Centrifugo.")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -56,6 +63,9 @@ func main() {
 	if *rounds < 1 || *measured < time.Second {
 		log.Fatal("-rounds must be at least 1, and -measured at least 1s")
 	}
+	if *chart != "" && !slices.ContainsFunc(cases, isCharted) {
+		log.Fatal("-chart shows none of these cases")
+	}
 	self, err := os.Executable()
 	if err != nil {
 		log.Fatal(err)
@@ -65,25 +75,34 @@ func main() {
 		Accord{*accord},
 		Peer{"NATS JetStream", filepath.Join(servers, "nats-server"), func() kind { return &nats{} }},
 		Peer{"etcd", filepath.Join(servers, "server"), func() kind { return &etcd{} }},
+		Centrifugo{binary: filepath.Join(servers, "centrifugo"), accord: *accord},
+		Centrifugo{binary: filepath.Join(servers, "centrifugo"), accord: *accord, isSingleThreaded: true},
 	}
 	table := Table{}
 	for round := range *rounds {
 		for _, c := range cases {
-			for turn := range systems {
-				system := systems[(turn+round)%len(systems)]
-				if !system.Supports(c) {
-					continue
-				}
+			supporting := slices.DeleteFunc(slices.Clone(systems), func(s System) bool { return !s.Supports(c) })
+			for turn := range supporting {
+				system := supporting[(turn+round)%len(supporting)]
 				result, err := measure(system, c, *data, *measured)
 				if err != nil {
 					log.Fatalf("%s, case %s: %v", system.Name(), c.Name, err)
 				}
-				log.Printf("round %d, case %s, %s: %.0f/s", round+1, c.Name, system.Name(), result.AckedPerSecond)
+				figure := fmt.Sprintf("%.0f/s", result.AckedPerSecond)
+				if c.IsFanOut() {
+					figure = fmt.Sprintf("%.0f deliveries per CPU-second", result.DeliveriesPerCPUSecond)
+				}
+				log.Printf("round %d, case %s, %s: %s", round+1, c.Name, system.Name(), figure)
 				table.Add(c, system, result)
 			}
 		}
 	}
 	table.Print(os.Stdout, cases, systems)
+	if *chart != "" {
+		if err := os.WriteFile(*chart, table.Chart(cases, systems), 0o644); err != nil {
+			log.Fatal(err)
+		}
+	}
 }
 
 func measure(system System, c Case, data string, measured time.Duration) (Result, error) {
@@ -92,6 +111,10 @@ func measure(system System, c Case, data string, measured time.Duration) (Result
 		return Result{}, err
 	}
 	defer os.RemoveAll(dir)
+	// Servers resolve a relative path against their own working or configuration directory.
+	if dir, err = filepath.Abs(dir); err != nil {
+		return Result{}, err
+	}
 	return system.Measure(c, dir, measured)
 }
 

@@ -1,16 +1,16 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // startWithin bounds how long a cluster may take until it can be written to.
@@ -47,7 +47,7 @@ func (p Peer) Name() string { return p.name }
 
 func (p Peer) Supports(c Case) bool {
 	_, hasStore := p.kind().(storeKind)
-	return hasStore || !c.IsCompareAndSet
+	return !c.IsFanOut() && (hasStore || !c.IsCompareAndSet)
 }
 
 func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error) {
@@ -59,10 +59,7 @@ func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error
 	var started []*exec.Cmd
 	defer func() {
 		kind.close()
-		for _, node := range started {
-			node.Process.Kill()
-			node.Wait()
-		}
+		kill(started)
 	}()
 	for i := range nodes {
 		own := filepath.Join(dir, strconv.Itoa(i))
@@ -110,6 +107,13 @@ func command(binary string, arguments ...string) *exec.Cmd {
 	return command
 }
 
+func kill(processes []*exec.Cmd) {
+	for _, process := range processes {
+		process.Process.Kill()
+		process.Wait()
+	}
+}
+
 // eventually repeats an attempt until it succeeds, for as long as a cluster may take to start.
 func eventually(attempt func() error) error {
 	for deadline := time.Now().Add(startWithin); ; time.Sleep(100 * time.Millisecond) {
@@ -149,21 +153,24 @@ func freeAddresses() (clients, peers [nodes]string, err error) {
 
 // processorTime is what processes have used so far, in user mode and in the kernel.
 func processorTime(processes []*exec.Cmd) (time.Duration, error) {
-	const tick = time.Second / 100 // USER_HZ, which is fixed for programs
-	var ticks int
+	var sum time.Duration
 	for _, process := range processes {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process.Process.Pid))
+		used, err := cpuClock(process.Process.Pid)
 		if err != nil {
 			return 0, err
 		}
-		// The name before it, in parentheses, may hold anything. proc(5) counts these two as 14 and 15.
-		fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-		user, errUser := strconv.Atoi(fields[11])
-		system, errSystem := strconv.Atoi(fields[12])
-		if err := errors.Join(errUser, errSystem); err != nil {
-			return 0, err
-		}
-		ticks += user + system
+		sum += used
 	}
-	return time.Duration(ticks) * tick, nil
+	return sum, nil
+}
+
+// cpuClock reads the CPU-time clock of a process. /proc has the same total in steps of 10 ms, which
+// is too coarse for a short run at a low rate.
+func cpuClock(pid int) (time.Duration, error) {
+	var used unix.Timespec
+	// This is the clock id that clock_getcpuclockid(3) returns on Linux.
+	if err := unix.ClockGettime(int32(^pid<<3|2), &used); err != nil {
+		return 0, fmt.Errorf("CPU time of process %d: %w", pid, err)
+	}
+	return time.Duration(used.Nano()), nil
 }
