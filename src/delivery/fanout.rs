@@ -236,6 +236,7 @@ mod tests {
     use super::super::tests::hub;
     use super::*;
     use crate::delivery::tests::push;
+    use crate::delivery::websocket::FLUSH_BYTES_MAX;
     use crate::net::shared::tests::pair;
     use accord_raft::Delivery as _;
     use accord_raft::GroupId;
@@ -272,6 +273,22 @@ mod tests {
         }
         drop(sockets);
         assert!(lock(&tail.fanout().state).shards.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_large_frame_is_left_to_the_session() {
+        let hub = hub();
+        let (stream, _client) = pair(false).await;
+        let mut subscription = hub.join(CHANNEL, Uuid::nil());
+        subscription.seat(Outlet::new(Some(stream), Framing::Bare));
+        subscription.delegate();
+        let tail = subscription.tail();
+        push(tail, vec![Bytes::from(vec![b'x'; FLUSH_BYTES_MAX + 1])]);
+        let shard = Arc::clone(&lock(&tail.fanout().state).shards[0]);
+        assert_eq!(shard.serve(tail).await.messages, 0);
+        subscription.changed(&mut Vec::new()).await;
+        subscription.undelegate();
+        assert_eq!(subscription.cursor().pos.seq, 0);
     }
 
     #[tokio::test]

@@ -78,8 +78,8 @@ pub struct DeliveryStats {
 pub trait MessageSource {
     fn channel(&self) -> Uuid;
 
-    /// Returns the bytes that follow `cursor` and the new cursor, or `None` if the session must read those
-    /// messages from storage.
+    /// Returns the bytes that follow `cursor` and the new cursor, or `None` if the session must send those
+    /// messages itself.
     fn after(&mut self, cursor: Cursor, framing: Framing) -> Option<(Bytes, Cursor)>;
 }
 

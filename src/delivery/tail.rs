@@ -333,6 +333,11 @@ struct CachedRead {
     bytes: Option<(Bytes, Cursor)>,
 }
 
+/// Only a session writes such a frame, because it charges a slow reader for the memory and gives it more time.
+fn is_large(frame: &Bytes) -> bool {
+    frame.len() > FLUSH_BYTES_MAX
+}
+
 impl MessageSource for CachingReader<'_> {
     fn channel(&self) -> Uuid {
         self.tail.id
@@ -348,6 +353,7 @@ impl MessageSource for CachingReader<'_> {
                     frames.push(frame)
                 }) {
                 ReadResult::CaughtUp => Some((Bytes::new(), cursor)),
+                ReadResult::Advanced(_) if frames.iter().any(is_large) => None,
                 ReadResult::Advanced(upto) => Some((websocket::encode_frames(&frames), upto)),
                 ReadResult::Behind => None,
             };

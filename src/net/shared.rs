@@ -1,7 +1,7 @@
 //! A client connection, plain or encrypted, that several tasks can write to without waiting.
 //!
 //! `tokio-rustls` needs exclusive access and a task to poll it. Fan-out threads have neither, so this module
-//! drives rustls directly (docs/adr/0045).
+//! drives rustls directly (docs/adr/0023).
 //!
 //! Invariants:
 //! - Bytes that a write has accepted reach the client before those of any later write.
@@ -15,7 +15,6 @@ use std::io::Write;
 use std::sync::Mutex;
 use std::task::Context;
 use std::task::Poll;
-use std::task::ready;
 
 use accord_raft::lock;
 use tokio::io::Interest;
@@ -58,7 +57,13 @@ impl SharedStream {
                     read => return Poll::Ready(read),
                 }
             }
-            ready!(self.tcp.poll_read_ready(context))?;
+            if self.tcp.poll_read_ready(context)?.is_pending() {
+                if let Some(tls) = &self.tls {
+                    // rustls shrinks its receive buffer only when it is asked to read. The error is expected.
+                    let _ = lock(tls).read_tls(&mut NoInput);
+                }
+                return Poll::Pending;
+            }
             let result = match &self.tls {
                 None => self.socket().read(buffer).map(Some),
                 Some(tls) => self.decrypt(&mut lock(tls)).map(|()| None),
@@ -137,6 +142,14 @@ impl SharedStream {
 
 pub fn would_block(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
+}
+
+struct NoInput;
+
+impl Read for NoInput {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
 }
 
 /// Non-blocking I/O that keeps Tokio's readiness up to date.

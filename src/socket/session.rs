@@ -96,7 +96,8 @@ impl<C: Channels> Session<C> {
     pub fn new(sender: Sender, channels: C, out: Out, slot: SocketSlot) -> Session<C> {
         Session {
             out,
-            must_flush: false,
+            // TLS may still hold the end of the 101 response.
+            must_flush: true,
             liveness: Liveness::new(Instant::now()),
             finish: None,
             _slot: slot,
