@@ -57,6 +57,17 @@ pub struct Problem {
 }
 
 impl Error {
+    /// Parses an `error` frame of an event stream.
+    pub fn of_frame(frame: &str) -> Error {
+        // The tag consumes the frame's own `type`, which would collide with the problem's.
+        #[derive(Deserialize)]
+        #[serde(tag = "type", rename_all = "lowercase")]
+        enum Frame {
+            Error(Problem),
+        }
+        serde_json::from_str(frame).map_or_else(Error::from, |Frame::Error(it)| Error::Rejected(it))
+    }
+
     pub fn context(self, context: impl Into<String>) -> Error {
         Error::Context(context.into(), Box::new(self))
     }

@@ -10,7 +10,7 @@ use crate::support::{SOON, own_cluster, run, shared};
 /// A running `accord tail`.
 pub struct Tail {
     lines: Lines<BufReader<ChildStdout>>,
-    _child: Child,
+    child: Child,
 }
 
 impl Tail {
@@ -18,7 +18,7 @@ impl Tail {
         let mut child = spawn(&mut room.command(line), "").await;
         Tail {
             lines: BufReader::new(child.stdout.take().unwrap()).lines(),
-            _child: child,
+            child,
         }
     }
 
@@ -216,9 +216,13 @@ fn channels_and_servers_are_renamed_trimmed_and_deleted() {
         let server = room.channel.server.as_str();
         let delete = ["channels", server, "--delete", "renamed", "--yes"];
         assert_ends(&typed(&delete[..4]).await, 2, "--yes");
-        let tail = spawn(&mut room.command("tail"), "").await;
+        let mut tail = Tail::start(&room, "tail").await;
+        tail.expect(&["ada: 3", "ada: 4"]).await;
+        // This message arrives on the event stream, so the deletion is an error frame and not an HTTP status.
+        stdout(room.run("send --lines", "5").await);
+        tail.expect(&["ada: 5"]).await;
         stdout(typed(&delete).await);
-        assert_ends(&tail.wait_with_output().await.unwrap(), 5, "");
+        assert_ends(&tail.child.wait_with_output().await.unwrap(), 5, "");
         stdout(typed(&["settings", server, "--name", "To delete"]).await);
         stdout(typed(&["servers", "--delete", "To delete", "--yes"]).await);
         assert_ends(&typed(&["settings", server]).await, 5, "");

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::lines::Lines;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::error::Error;
-use crate::cli::client::error::Problem;
 use crate::cli::client::http::BODY_BYTES_MAX;
 use crate::cli::client::progress::Progress;
 
@@ -29,12 +28,6 @@ struct Frame<'a> {
     seq: Option<u64>,
     pos: Option<&'a str>,
     reactions: Option<IgnoredAny>,
-}
-
-#[derive(Deserialize)]
-#[serde(tag = "type", rename_all = "lowercase")]
-enum Failure {
-    Error(Problem),
 }
 
 struct Replay<'a> {
@@ -100,10 +93,7 @@ impl Replay<'_> {
     fn handle(&mut self, json: &str) -> Result<bool, Error> {
         let frame: Frame<'_> = serde_json::from_str(json)?;
         let position = match frame.kind {
-            "error" => {
-                let Failure::Error(problem) = serde_json::from_str(json)?;
-                return Err(Error::Rejected(problem));
-            }
+            "error" => return Err(Error::of_frame(json)),
             "hello" => None,
             "message" => frame.seq.map(Pos::of),
             _ => frame.pos.and_then(|text| text.parse().ok()),

@@ -278,7 +278,7 @@ impl Follower<'_> {
                 self.newest_ms = timestamp;
                 self.mark_healthy();
             }
-            "error" => return Err(Error::Rejected(serde_json::from_str(frame)?)),
+            "error" => return Err(Error::of_frame(frame)),
             // Among the other frames, only changes have a position. A snapshot may repeat the cursor's.
             kind => {
                 let position: Option<Pos> = pos.and_then(|text| text.parse().ok());
