@@ -117,3 +117,48 @@ impl<'a> History<'a> {
             })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::builder::TypedValueParser as _;
+
+    use super::super::selection::Selection;
+    use super::*;
+
+    /// Tries all histories of three backups that begin and end at the times 0 to 3, in any order.
+    #[test]
+    fn every_listed_time_can_be_selected_even_if_the_clock_went_back() {
+        let folder = tempfile::tempdir().unwrap();
+        let command = clap::Command::new("accord");
+        let target = Target::parser().parse_ref(&command, None, folder.path().as_os_str());
+        let target = target.unwrap();
+        let mut selected = 0;
+        for code in 0..1_u64 << 15 {
+            let manifest = |number: u64| {
+                let bits = code >> (5 * (number - 1));
+                let manifest = Manifest {
+                    number,
+                    began: bits & 3,
+                    ended: bits >> 2 & 3,
+                    full: number == 1,
+                    continuous: number > 1 && bits & 16 != 0,
+                    ..Manifest::default()
+                };
+                (number, Ok(manifest))
+            };
+            let history = History {
+                target: &target,
+                manifests: (1..=3).map(manifest).collect(),
+                folders: Vec::new(),
+            };
+            for time_ms in history.intervals().into_iter().flatten() {
+                let selection = Selection::at(&history, time_ms);
+                let selection = selection.unwrap_or_else(|error| panic!("history {code}: {error}"));
+                assert!(selection.last_whole().ended <= time_ms);
+                assert!(selection.manifests().last().unwrap().began >= time_ms);
+                selected += 1;
+            }
+        }
+        assert!(selected > 0);
+    }
+}

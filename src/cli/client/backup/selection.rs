@@ -38,19 +38,16 @@ impl<'a> Selection<'a> {
         })
     }
 
+    /// Starts from the last backup before `time_ms`. If the cluster's clock was set back, the backups pass that time
+    /// more than once, and the newest pass that can be restored is used.
     pub fn at(history: &'a History<'_>, time_ms: u64) -> Result<Selection<'a>, Error> {
-        let has_ended = |number: &u64| history.get(*number).is_ok_and(|it| it.ended <= time_ms);
-        let Some(last_whole) = history.numbers().rev().find(has_ended) else {
-            return Err(not_restorable(history, time_ms));
+        let is_last_before = |number: &u64| {
+            let is_next_before = |next: &Manifest| next.ended <= time_ms && next.began < time_ms;
+            history.get(*number).is_ok_and(|it| it.ended <= time_ms)
+                && !history.get(number + 1).is_ok_and(is_next_before)
         };
-        let mut later = Vec::new();
-        for number in (last_whole..history.newest()).map(|number| number + 1) {
-            let manifest = history.get(number)?;
-            if !manifest.continuous {
-                break;
-            }
-            later.push(manifest);
-            if manifest.began >= time_ms {
+        for last_whole in history.numbers().rev().filter(is_last_before) {
+            if let Some(later) = leading_up_to(history, last_whole, time_ms)? {
                 return Ok(Selection {
                     chain: history.chain(last_whole)?,
                     cut: Some((time_ms, later)),
@@ -114,6 +111,26 @@ impl<'a> Selection<'a> {
             None => header.has_entries.then_some(Load::Entries { until_ms }),
         }
     }
+}
+
+/// Returns the backups after `last_whole` that hold every entry up to `time_ms`, or `None` if some are missing.
+fn leading_up_to<'a>(
+    history: &'a History<'_>,
+    last_whole: u64,
+    time_ms: u64,
+) -> Result<Option<Vec<&'a Manifest>>, Error> {
+    let mut later = Vec::new();
+    for number in (last_whole..history.newest()).map(|number| number + 1) {
+        let manifest = history.get(number)?;
+        if !manifest.continuous {
+            break;
+        }
+        later.push(manifest);
+        if manifest.began >= time_ms {
+            return Ok(Some(later));
+        }
+    }
+    Ok(None)
 }
 
 /// Names the nearest times on both sides that can be restored.
