@@ -52,10 +52,15 @@ RULES_BEYOND_SCHEMAS = [
     "missing field `text`",
     "An edit needs the field",
     "unless changes=true",
+    "transaction cannot be scheduled",
+    "The message of a transaction needs",
+    "A transaction needs a key",
+    "a key can be in only one of",
     # They depend on the state, or on the clock.
     "beyond the channel's head",
     "The channel's head is",
     "The channel was recovered",
+    "has another version",
     "key was used for another request",
     "days ahead",
     "The oldest message kept is",
@@ -65,6 +70,7 @@ RULES_BEYOND_SCHEMAS = [
     # Texts are judged after trimming and normalising, or by their bytes.
     "name must have 3 to 100 characters",
     "key must have 1 to 255 bytes",
+    "key must have 1 to 256 bytes",
     "reaction must have 1 to 64 bytes",
     "message must have 1 to",
     "1 to 16 words",
