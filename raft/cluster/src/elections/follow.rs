@@ -10,8 +10,8 @@ use crate::api::LeaderChange;
 use crate::group::GroupHandle;
 use crate::group::Replica;
 
-/// Spawns the task that starts an election when the leader is lost, and reports to the agenda whether this
-/// node leads. The task exits the process if the replica fails.
+/// Spawns the task that starts an election when the leader is lost, re-admits followers when this node wins, and
+/// reports to the agenda whether this node leads. The task exits the process if the replica fails.
 pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &Arc<Replica>) {
     let mut changes = replica.consensus.leader_changes();
     let (id, node, group) = (group.id, elections.ctx.node(), group.downgrade());
@@ -52,6 +52,9 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 tracing::debug!(group = id.0, term = leadership.term(), "leads a group");
                 if let Some(elections) = elections.upgrade() {
                     elections.timers.became_leader(id);
+                    if let Some(group) = group.upgrade() {
+                        elections.readmit_reachable(&group);
+                    }
                 }
             }
             if let Leadership::Confirmed { .. } = leadership

@@ -28,6 +28,7 @@ use crate::agenda::timers::Timers;
 use crate::context::Context;
 use crate::group::GroupHandle;
 use crate::group::Replica;
+use crate::readmission;
 use campaign::campaign_in_turn;
 use campaign::confirm_leader;
 use campaign::has_live_leader;
@@ -73,13 +74,34 @@ impl Elections {
         })
     }
 
-    pub(crate) async fn turn(&self, line: CampaignQueue) -> SemaphorePermit<'_> {
+    async fn turn(&self, line: CampaignQueue) -> SemaphorePermit<'_> {
         let turns = match line {
             CampaignQueue::Incoming => &self.asked,
             CampaignQueue::LeaderLost => &self.lost,
         };
         let turn = turns.acquire().await;
         turn.expect("the semaphores are never closed")
+    }
+
+    /// Re-admits a detached follower in the background. Re-admissions share the campaign permits, so that not all
+    /// groups run at once.
+    pub(crate) fn readmit(self: &Arc<Self>, group: GroupHandle, node: NodeId) {
+        let elections = Arc::clone(self);
+        tokio::spawn(async move {
+            let _turn = elections.turn(CampaignQueue::LeaderLost).await;
+            readmission::readmit(group, node).await;
+        });
+    }
+
+    /// Re-admits the reachable followers that a new leader has detached. They have returned during its election, or
+    /// have refused their votes.
+    fn readmit_reachable(self: &Arc<Self>, group: &GroupHandle) {
+        let detached = group.open_replica().map(|it| it.consensus.detached());
+        for node in detached.into_iter().flatten() {
+            if self.ctx.takes_part(group.id, node) {
+                self.readmit(group.clone(), node);
+            }
+        }
     }
 
     /// Starts monitoring a newly opened replica, and ensures that its group has a leader.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use accord_consensus::Consensus;
 use accord_consensus::GroupRows;
 use accord_consensus::OVERDUE_AFTER;
+use accord_machine::DIRECTORY;
 use accord_runtime::pause;
 use futures_util::FutureExt;
 use futures_util::TryFutureExt;
@@ -69,6 +70,13 @@ impl Replica {
     pub(crate) fn is_admitted(&self) -> bool {
         self.admission_index
             .is_none_or(|index| has_reached(self.consensus.group(), index))
+    }
+
+    /// Whether entries that were in the log at the opening are unapplied, and no task is requesting the commit
+    /// index.
+    fn may_lack_commit_index(&self) -> bool {
+        let next = self.consensus.computed_next().load(Ordering::Acquire);
+        next < self.opened_length.load(Ordering::Relaxed) && self.may_follow_fast_path()
     }
 
     pub(super) fn set_released(&self) {
@@ -151,6 +159,7 @@ impl GroupHandle {
                     group.set_replica(Some(Arc::clone(replica)));
                     drop(exclusive);
                     group.host.opened(&group, replica);
+                    group.recover_commit_index_soon(replica);
                 }
                 Err(
                     ReadError::Stopping
@@ -231,7 +240,7 @@ impl GroupHandle {
             };
             let index = replica.reads.index(run).await?;
             wanted = wanted.max(index + 1);
-        } else if wanted < replica.opened_length.load(Ordering::Relaxed) {
+        } else {
             self.recover_commit_index(&replica);
         }
         let mut stopping = self.ctx.stopping.subscribe();
@@ -258,12 +267,32 @@ impl GroupHandle {
         }
     }
 
-    /// Makes the replica catch up in the background, on the first stale read after it opens. A crash can lose
-    /// applied rows and with them the commit index, which a fast-path leader sends only once. Stale reads of
+    /// Like [`GroupHandle::recover_commit_index`], after a delay. The request that opened the replica usually
+    /// brings the commit index, and a returning leader may need time to be elected.
+    pub(crate) fn recover_commit_index_soon(&self, replica: &Arc<Replica>) {
+        if self.id == DIRECTORY || !replica.may_lack_commit_index() {
+            return;
+        }
+        let group = self.clone();
+        tokio::spawn(async move {
+            pause(OVERDUE_AFTER).await;
+            if let Some(replica) = group.open_replica()
+                && group.can_serve_locally()
+            {
+                group.recover_commit_index(&replica);
+            }
+        });
+    }
+
+    /// Starts a linearizable read in the background if the replica has opened with unapplied entries. A crash can
+    /// lose applied rows and with them the commit index, which a fast-path leader sends only once. The replica of
     /// an idle channel would otherwise lag forever.
     fn recover_commit_index(&self, replica: &Arc<Replica>) {
+        if !replica.may_lack_commit_index() {
+            return;
+        }
         let length = replica.opened_length.swap(0, Ordering::Relaxed);
-        if length == 0 || !replica.may_follow_fast_path() {
+        if length == 0 {
             return;
         }
         let (caught_up, replica) = (self.is_caught_up(), Arc::downgrade(replica));
@@ -271,7 +300,7 @@ impl GroupHandle {
             if caught_up.await.is_err()
                 && let Some(replica) = replica.upgrade()
             {
-                // The next stale read retries.
+                // The next stale read or reconnecting peer retries.
                 replica.opened_length.store(length, Ordering::Relaxed);
             }
         });

@@ -24,13 +24,9 @@ pub(crate) fn on_peer_up(services: &Arc<Services>, node: NodeId) {
         let Some(replica) = group.open_replica() else {
             continue;
         };
+        group.recover_commit_index_soon(&replica);
         if readmission::is_detached(&group, node) {
-            // Re-admissions share the campaign permits, so that not all groups run at once.
-            let elections = Arc::clone(&groups.elections);
-            tokio::spawn(async move {
-                let _turn = elections.turn(CampaignQueue::LeaderLost).await;
-                readmission::readmit(group, node).await;
-            });
+            groups.elections.readmit(group, node);
             continue;
         }
         let leader = replica.consensus.leadership().confirmed();

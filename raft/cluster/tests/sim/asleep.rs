@@ -129,30 +129,47 @@ fn read_all_the_time(seed: u64, reader: NodeId) -> Result<u64, String> {
     Ok(world.naps().sleeps - before.sleeps)
 }
 
+/// What opens the replicas of a restarted node.
+#[derive(Clone, Copy, Debug)]
+enum Opener {
+    StaleReads,
+    /// Status requests read no messages.
+    StatusRequests,
+    /// The replicas open while no leader can be reached.
+    StatusRequestsInPartition,
+}
+
 /// Rows are written without an fsync of their own, and a leader sends each commit index once.
 #[test]
-fn a_follower_that_lost_what_it_had_applied_catches_up_in_an_idle_channel() {
-    let mut fell_behind = 0;
-    for seed in SEEDS {
-        for node in 1..=3 {
-            let was_behind = lost_rows(seed, node, 0, WHILE_MS);
-            assert!(
-                was_behind.is_ok(),
-                "seed {seed}, node {node}: {was_behind:?}"
-            );
-            fell_behind += usize::from(was_behind == Ok(true));
-        }
-    }
-    assert!(fell_behind > 0, "no crash took any rows");
+fn a_follower_that_lost_applied_rows_catches_up_in_an_idle_channel() {
+    check_lost_rows(|seed, node| lost_rows(seed, node, 0, Opener::StaleReads, WHILE_MS));
+}
+
+#[test]
+fn a_follower_that_lost_applied_rows_catches_up_without_a_read() {
+    check_lost_rows(|seed, node| lost_rows(seed, node, 0, Opener::StatusRequests, LINKS_MS));
+}
+
+#[test]
+fn a_follower_that_lost_applied_rows_catches_up_after_a_partition() {
+    let opener = Opener::StatusRequestsInPartition;
+    check_lost_rows(|seed, node| lost_rows(seed, node, 0, opener, WHILE_MS));
 }
 
 /// A fast-path leader sends no heartbeats that would repeat the commit index to an openraft follower.
 #[test]
 fn a_follower_without_the_fast_path_catches_up_before_its_election_timeout() {
+    check_lost_rows(|seed, node| {
+        lost_rows(seed, node, 1 << (node - 1), Opener::StaleReads, LINKS_MS)
+    });
+}
+
+/// Runs a scenario for each seed and node, and checks that some crash lost rows.
+fn check_lost_rows(scenario: impl Fn(u64, NodeId) -> Result<bool, String>) {
     let mut fell_behind = 0;
     for seed in SEEDS {
         for node in 1..=3 {
-            let was_behind = lost_rows(seed, node, 1 << (node - 1), LINKS_MS);
+            let was_behind = scenario(seed, node);
             assert!(
                 was_behind.is_ok(),
                 "seed {seed}, node {node}: {was_behind:?}"
@@ -160,11 +177,17 @@ fn a_follower_without_the_fast_path_catches_up_before_its_election_timeout() {
             fell_behind += usize::from(was_behind == Ok(true));
         }
     }
-    assert!(fell_behind > 0, "no crash took any rows");
+    assert!(fell_behind > 0, "no crash lost any rows");
 }
 
-/// Whether the crash took rows. Only stale reads follow it.
-fn lost_rows(seed: u64, node: NodeId, openraft_only: u64, ms_max: u64) -> Result<bool, String> {
+/// Returns whether the crash lost rows. No write follows it.
+fn lost_rows(
+    seed: u64,
+    node: NodeId,
+    openraft_only: u64,
+    opener: Opener,
+    ms_max: u64,
+) -> Result<bool, String> {
     let mut world = sleepy_with(seed, openraft_only)?;
     write(&mut world, &[1, 2, 3], 5)?;
     world.until("all is applied", WAIT_MS_MAX, World::is_even)?;
@@ -183,9 +206,59 @@ fn lost_rows(seed: u64, node: NodeId, openraft_only: u64, ms_max: u64) -> Result
     // A replica that is opened before the links are up would look for its leader.
     world.pass(LINKS_MS)?;
     let was_behind = is_behind(&world);
-    world.watch(&[node]);
+    match opener {
+        Opener::StaleReads => world.watch(&[node]),
+        Opener::StatusRequests => world.common.polled.set(Some(node)),
+        Opener::StatusRequestsInPartition => {
+            world.cut_off(node);
+            world.common.polled.set(Some(node));
+            world.pass(WHILE_MS)?;
+            world.join(node);
+        }
+    }
     world.until("the follower has applied its log", ms_max, |world| {
         !is_behind(world)
     })?;
     Ok(was_behind)
+}
+
+/// The winner of an election detaches the nodes that were down when the election began.
+#[test]
+fn a_node_that_returns_during_an_election_receives_later_entries() {
+    for down_ms in (0..1_200).step_by(100) {
+        let result = returned_during_election(down_ms);
+        assert_eq!(result, Ok(()), "down for {down_ms} ms");
+    }
+}
+
+/// Reads on the other nodes prevent hibernation, which would also repair the follower.
+fn returned_during_election(down_ms: u64) -> Result<(), String> {
+    let mut world = sleepy(0)?;
+    world.close_sockets();
+    world.watch(&[1, 2, 3]);
+    write(&mut world, &[1, 2, 3], 10)?;
+    world.pass(LINKS_MS)?;
+    let mut leaders = world.leaders();
+    leaders.remove(&0);
+    let (_, node) = leaders.pop_first().ok_or("no channel has a leader")?;
+    let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != node).collect();
+    // Only the link between the two voters is slow, so that their election takes long.
+    world.set_round_trip(others[0], 300);
+    world.set_round_trip(node, 2);
+    world.watch(&others);
+    world.crash(node, Loss::Unsynced);
+    world.pass(down_ms)?;
+    world.restart(node);
+    world.pass(2_000)?;
+    world.set_round_trip(others[0], 2);
+    // A linearizable read would open the replica on every node.
+    world.common.posts_only.set(true);
+    write(&mut world, &others, 10)?;
+    world.until("the node has every entry", 1_000, |world| {
+        let channels = world.common.channels.borrow();
+        channels.iter().all(|channel| {
+            let held = |node: &NodeId| world.disks[node].held(GroupId(channel.group)).ok();
+            held(&node).map(|it| it.last()) == held(&others[0]).map(|it| it.last())
+        })
+    })
 }

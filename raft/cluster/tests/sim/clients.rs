@@ -51,7 +51,11 @@ pub async fn run(common: Rc<Common>, node: Node, client: u64) {
         let Some(channel) = channels.get(below(channels.len())) else {
             continue;
         };
-        let kinds = if common.shape.has_agenda { 13 } else { 10 };
+        let kinds = match (common.posts_only.get(), common.shape.has_agenda) {
+            (true, _) => 1,
+            (false, false) => 10,
+            (false, true) => 13,
+        };
         match random() % kinds {
             10 => command(&common, &node, channel).await,
             11 => schedule(&common, &node, channel).await,
@@ -92,16 +96,21 @@ pub async fn listen(common: Rc<Common>, node: Node) {
     }
 }
 
-/// Reads what the node itself has of every channel again and again, while it is to be watched.
+/// Repeats stale reads of every channel while the node is watched, and status requests while it is polled.
 pub async fn watch(common: Rc<Common>, node: Node) {
     loop {
         pause(LOOK_EVERY_MS).await;
-        if !common.is_watched(node.id()) {
-            continue;
-        }
         let channels = common.channels.borrow().clone();
-        for channel in &channels {
-            messages(&common, &node, channel, Consistency::Stale).await;
+        if common.is_watched(node.id()) {
+            for channel in &channels {
+                messages(&common, &node, channel, Consistency::Stale).await;
+            }
+        }
+        if common.polled.get() == Some(node.id()) {
+            for channel in &channels {
+                // The next poll repeats a failed request.
+                let _ = node.channel_status(channel).await;
+            }
         }
     }
 }

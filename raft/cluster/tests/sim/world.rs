@@ -1,5 +1,6 @@
 //! A cluster in one thread: the product's own nodes on simulated disks, time and network.
 
+use std::cell::Cell;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -124,6 +125,10 @@ pub struct Common {
     quiet: RefCell<BTreeSet<NodeId>>,
     /// Nodes where a client reads the channels all the time, as far as the node has them.
     watched: RefCell<BTreeSet<NodeId>>,
+    /// The node through which a client polls the status of every channel.
+    pub polled: Cell<Option<NodeId>>,
+    /// Whether clients do nothing but post.
+    pub posts_only: Cell<bool>,
     /// Replicas that nodes opened and closed before they were restarted.
     before: RefCell<Naps>,
     delivered: Arc<Mutex<Vec<(NodeId, GroupId, Received)>>>,
@@ -309,6 +314,8 @@ impl World {
             channels: RefCell::default(),
             quiet: RefCell::default(),
             watched: RefCell::default(),
+            polled: Cell::default(),
+            posts_only: Cell::default(),
             before: RefCell::default(),
             delivered: Arc::default(),
             followed: Arc::default(),
