@@ -9,7 +9,9 @@ use std::ops::{Bound, Range};
 use crate::due::{DUE_KEY, DueChange};
 use crate::engine::{Family, Step};
 use crate::error::Error;
-use crate::group::{self, Change, Group, POINT_DELETES_MAX, QueuedState, VisibleState};
+use crate::group::{
+    self, Change, Group, POINT_DELETES_MAX, QueuedState, VisibleState, WriterWakeUp,
+};
 use crate::inline_rows::InlineRows;
 use crate::keys;
 use crate::layout::Layout;
@@ -188,7 +190,17 @@ impl Store {
     /// # Errors
     /// Passes [`Error::GroupOpen`] to `done` if the group has a handle.
     pub fn destroy(&self, id: GroupId, done: Done) {
-        self.remove(id, DESTROYED, done);
+        self.destroy_all(vec![(id, done)]);
+    }
+
+    /// Calls [`destroy`](Self::destroy) for each group, with one fsync. Blocks while it reads their states.
+    pub fn destroy_all(&self, groups: Vec<(GroupId, Done)>) {
+        // All reads come first: a read after a range deletion sorts all range deletions of the memtable again.
+        let open = |(id, done)| (self.group(id), done);
+        let opened: Vec<_> = groups.into_iter().map(open).collect();
+        let remove = |(group, done)| self.remove(group, DESTROYED, done);
+        let wake_ups: Vec<WriterWakeUp> = opened.into_iter().filter_map(remove).collect();
+        drop(wake_ups);
     }
 
     /// Like [`destroy`](Self::destroy), but [`admit`](Self::admit) makes the group usable again.
@@ -196,7 +208,7 @@ impl Store {
     /// # Errors
     /// Passes [`Error::GroupOpen`] to `done` if the group has a handle.
     pub fn release(&self, id: GroupId, done: Done) {
-        self.remove(id, RELEASED, done);
+        drop(self.remove(self.group(id), RELEASED, done));
     }
 
     /// Prepares an empty or released group for a leader's entries: removes its tombstone, and saves `vote` unless
@@ -233,15 +245,27 @@ impl Store {
         });
     }
 
-    fn remove(&self, id: GroupId, tombstone: u8, done: Done) {
-        let group = match self.group(id) {
+    /// Queues the removal of a group, given the result of opening it.
+    fn remove(
+        &self,
+        opened: Result<Group, Error>,
+        tombstone: u8,
+        done: Done,
+    ) -> Option<WriterWakeUp> {
+        let group = match opened {
             Ok(group) => group,
             // The first call may not be durable yet.
-            Err(Error::Destroyed(_)) => return self.write(Vec::new(), true, done),
-            Err(error) => return done(Err(error)),
+            Err(Error::Destroyed(_)) => {
+                self.write(Vec::new(), true, done);
+                return None;
+            }
+            Err(error) => {
+                done(Err(error));
+                return None;
+            }
         };
-        let tasks = &self.core().erasure;
-        group.shared().change(done, |mem| {
+        let (id, tasks) = (group.id(), &self.core().erasure);
+        let queued = group.shared().try_change(done, |mem| {
             let due = mem.hard.inline_rows.get(DUE_KEY).map(records::decode_due);
             let was = due.transpose().map_err(Error::Read)?;
             let mut steps = DueChange { was, is: None }.steps(id);
@@ -281,6 +305,7 @@ impl Store {
                 ..Change::synced(steps)
             })
         });
+        queued.map_err(|(error, done)| done(Err(error))).ok()
     }
 
     /// Returns whether a group was destroyed or released. Queued writes are not visible.

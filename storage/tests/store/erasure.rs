@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use accord_storage::{
-    DueChange, Error, Floor, Group, GroupId, LogSpan, Order, Store, Table, Vote, Write,
+    Done, DueChange, Error, Floor, Group, GroupId, LogSpan, Order, Store, Table, Vote, Write,
 };
 
 use crate::copy::copy_of;
@@ -123,6 +123,33 @@ fn an_erasure_finishes_during_point_reads() {
     has_finished.recv_timeout(Duration::from_secs(60)).unwrap();
     reading.join().unwrap();
     assert!(!is_stored(dir.path(), "<gone"));
+}
+
+#[test]
+fn groups_that_are_destroyed_together_have_separate_results() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    for number in 1..=5 {
+        grow(&store.group(GroupId(number)).unwrap(), "text", 0..3);
+    }
+    wait(|done| store.destroy(GroupId(2), done)).unwrap();
+    let _held = store.group(GroupId(3)).unwrap();
+    let (sender, results) = mpsc::sync_channel(4);
+    let request = |number| -> (GroupId, Done) {
+        let sender = sender.clone();
+        let done = move |result| sender.send((number, result)).unwrap();
+        (GroupId(number), Box::new(done))
+    };
+    store.destroy_all((1..=4).map(request).collect());
+    let mut results: Vec<_> = results.iter().take(4).collect();
+    results.sort_by_key(|(number, _)| *number);
+    let refused = Err(Error::GroupOpen(GroupId(3)));
+    assert_eq!(
+        results,
+        [(1, Ok(())), (2, Ok(())), (3, refused), (4, Ok(()))]
+    );
+    let destroyed = [1, 2, 3, 4, 5].map(|number| store.is_destroyed(GroupId(number)).unwrap());
+    assert_eq!(destroyed, [true, true, false, true, false]);
 }
 
 #[test]

@@ -5,10 +5,11 @@ use accord_machine::directory::deletion::Deletion;
 use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
-use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::RETRY_DELAY;
+use super::blocking;
 use super::persist;
 use crate::api::ReadError;
 use crate::api::storage_error;
@@ -32,16 +33,18 @@ pub(super) async fn run(groups: &Groups) -> Result<(), ReadError> {
             .map(|it| *it);
         let last = waited.map_err(|_| ReadError::Stopping)?;
         let last = last.min(done + PAGE_GROUPS);
-        let mut page = Vec::new();
+        let (began, mut page) = (Instant::now(), Vec::new());
         for number in done + 1..=last {
             let found = deletion::at(&ctx.directory_rows(), number).map_err(storage_error)?;
             if let Deletion::Group(group) = found {
-                page.push(destroy(groups, GroupId(group)));
+                page.push(GroupId(group));
             }
         }
-        try_join_all(page).await?;
+        destroy(groups, page).await?;
         persist(ctx, DESTROYED_FACT, last).await?;
         done = last;
+        // A large deletion leaves half of the time to clients.
+        pause(began.elapsed().min(RETRY_DELAY)).await;
     }
 }
 
@@ -65,19 +68,35 @@ fn destroyed(ctx: &Context) -> Result<u64, ReadError> {
     Ok(fact.and_then(|fact| kind::number(&fact)).unwrap_or(0))
 }
 
-async fn destroy(groups: &Groups, id: GroupId) -> Result<(), ReadError> {
-    loop {
-        let (sender, durable) = oneshot::channel();
-        // The receiver is dropped only when the node stops.
-        let done = move |result| drop(sender.send(result));
-        groups.ctx.store.destroy(id, Box::new(done));
-        match durable.await.map_err(|_| ReadError::Stopping)? {
-            // A request or an election that began before the deletion still holds the group. Both time out.
-            Err(storage::Error::GroupOpen(_)) => pause(RETRY_DELAY).await,
-            result => {
-                groups.timers.set_due(id, None);
-                return result.map_err(storage_error);
+async fn destroy(groups: &Groups, mut ids: Vec<GroupId>) -> Result<(), ReadError> {
+    while !ids.is_empty() {
+        let (mut requests, mut results) = (Vec::new(), Vec::new());
+        for id in std::mem::take(&mut ids) {
+            let (sender, durable) = oneshot::channel();
+            // The receiver is dropped only when the node stops, or another group has failed.
+            let done: storage::Done = Box::new(move |result| drop(sender.send(result)));
+            requests.push((id, done));
+            results.push((id, durable));
+        }
+        let store = groups.ctx.store.clone();
+        let queued = blocking(move || {
+            store.destroy_all(requests);
+            Ok(())
+        });
+        queued.await?;
+        for (id, durable) in results {
+            match durable.await.map_err(|_| ReadError::Stopping)? {
+                // A request or an election that began before the deletion still holds the group. Both time out.
+                Err(storage::Error::GroupOpen(_)) => ids.push(id),
+                result => {
+                    groups.timers.set_due(id, None);
+                    result.map_err(storage_error)?;
+                }
             }
         }
+        if !ids.is_empty() {
+            pause(RETRY_DELAY).await;
+        }
     }
+    Ok(())
 }
