@@ -94,11 +94,11 @@ impl Elections {
     }
 
     /// Re-admits the reachable followers that a new leader has detached. They have returned during its election, or
-    /// have refused their votes.
+    /// have refused their votes. The vitals monitor re-admits resigned nodes, which would hold the permits too long.
     fn readmit_reachable(self: &Arc<Self>, group: &GroupHandle) {
         let detached = group.open_replica().map(|it| it.consensus.detached());
         for node in detached.into_iter().flatten() {
-            if self.ctx.takes_part(group.id, node) {
+            if self.ctx.may_lead(group.id, node) {
                 self.readmit(group.clone(), node);
             }
         }
