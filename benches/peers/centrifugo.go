@@ -40,8 +40,7 @@ type Centrifugo struct {
 	binary string
 	accord string // issues the certificate
 	// isSingleThreaded sets GOMAXPROCS=1. Messages then accumulate in the client queues while the
-	// publisher's goroutine runs, so frames hold more of them. On two cores, that more than doubled
-	// the deliveries per CPU-second under saturation.
+	// publisher's goroutine runs, so frames hold more of them. That saves CPU time under saturation.
 	isSingleThreaded bool
 }
 
