@@ -16,6 +16,9 @@ LOCKED := $(if $(CI),--locked)
 
 ARGS ?=
 
+# Property tests generate the same cases in every run. Set another seed to try new ones.
+export PROPTEST_RNG_SEED ?= 1
+
 # The simulation seeds Tokio's random number generator, which requires `tokio_unstable`. The product and all other
 # tests use stable Tokio. A separate target directory lets the simulation compile while those tests run.
 SIMULATED := RUSTFLAGS="$${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/sim"

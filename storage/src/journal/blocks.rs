@@ -87,7 +87,8 @@ mod tests {
                 pushed.extend(piece);
                 let length = blocks.length().next_multiple_of(BLOCK_BYTES) + more * BLOCK_BYTES;
                 let written = blocks.padded(length);
-                prop_assert_eq!(written.as_ptr().align_offset(BLOCK_BYTES), 0);
+                // An empty buffer has no memory to align.
+                prop_assert!(written.is_empty() || written.as_ptr().align_offset(BLOCK_BYTES) == 0);
                 file.truncate(begin);
                 file.extend(written);
                 begin += blocks.drop_full();
