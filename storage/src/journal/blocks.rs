@@ -54,7 +54,7 @@ impl AlignedBuffer {
     }
 
     fn reserve(&mut self, length: usize) {
-        if self.begin + length > self.memory.len() {
+        if self.memory.is_empty() || self.begin + length > self.memory.len() {
             // Allocate a new buffer, because growing the old one could move it to an unaligned address.
             let memory = vec![0; length.next_power_of_two().max(BLOCK_BYTES) + BLOCK_BYTES];
             let begin = memory.as_ptr().align_offset(BLOCK_BYTES);
@@ -70,6 +70,12 @@ impl AlignedBuffer {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn an_empty_buffer_is_aligned() {
+        let mut blocks = AlignedBuffer::default();
+        assert_eq!(blocks.padded(0).as_ptr().align_offset(BLOCK_BYTES), 0);
+    }
 
     proptest! {
         /// Repeatedly writing the buffer at the offset of its first block reproduces the pushed bytes.
@@ -87,8 +93,7 @@ mod tests {
                 pushed.extend(piece);
                 let length = blocks.length().next_multiple_of(BLOCK_BYTES) + more * BLOCK_BYTES;
                 let written = blocks.padded(length);
-                // An empty buffer has no memory to align.
-                prop_assert!(written.is_empty() || written.as_ptr().align_offset(BLOCK_BYTES) == 0);
+                prop_assert_eq!(written.as_ptr().align_offset(BLOCK_BYTES), 0);
                 file.truncate(begin);
                 file.extend(written);
                 begin += blocks.drop_full();
