@@ -32,6 +32,7 @@
 #define OP_SYNC 1      /* fsync, fdatasync */
 #define OP_RANGE 2     /* sync_file_range */
 #define OP_WRITE 4     /* write, pwrite, writev, pwritev */
+#define ONLY_DATABASE 8 /* Added to these, it spares all files but RocksDB's. */
 
 #define NANOS INT64_C(1000000000)
 /* Wall-clock deadlines are beyond this many seconds, monotonic ones are not. */
@@ -91,13 +92,15 @@ __attribute__((constructor)) static void start(void) {
     atomic_store(&control, found);
 }
 
-static int is_data(int file) {
+/* Whether the file's path begins with ACCORD_SHIM_DATA and then `below`. */
+static int is_data(int file, const char *below) {
     char link[40];
     char path[PATH_MAX];
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     ssize_t bytes = readlink(link, path, sizeof path);
-    return bytes > 0 && (size_t)bytes > data_path_bytes &&
-           memcmp(path, data_path, data_path_bytes) == 0 && path[data_path_bytes] == '/';
+    return bytes > 0 && (size_t)bytes >= data_path_bytes + strlen(below) &&
+           memcmp(path, data_path, data_path_bytes) == 0 &&
+           memcmp(path + data_path_bytes, below, strlen(below)) == 0;
 }
 
 /* The error that this call shall end with, or 0. */
@@ -108,7 +111,7 @@ static int injected(int file, uint64_t op) {
     if (!(atomic_load(&orders->fail_ops) & op))
         return 0;
     int kept = errno;
-    int ours = is_data(file);
+    int ours = is_data(file, atomic_load(&orders->fail_ops) & ONLY_DATABASE ? "/db" : "/");
     errno = kept;
     if (!ours)
         return 0;
@@ -128,7 +131,7 @@ static void delay_sync(int file) {
     if (delay_us == 0)
         return;
     int kept = errno;
-    if (is_data(file)) {
+    if (is_data(file, "/")) {
         atomic_fetch_add(&orders->syncs_delayed, 1);
         struct timespec left = {(time_t)(delay_us / 1000000), (long)(delay_us % 1000000) * 1000};
         while (nanosleep(&left, &left) != 0 && errno == EINTR) {

@@ -12,6 +12,7 @@
 
 mod clocks;
 mod doze;
+mod failed_store;
 mod minority;
 mod overload;
 mod placement;
@@ -315,11 +316,10 @@ fn survives_as(
         };
         assert!(
             episode.verdict != Verdict::Failed,
-            "{:#?}\n{:#?}\nkept in {:?}\nagain: {}",
-            episode.report.anomalies,
-            episode.oddities,
+            "kept in {:?}\nagain: {}\n{}",
             episode.kept,
-            settings.replay()
+            settings.replay(),
+            violations(&episode)
         );
         for (kind, why) in &episode.cannot {
             eprintln!("not tested on this machine: {kind}: {why}");
@@ -343,6 +343,17 @@ fn survives_as(
         reasons = left;
     }
     panic!("proven nothing under {TRIES} seeds: {reasons:#?}");
+}
+
+/// One line for each anomaly and contract violation, because CI keeps only its log.
+fn violations(episode: &Episode) -> String {
+    let anomalies = episode.report.anomalies.iter().map(|anomaly| {
+        let (from, to) = anomaly.at;
+        let (from, to) = (Duration::from_nanos(from), Duration::from_nanos(to));
+        format!("{from:.3?} to {to:.3?}: {anomaly}")
+    });
+    let lines = anomalies.chain(episode.oddities.first.iter().cloned());
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 fn binary() -> Option<PathBuf> {

@@ -9,7 +9,7 @@ use crate::history::Bite;
 use crate::wait::wait_until;
 use crate::world::damage::{self, Target};
 use crate::world::disk::{Aftermath, PowerCut};
-use crate::world::shim::OP_SYNC;
+use crate::world::shim::{EIO, OP_SYNC};
 use crate::world::{DISK_FREE_BYTES_MIN, LOOK_MAX, proc};
 
 use super::FaultKind;
@@ -33,7 +33,6 @@ const SLOW_SYNC_MS: (u64, u64) = (3_000, 6_000);
 /// One slow disk in this many is only a little slow.
 const MILD_EVERY: u64 = 4;
 const MILD_SYNC_MS: (u64, u64) = (20, 400);
-const EIO: i32 = 5;
 
 /// One, a majority or all nodes lose their power.
 pub async fn power_loss(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {

@@ -382,6 +382,16 @@ impl World {
         shim.control(node).delay_syncs(delay).map(|()| true)
     }
 
+    /// Fails this node's next fsync of a RocksDB file or directory. Returns false if this world has no shim.
+    pub fn fail_database_sync(&self, node: u64) -> io::Result<bool> {
+        let Some(shim) = &self.shim else {
+            return Ok(false);
+        };
+        let operations = shim::OP_SYNC | shim::ONLY_DATABASE;
+        let control = shim.control(node);
+        control.fail(operations, 1, shim::EIO).map(|()| true)
+    }
+
     /// From now on this node's wall clock is so many seconds ahead, until [`World::heal`]. False if there is
     /// nothing here that bends clocks.
     pub fn set_clock(&self, node: u64, ahead_s: i64) -> io::Result<bool> {

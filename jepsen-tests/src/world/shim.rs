@@ -35,6 +35,9 @@ const CLOCK_READS_SHIFTED: u64 = 88;
 
 /// Which calls fail; a sum of these.
 pub const OP_SYNC: u64 = 1;
+/// Spares all files but RocksDB's.
+pub const ONLY_DATABASE: u64 = 8;
+pub const EIO: i32 = 5;
 
 /// The library, and each node's control file.
 #[derive(Debug)]

@@ -67,6 +67,8 @@ struct Writer {
     durable: u64,
     /// The value of `last` at the previous call to [`Journal::write_idle_buffer`].
     seen: u64,
+    /// An fsync has failed. Another one could report success although the data is lost.
+    has_failed: bool,
 }
 
 /// The active segment, which receives appends.
@@ -155,6 +157,7 @@ impl Journal {
                 written: found.last,
                 durable: found.last,
                 seen: found.last,
+                has_failed: false,
             }),
             pool: Mutex::new(pool),
             recycling: Mutex::default(),
@@ -377,11 +380,17 @@ impl Writer {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        // Erasure fsyncs too, so the writer thread may not know of the failure yet.
+        if self.has_failed {
+            return Err(io::Error::other("an earlier fsync has failed"));
+        }
         self.write_out()?;
         if let Some(current) = &self.current
             && self.durable < self.last
         {
-            current.file.sync_data()?;
+            let synced = current.file.sync_data();
+            self.has_failed = synced.is_err();
+            synced?;
             self.durable = self.last;
         }
         Ok(())
@@ -453,6 +462,23 @@ mod tests {
         drop(journal);
         let (journal, payloads) = begin(dir.path(), 39);
         assert_eq!((journal.last(), payloads.len()), (80, 41));
+    }
+
+    #[test]
+    fn a_failed_fsync_is_never_retried() {
+        let dir = tempfile::tempdir().unwrap();
+        let (journal, _) = begin(dir.path(), 0);
+        journal.append(b"lost").unwrap();
+        let swap = |file| {
+            let mut writer = journal.writer();
+            std::mem::replace(&mut writer.current.as_mut().unwrap().file, file)
+        };
+        // It accepts writes, and fails every fsync.
+        let null = File::options().write(true).open("/dev/null").unwrap();
+        let segment = swap(null);
+        assert!(journal.retire_all().is_err());
+        swap(segment);
+        assert!(journal.sync().is_err());
     }
 
     /// If replay ignored this, a segment could be recycled although its last records were never flushed.
