@@ -30,6 +30,9 @@ const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: usize = 20;
 /// The number of attempts during which a candidate yields to an active candidate with higher priority.
 const YIELDS_MAX: usize = 12;
+/// The number of yields after which a candidate yields only to nodes that also precede it without the leadership
+/// policy. Nodes learn of a handicap at different times, so two candidates may each rank the other first.
+const RANKED_YIELDS_MAX: usize = 2;
 /// The number of attempts during which a candidate yields to a node that claims to lead but has sent no
 /// append request yet.
 const WAITS_MAX: usize = 3;
@@ -48,7 +51,7 @@ pub(super) async fn campaign_in_turn(
         return;
     };
     request_missed_move(&group, &replica);
-    let Some(earlier_candidates) = earlier_candidates(&group, dead) else {
+    let Some(earlier_candidates) = earlier_candidates(&group, dead, false) else {
         return;
     };
     let stagger =
@@ -74,7 +77,7 @@ pub(super) async fn campaign_in_turn(
             || ctx.has_resigned(ctx.node());
         has_live_leader(&replica, &group, dead) || returned || is_out
     };
-    let mut waits = 0;
+    let (mut waits, mut yielded) = (0, 0);
     for tries in 0..ATTEMPTS_MAX {
         if let Some(dead) = dead
             && !confirm_dead(&replica, &group, dead).await
@@ -96,7 +99,8 @@ pub(super) async fn campaign_in_turn(
             dead = Some(gone);
         }
         // Recompute the order, so that candidates that yield to each other agree on it.
-        let Some(earlier_candidates) = self::earlier_candidates(&group, dead) else {
+        let is_disputed = yielded >= RANKED_YIELDS_MAX;
+        let Some(earlier_candidates) = self::earlier_candidates(&group, dead, is_disputed) else {
             return;
         };
         if is_over(dead) {
@@ -123,11 +127,11 @@ pub(super) async fn campaign_in_turn(
         }
         let is_led_unheard = others.iter().any(|other| other.leads_current_term(&group));
         waits += usize::from(is_led_unheard);
-        let yields = (is_led_unheard && waits <= WAITS_MAX)
-            || (tries < YIELDS_MAX
-                && others
-                    .iter()
-                    .any(|other| other.goes_before(&earlier_candidates, &group)));
+        let is_preceded = others
+            .iter()
+            .any(|other| other.goes_before(&earlier_candidates, &group));
+        yielded += usize::from(is_preceded);
+        let yields = (is_led_unheard && waits <= WAITS_MAX) || (tries < YIELDS_MAX && is_preceded);
         match dead {
             // A candidate that cannot win must not keep raising the term against one that can.
             Some(_) if others.iter().any(|other| other.is_ahead(&group)) => candidacy.withdraw(),
@@ -332,10 +336,15 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<VoterStatus>
     answers.into_iter().flatten().collect()
 }
 
-/// Returns the candidates with higher priority than this node, or `None` if this node is not a candidate. All
-/// nodes must compute the same order, or two would yield to each other. The preferred leader comes first
-/// while all replicas are up. Otherwise the failover order applies.
-fn earlier_candidates(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>> {
+/// Returns the candidates with higher priority than this node, or `None` if this node is not a candidate. The
+/// preferred leader comes first while all replicas are up. Otherwise the failover order applies. The leadership
+/// policy then sorts that order. With `is_disputed`, a candidate must be earlier both before and after the sorting,
+/// so that no two nodes yield to each other.
+fn earlier_candidates(
+    group: &Group,
+    dead: Option<NodeId>,
+    is_disputed: bool,
+) -> Option<Vec<NodeId>> {
     let replicas = group.holders()?;
     let is_up = |node: &NodeId| Some(*node) != dead && group.ctx.may_lead(group.id, *node);
     let up: Vec<NodeId> = replicas.iter().copied().filter(is_up).collect();
@@ -343,12 +352,13 @@ fn earlier_candidates(group: &Group, dead: Option<NodeId>) -> Option<Vec<NodeId>
         true => up,
         false => order(up, group.id.0),
     };
+    let unsorted_place = order.iter().position(|node| *node == group.ctx.node())?;
     let mut candidates = standings::candidates(&group.ctx, &order, replicas.len());
     policy::sort(&mut candidates);
-    let place = candidates
-        .iter()
-        .position(|it| it.node == group.ctx.node())?;
-    Some(candidates[..place].iter().map(|it| it.node).collect())
+    let nodes = candidates.iter().map(|it| it.node);
+    let earlier = nodes.take_while(|node| *node != group.ctx.node());
+    let is_kept = |node: &NodeId| !is_disputed || order[..unsorted_place].contains(node);
+    Some(earlier.filter(is_kept).collect())
 }
 
 /// Returns the order of candidates for a failover. The order is rotated by group id, which spreads a dead

@@ -124,6 +124,37 @@ fn short_reign(seed: u64) -> Result<(), String> {
     })
 }
 
+/// A node notices a jump of its own clock at once, and its peers only at their next poll. Until then, each of the
+/// two survivors may rank the other first.
+#[test]
+fn candidates_that_disagree_about_a_clock_elect_a_leader() {
+    for seed in SEEDS {
+        assert_eq!(disputed_order(seed), Ok(()), "seed {seed}");
+    }
+}
+
+fn disputed_order(seed: u64) -> Result<(), String> {
+    const HOUR_MS: i64 = 3_600_000;
+    const DISPUTE_MS_MAX: u64 = 1_500;
+    let mut world = World::new(Shape {
+        channels: 2 * FEW_CHANNELS,
+        ..many(seed)
+    });
+    world.watch(&world.ids());
+    all_led(&mut world, 2 * FEW_CHANNELS, WAIT_MS_MAX)?;
+    world.pass(SETTLE_MS)?;
+    let leaders = world.leaders();
+    let dead = leads_most(&leaders);
+    let wrong = world.ids().into_iter().find(|node| *node != dead);
+    accord_raft::sim::set_clock(wrong.ok_or("no node survives")?, HOUR_MS);
+    world.pass(100)?;
+    world.crash(dead, Loss::Nothing);
+    world.until("all have a leader again", DISPUTE_MS_MAX, |world| {
+        let led = world.leaders();
+        leaders.keys().all(|group| led.contains_key(group))
+    })
+}
+
 /// Found on real clusters: one group in thousands had no leader for 11 s, since the only replica that could win had
 /// led it itself, not yet confirmed, and never learned that it did not any more.
 #[test]
