@@ -233,6 +233,30 @@ fn removed_text_leaves_all_files_without_the_fast_path() {
     run(240, erases_on_request(false));
 }
 
+/// Erasure blanks the last entry, so it purges the whole log. A needless snapshot would leave data to erase.
+#[test]
+fn a_leadership_transfer_after_an_erasure_sends_no_snapshot() {
+    run(240, async {
+        let cluster = started(options(3)).await;
+        let api = cluster.api(1);
+        let channel = api.new_channel().await.unwrap();
+        api.post(&channel, "ann", &text("kept")).await.unwrap();
+        let stale = [("if-match", "\"99\"")];
+        let refused = api.post_with(&channel, "ann", "refused", &stale).await;
+        assert_eq!(refused.unwrap_err().status(), Some(412));
+        request_erasure(&api).await;
+        wait_erased(&api, 3).await;
+
+        let leader = api.leader_of(&channel, SOON).await.unwrap();
+        let logged = cluster.log(leader).len();
+        cluster.stop(leader, SOON).await.unwrap();
+        let others = cluster.apis(&cluster.others(leader));
+        fill(&others, &channel, "later", 2).await;
+        let log = cluster.log(leader);
+        assert!(!log[logged..].contains("sent a snapshot"), "{log}");
+    });
+}
+
 #[test]
 fn a_node_that_missed_a_deletion_and_a_request_erases_when_it_returns() {
     run(240, async {

@@ -37,6 +37,7 @@ use openraft::type_config::alias::SnapshotOf;
 use super::pipeline::Answer;
 use super::pipeline::Pipeline;
 use super::pipeline::Sent;
+use super::pipeline::has_committed_entry;
 use super::snapshot::SnapshotData;
 use super::snapshot::send_snapshot;
 use super::types::TypeConfig;
@@ -176,9 +177,17 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let peer = self.peer()?;
+        let sending = async {
+            // openraft probes only with entries. If its whole log is purged, it asks for a snapshot even though the
+            // follower may be up to date.
+            if has_committed_entry(self.group, &peer, vote, snapshot.meta.last_log_id).await {
+                return Ok(vote);
+            }
+            send_snapshot(peer, self.group, &self.network.copies, vote, snapshot).await
+        };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            result = send_snapshot(peer, self.group, &self.network.copies, vote, snapshot) => match result {
+            result = sending => match result {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
                     tracing::warn!(group = self.group, %error, "a snapshot was not taken");

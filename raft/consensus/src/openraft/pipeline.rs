@@ -25,6 +25,7 @@ use super::network::rpc_error;
 use super::network::unreachable;
 use super::types::LogId;
 use super::types::TypeConfig;
+use super::types::Vote;
 use super::wire;
 use super::wire::AppendRequest;
 use crate::copies::Copies;
@@ -208,6 +209,23 @@ async fn probe(group: u64, peer: &Peer, request: &AppendRequest) -> Result<usize
         }
     }
     Ok(known)
+}
+
+/// Returns whether the follower confirms that it has the committed entry `last`. If so, it commits that entry too.
+pub(super) async fn has_committed_entry(
+    group: u64,
+    peer: &Peer,
+    vote: Vote,
+    last: Option<LogId>,
+) -> bool {
+    let empty = AppendRequest {
+        vote,
+        prev_log_id: last,
+        leader_commit: last,
+        entries: Vec::new(),
+    };
+    let mut sent = Sent::new(group, peer, Traffic::Live(group), empty);
+    matches!(sent.answer().await, Ok(Ok(matching)) if matching == last)
 }
 
 /// The id that precedes the entry at this place of the request.
