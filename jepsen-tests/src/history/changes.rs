@@ -28,6 +28,11 @@ pub enum Event {
         max_age_ms: Option<u64>,
     },
     Write(Write),
+    /// The author's next append to its open stream got `not-streaming`.
+    AppendRejected {
+        seq: u64,
+        at: Nanos,
+    },
     Read(Read),
     /// A follower discards its messages. It continues from this page, or from position 0.
     Reload {

@@ -277,6 +277,16 @@ const CASES: &[Case] = &[
         &[P23],
     ),
     (
+        "a stream is interrupted without a fault",
+        |it| interrupt_stream(it, &[]),
+        &[P20, P22],
+    ),
+    (
+        "one wrong clock interrupts a stream",
+        |it| interrupt_stream(it, &[1]),
+        &[P20, P22],
+    ),
+    (
         "a young message expires before a clock jumps",
         |it| {
             it.faults.push(fault("clock_jump", 3 * SECOND, 4 * SECOND));
@@ -419,6 +429,11 @@ const ALLOWED: &[Case] = &[
             it.faults.push(fault("clock_jump", SECOND, 2 * SECOND));
             read_expired(it, 2 * SECOND);
         },
+        &[],
+    ),
+    (
+        "two wrong clocks interrupt a stream",
+        |it| interrupt_stream(it, &[1, 2]),
         &[],
     ),
     (
@@ -661,6 +676,35 @@ fn read_expired(history: &mut History, returned: Nanos) {
     add(history, EXPIRING, Event::Read(expired(returned)));
 }
 
+/// Adds a channel whose stream is interrupted while the clocks of `jumped` are wrong. Its author then stops it.
+fn interrupt_stream(history: &mut History, jumped: &[u64]) {
+    const STREAMING: u32 = 4;
+    if !jumped.is_empty() {
+        let mut jump = fault("clock_jump", 20, 30);
+        jump.nodes = jumped.to_vec();
+        history.faults.push(jump);
+    }
+    add(history, STREAMING, created(STREAMING, None));
+    let post = Op::Post {
+        text: "a".into(),
+        data: None,
+        thread: None,
+        streaming: true,
+    };
+    add(history, STREAMING, acknowledged(10, post, pos("1")));
+    add(history, STREAMING, Event::AppendRejected { seq: 1, at: 40 });
+    let fields = json!({"message": "a", "interrupted": true, "updated": "1.1"});
+    let interrupted = [message(1, fields)];
+    let mut read = latest("1.1", interrupted.to_vec(), false);
+    (read.invoked, read.returned) = (50, 55);
+    add(history, STREAMING, Event::Read(read));
+    if jumped.len() > 1 {
+        let stop = acknowledged(60, Op::Stop { seq: 1 }, pos("1.1"));
+        add(history, STREAMING, stop);
+    }
+    add_finals_at(history, STREAMING, "1.1", &interrupted);
+}
+
 fn rename(history: &mut History, invoked: Nanos, name: &str, acknowledged: Option<Nanos>) {
     let rename = Rename {
         id: "renamed".into(),
@@ -688,11 +732,15 @@ fn reuse_name(history: &mut History, invoked: Nanos, id: &str) {
 }
 
 fn add_finals(history: &mut History, channel: u32, messages: &[Message]) {
+    add_finals_at(history, channel, "4", messages);
+}
+
+fn add_finals_at(history: &mut History, channel: u32, at: &str, messages: &[Message]) {
     for node in NODES {
         let read = Read {
             node,
             query: Query::Final,
-            ..latest("4", messages.to_vec(), false)
+            ..latest(at, messages.to_vec(), false)
         };
         add(history, channel, Event::Read(read));
     }

@@ -12,7 +12,7 @@ const MS: Nanos = 1_000_000;
 /// Nodes round their times to milliseconds.
 const ROUNDING: Nanos = 2 * MS;
 /// How long a node may keep the time of a clock fault that has ended (docs/adr/0029).
-const CLOCK_MEMORY: Nanos = 60_000 * MS;
+pub(super) const CLOCK_MEMORY: Nanos = 60_000 * MS;
 /// A skewed clock is off by at most a tenth of the fault's duration. One clock may stamp a message early while
 /// another expires it early, so the age is off by at most a fifth.
 const SKEW_DIVISOR: Nanos = 5;

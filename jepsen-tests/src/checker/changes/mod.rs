@@ -9,6 +9,7 @@
 mod deletion;
 mod expiry;
 mod followers;
+mod interruptions;
 mod messages;
 mod model;
 mod names;
@@ -54,6 +55,7 @@ pub fn check(history: &History, report: &mut Report) {
         positions::check(&channel, &mut findings);
         reads::check(&channel, &history.faults, &mut findings);
         followers::check(&channel, history.ending.is_some(), &mut findings);
+        interruptions::check(&channel, &mut findings);
         deletion::check(&channel, &mut findings);
         names::check(&channel, &mut findings);
         let shows_trim = channel.reads().any(|read| reads::oldest(read) > Some(1));
@@ -83,7 +85,8 @@ fn by_channel(history: &History) -> impl Iterator<Item = (u32, Channel<'_>)> {
         events.entry(*channel).or_default().push(event);
     }
     let channels = events.into_iter();
-    channels.map(|(number, events)| (number, Channel::new(events)))
+    let until = interruptions::possible_until(history);
+    channels.map(move |(number, events)| (number, Channel::new(events, until)))
 }
 
 /// Collects the anomalies of one channel.

@@ -34,6 +34,8 @@ pub struct Versions<'h> {
     pub appends: BTreeMap<u64, &'h str>,
     /// The acknowledged replies.
     pub replies: Vec<u64>,
+    /// It is a stream that was open while the cluster's time may have jumped.
+    may_expire: bool,
 }
 
 /// A value that a write has set, or may have set.
@@ -56,7 +58,8 @@ pub struct Content {
 }
 
 impl<'h> Channel<'h> {
-    pub fn new(events: Vec<&'h Event>) -> Self {
+    /// The cluster may have interrupted any stream that was open at or before `interruptions_until`.
+    pub fn new(events: Vec<&'h Event>, interruptions_until: Option<Nanos>) -> Self {
         let mut channel = Self {
             events: events.clone(),
             id: "",
@@ -89,8 +92,17 @@ impl<'h> Channel<'h> {
                 _ => {}
             }
         }
+        if let Some(until) = interruptions_until {
+            let all = channel.messages.values_mut().chain(&mut channel.uncertain);
+            all.for_each(|versions| versions.allow_interruption(until));
+        }
         channel.frontier = channel.sightings();
         channel
+    }
+
+    /// Whether the cluster may have interrupted this stream by itself.
+    pub fn may_be_interrupted(&self, seq: u64) -> bool {
+        self.messages.get(&seq).is_some_and(|it| it.may_expire)
     }
 
     pub fn has_retention(&self) -> bool {
@@ -165,6 +177,7 @@ impl<'h> Channel<'h> {
             reactions: BTreeMap::new(),
             appends: BTreeMap::new(),
             replies: Vec::new(),
+            may_expire: false,
         };
         let Some(ack) = write.ack() else {
             return self.uncertain.push(versions);
@@ -208,6 +221,24 @@ impl<'h> Versions<'h> {
         let mut reactions = self.reactions.values().flat_map(BTreeMap::values);
         possible(&self.contents, pos, time).len() == 1
             && reactions.all(|steps| possible(steps, pos, time).len() == 1)
+    }
+
+    /// Adds a possible interruption after each version that was streaming by the time `until`.
+    fn allow_interruption(&mut self, until: Nanos) {
+        for step in std::mem::take(&mut self.contents) {
+            let interruption = (step.value.streaming && step.invoked <= until).then(|| Step {
+                value: Content {
+                    streaming: false,
+                    interrupted: true,
+                    ..step.value.clone()
+                },
+                invoked: step.invoked,
+                pos: None,
+            });
+            self.may_expire |= interruption.is_some();
+            self.contents.push(step);
+            self.contents.extend(interruption);
+        }
     }
 
     fn add_change(&mut self, write: &'h Write) {

@@ -29,6 +29,10 @@ pub(super) fn check(channel: &Channel<'_>, findings: &mut Findings<'_>) {
         let Some(ack) = write.ack() else {
             continue;
         };
+        // Stopping an interrupted stream changes nothing, so it has no position of its own.
+        if matches!(write.op, Op::Stop { seq } if channel.may_be_interrupted(seq)) {
+            continue;
+        }
         let seen = channel.seen_before(write.invoked);
         let is_exact = write.op.has_exact_ack();
         if ack.pos <= seen || (is_exact && !acknowledged.insert(ack.pos)) {

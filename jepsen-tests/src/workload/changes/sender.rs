@@ -244,7 +244,17 @@ impl Sender {
             "not-streaming" => first.record.is_none(),
             _ => self.target.explains(*status),
         });
-        if !is_expected {
+        let is_not_streaming =
+            matches!(rejection, Failure::Rejected { problem, .. } if problem == "not-streaming");
+        if let Op::Append { seq, .. } = first.op
+            && is_not_streaming
+            && !is_expected
+        {
+            // The checker decides whether a clock fault explains it.
+            let at = self.context.clock.now();
+            let entry = self.target.entry(Event::AppendRejected { seq, at });
+            self.context.recorder.change(entry);
+        } else if !is_expected {
             self.context.odd(format!(
                 "node {}: {:?} by {}: {rejection:?}",
                 node.id, first.op, self.user
