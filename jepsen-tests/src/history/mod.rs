@@ -251,6 +251,9 @@ pub struct FaultRecord {
     pub began: Nanos,
     /// When it was undone; none if the run ended first.
     pub ended: Option<Nanos>,
+    /// For `clock_jump`: how far each clock was set ahead. Negative if it was set back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clock_offsets_ms: Vec<i64>,
     /// Whether it took effect, and by what that was seen.
     pub bite: Bite,
 }

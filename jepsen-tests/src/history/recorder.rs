@@ -328,6 +328,7 @@ mod tests {
                 nodes: vec![1],
                 began,
                 ended: None,
+                clock_offsets_ms: Vec::new(),
                 bite: Bite::No {
                     evidence: String::new(),
                 },

@@ -111,6 +111,7 @@ pub fn small() -> History {
             nodes: vec![2],
             began: 30,
             ended: Some(35),
+            clock_offsets_ms: Vec::new(),
             bite: Bite::Yes {
                 evidence: "it was reaped".to_owned(),
             },
@@ -279,13 +280,15 @@ fn fault() -> impl Strategy<Value = FaultRecord> {
         text().prop_map(|evidence| Bite::No { evidence }),
     ];
     let times = (any::<u64>(), option::of(any::<u64>()));
-    (text(), text(), vec(any::<u64>(), 0..3), times, bite).prop_map(
-        |(kind, detail, nodes, (began, ended), bite)| FaultRecord {
+    let (nodes, offsets) = (vec(any::<u64>(), 0..3), vec(any::<i64>(), 0..3));
+    (text(), text(), nodes, times, offsets, bite).prop_map(
+        |(kind, detail, nodes, (began, ended), clock_offsets_ms, bite)| FaultRecord {
             kind,
             detail,
             nodes,
             began,
             ended,
+            clock_offsets_ms,
             bite,
         },
     )

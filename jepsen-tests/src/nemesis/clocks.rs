@@ -23,6 +23,7 @@ pub async fn jump(strike: &mut Strike<'_>) -> Result<Struck, StrikeError> {
     let strobe = strike.rng.below(3) == 0;
     let offsets: Vec<i64> = victims.iter().map(|_| offset_ns(strike)).collect();
     let before = done(strike, &victims)?;
+    strike.clock_offsets_ms = offsets.iter().map(|ns| ns / 1_000_000).collect();
     strike.begin();
     set(strike, &victims, &offsets)?;
     let mut jumps = 1;

@@ -116,6 +116,7 @@ async fn run_step<'a>(
         nodes,
         began: strike.began(),
         ended: Some(clock.now()),
+        clock_offsets_ms: strike.clock_offsets_ms,
         bite,
     }
 }

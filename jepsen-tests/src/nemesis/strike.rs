@@ -62,6 +62,8 @@ pub struct Strike<'a> {
     pub world: &'a World,
     pub step: PlannedFault,
     pub rng: Rng,
+    /// The clock jumps to record in the history, even if the strike fails.
+    pub clock_offsets_ms: Vec<i64>,
     clock: &'a RunClock,
     leader: &'a Leader<'a>,
     pause_clients: &'a PauseClients<'a>,
@@ -88,6 +90,7 @@ impl<'a> Strike<'a> {
             world,
             step,
             rng: Rng::new(step.seed),
+            clock_offsets_ms: Vec::new(),
             clock,
             leader,
             pause_clients,

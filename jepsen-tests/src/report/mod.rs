@@ -173,6 +173,7 @@ mod tests {
                 nodes: vec![2],
                 began: 1_500_000_000,
                 ended: None,
+                clock_offsets_ms: Vec::new(),
                 bite: Bite::No {
                     evidence: "it was dead".to_owned(),
                 },

@@ -588,6 +588,7 @@ mod tests {
                 nodes: vec![2],
                 began: 1_100_000_000,
                 ended: None,
+                clock_offsets_ms: Vec::new(),
                 bite: Bite::Yes {
                     evidence: String::new(),
                 },

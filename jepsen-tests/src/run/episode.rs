@@ -548,6 +548,7 @@ mod tests {
             nodes: vec![1],
             began: 0,
             ended: None,
+            clock_offsets_ms: Vec::new(),
             bite: if bit {
                 Bite::Yes { evidence }
             } else {

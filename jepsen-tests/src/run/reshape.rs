@@ -218,6 +218,7 @@ impl Script<'_> {
             nodes,
             began: if is_from_start { 0 } else { began },
             ended: Some(now),
+            clock_offsets_ms: Vec::new(),
             bite: Bite::Yes { evidence },
         });
         self.records.sort_by_key(|record| record.began);

@@ -271,6 +271,7 @@ mod tests {
             nodes: nodes.to_vec(),
             began: 0,
             ended: Some(ended_ms * MS),
+            clock_offsets_ms: Vec::new(),
             bite: if bit {
                 Bite::Yes { evidence }
             } else {

@@ -17,6 +17,8 @@ const PERMANENT: u32 = 0;
 const TRIMMED: u32 = 1;
 const DELETED: u32 = 2;
 const EXPIRING: u32 = 3;
+const STREAMING: u32 = 4;
+const HOUR_MS: i64 = 3_600_000;
 const SECOND: Nanos = 1_000_000_000;
 /// Writes begin at multiples of 10 and take 5. Everything that is read begins after them, at this time.
 const LATER: Nanos = 500;
@@ -278,12 +280,22 @@ const CASES: &[Case] = &[
     ),
     (
         "a stream is interrupted without a fault",
-        |it| interrupt_stream(it, &[]),
+        |it| interrupt_stream(it, 20, &[]),
         &[P20, P22],
     ),
     (
         "one wrong clock interrupts a stream",
-        |it| interrupt_stream(it, &[1]),
+        |it| interrupt_stream(it, 20, &[HOUR_MS]),
+        &[P20, P22],
+    ),
+    (
+        "a jump of one minute interrupts a stream",
+        |it| interrupt_stream(it, 20, &[60_000, 60_000]),
+        &[P20, P22],
+    ),
+    (
+        "a stream is interrupted before two clocks jump",
+        |it| interrupt_stream(it, 58, &[HOUR_MS, HOUR_MS]),
         &[P20, P22],
     ),
     (
@@ -432,8 +444,17 @@ const ALLOWED: &[Case] = &[
         &[],
     ),
     (
-        "two wrong clocks interrupt a stream",
-        |it| interrupt_stream(it, &[1, 2]),
+        "two clocks that jump forward interrupt a stream, and its author then stops it",
+        |it| {
+            interrupt_stream(it, 20, &[HOUR_MS, HOUR_MS]);
+            let stop = acknowledged(60, Op::Stop { seq: 1 }, pos("1.1"));
+            add(it, STREAMING, stop);
+        },
+        &[],
+    ),
+    (
+        "two clocks that return from the past interrupt a stream",
+        |it| interrupt_stream(it, 5, &[-HOUR_MS, -HOUR_MS]),
         &[],
     ),
     (
@@ -676,12 +697,12 @@ fn read_expired(history: &mut History, returned: Nanos) {
     add(history, EXPIRING, Event::Read(expired(returned)));
 }
 
-/// Adds a channel whose stream is interrupted while the clocks of `jumped` are wrong. Its author then stops it.
-fn interrupt_stream(history: &mut History, jumped: &[u64]) {
-    const STREAMING: u32 = 4;
-    if !jumped.is_empty() {
-        let mut jump = fault("clock_jump", 20, 30);
-        jump.nodes = jumped.to_vec();
+/// Adds a channel whose stream begins at time 10 and is interrupted by time 40. One clock jumps for each offset.
+fn interrupt_stream(history: &mut History, jumped_at: Nanos, offsets_ms: &[i64]) {
+    if !offsets_ms.is_empty() {
+        let mut jump = fault("clock_jump", jumped_at, jumped_at + 10);
+        jump.nodes = NODES[..offsets_ms.len()].to_vec();
+        jump.clock_offsets_ms = offsets_ms.to_vec();
         history.faults.push(jump);
     }
     add(history, STREAMING, created(STREAMING, None));
@@ -698,10 +719,6 @@ fn interrupt_stream(history: &mut History, jumped: &[u64]) {
     let mut read = latest("1.1", interrupted.to_vec(), false);
     (read.invoked, read.returned) = (50, 55);
     add(history, STREAMING, Event::Read(read));
-    if jumped.len() > 1 {
-        let stop = acknowledged(60, Op::Stop { seq: 1 }, pos("1.1"));
-        add(history, STREAMING, stop);
-    }
     add_finals_at(history, STREAMING, "1.1", &interrupted);
 }
 

@@ -144,6 +144,7 @@ impl System {
             nodes: vec![node as u64 + 1],
             began,
             ended: Some(self.now),
+            clock_offsets_ms: Vec::new(),
             bite: Bite::Yes {
                 evidence: String::new(),
             },

@@ -179,6 +179,7 @@ pub fn fault(kind: &str, began: Nanos, ended: Nanos) -> FaultRecord {
         nodes: vec![1],
         began,
         ended: Some(ended),
+        clock_offsets_ms: Vec::new(),
         bite: Bite::Yes {
             evidence: "it was seen".to_owned(),
         },

@@ -85,8 +85,8 @@ fn by_channel(history: &History) -> impl Iterator<Item = (u32, Channel<'_>)> {
         events.entry(*channel).or_default().push(event);
     }
     let channels = events.into_iter();
-    let until = interruptions::possible_until(history);
-    channels.map(move |(number, events)| (number, Channel::new(events, until)))
+    let jumps = interruptions::possible_period(history);
+    channels.map(move |(number, events)| (number, Channel::new(events, jumps.as_ref())))
 }
 
 /// Collects the anomalies of one channel.

@@ -1,6 +1,7 @@
 //! The versions that a channel's messages went through, derived from the writes alone.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
@@ -34,14 +35,15 @@ pub struct Versions<'h> {
     pub appends: BTreeMap<u64, &'h str>,
     /// The acknowledged replies.
     pub replies: Vec<u64>,
-    /// It is a stream that was open while the cluster's time may have jumped.
-    may_expire: bool,
+    /// The earliest time at which a jump of the cluster's time may have interrupted this stream.
+    interruptible_from: Option<Nanos>,
 }
 
 /// A value that a write has set, or may have set.
 pub struct Step<T> {
     pub value: T,
     pub invoked: Nanos,
+    acknowledged: Option<Nanos>,
     /// The write took effect at or before this position. None if its outcome is unknown.
     pub pos: Option<Pos>,
 }
@@ -58,8 +60,8 @@ pub struct Content {
 }
 
 impl<'h> Channel<'h> {
-    /// The cluster may have interrupted any stream that was open at or before `interruptions_until`.
-    pub fn new(events: Vec<&'h Event>, interruptions_until: Option<Nanos>) -> Self {
+    /// The cluster may have interrupted any stream that was open during `time_jumps`.
+    pub fn new(events: Vec<&'h Event>, time_jumps: Option<&RangeInclusive<Nanos>>) -> Self {
         let mut channel = Self {
             events: events.clone(),
             id: "",
@@ -92,17 +94,18 @@ impl<'h> Channel<'h> {
                 _ => {}
             }
         }
-        if let Some(until) = interruptions_until {
+        if let Some(period) = time_jumps {
             let all = channel.messages.values_mut().chain(&mut channel.uncertain);
-            all.for_each(|versions| versions.allow_interruption(until));
+            all.for_each(|versions| versions.allow_interruption(period));
         }
         channel.frontier = channel.sightings();
         channel
     }
 
-    /// Whether the cluster may have interrupted this stream by itself.
-    pub fn may_be_interrupted(&self, seq: u64) -> bool {
-        self.messages.get(&seq).is_some_and(|it| it.may_expire)
+    /// Whether the cluster may have interrupted this stream by itself, at or before `time`.
+    pub fn may_be_interrupted(&self, seq: u64, time: Nanos) -> bool {
+        let from = self.messages.get(&seq).and_then(|it| it.interruptible_from);
+        from.is_some_and(|from| from <= time)
     }
 
     pub fn has_retention(&self) -> bool {
@@ -177,7 +180,7 @@ impl<'h> Channel<'h> {
             reactions: BTreeMap::new(),
             appends: BTreeMap::new(),
             replies: Vec::new(),
-            may_expire: false,
+            interruptible_from: None,
         };
         let Some(ack) = write.ack() else {
             return self.uncertain.push(versions);
@@ -223,19 +226,30 @@ impl<'h> Versions<'h> {
             && reactions.all(|steps| possible(steps, pos, time).len() == 1)
     }
 
-    /// Adds a possible interruption after each version that was streaming by the time `until`.
-    fn allow_interruption(&mut self, until: Nanos) {
-        for step in std::mem::take(&mut self.contents) {
-            let interruption = (step.value.streaming && step.invoked <= until).then(|| Step {
+    /// Adds a possible interruption after each streaming version that may have been current during `period`.
+    fn allow_interruption(&mut self, period: &RangeInclusive<Nanos>) {
+        let mut steps = std::mem::take(&mut self.contents).into_iter().peekable();
+        while let Some(step) = steps.next() {
+            let next = steps.peek();
+            let replaced = next.and_then(|it| it.acknowledged);
+            let is_exposed = step.value.streaming
+                && step.invoked <= *period.end()
+                && replaced.is_none_or(|at| at >= *period.start());
+            let from = step.invoked.max(*period.start());
+            let interruption = is_exposed.then(|| Step {
                 value: Content {
                     streaming: false,
                     interrupted: true,
                     ..step.value.clone()
                 },
-                invoked: step.invoked,
+                // The steps must stay sorted by this time.
+                invoked: next.map_or(from, |next| from.min(next.invoked)),
+                acknowledged: None,
                 pos: None,
             });
-            self.may_expire |= interruption.is_some();
+            if is_exposed {
+                self.interruptible_from.get_or_insert(from);
+            }
             self.contents.push(step);
             self.contents.extend(interruption);
         }
@@ -254,6 +268,7 @@ impl<'h> Versions<'h> {
                 let off = Step {
                     value: false,
                     invoked: 0,
+                    acknowledged: Some(0),
                     pos: Some(Pos::default()),
                 };
                 let steps = self.reactions.entry(key).or_default().entry(&write.user);
@@ -297,6 +312,7 @@ impl<T> Step<T> {
         Self {
             value,
             invoked: write.invoked,
+            acknowledged: write.ack().map(|ack| ack.received),
             pos: write.ack().map(|ack| ack.pos),
         }
     }

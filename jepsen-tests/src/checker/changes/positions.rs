@@ -30,7 +30,7 @@ pub(super) fn check(channel: &Channel<'_>, findings: &mut Findings<'_>) {
             continue;
         };
         // Stopping an interrupted stream changes nothing, so it has no position of its own.
-        if matches!(write.op, Op::Stop { seq } if channel.may_be_interrupted(seq)) {
+        if matches!(write.op, Op::Stop { seq } if channel.may_be_interrupted(seq, ack.received)) {
             continue;
         }
         let seen = channel.seen_before(write.invoked);

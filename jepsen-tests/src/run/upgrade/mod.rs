@@ -157,6 +157,7 @@ impl Operator<'_> {
                 nodes: vec![node],
                 began,
                 ended: Some(self.context.clock.now()),
+                clock_offsets_ms: Vec::new(),
                 bite: Bite::Yes { evidence },
             });
             moment(DWELL).await;
