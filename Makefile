@@ -169,7 +169,7 @@ check: setup ## Check formatting, lints, documentation and dependencies; changes
 	else \
 		echo "check: cargo-deny is not installed, so deny.toml was not checked (cargo install cargo-deny)"; \
 	fi
-	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/run examples/run examples/check web/check web/vendor/sync \
+	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/* examples/run examples/check web/check web/vendor/sync \
 		packaging/*.sh packaging/debian/{*.sh,p*} packaging/systemd/backup tests/install/check; fi
 
 .PHONY: fix
