@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use accord_jepsen::world::{NetworkKind, World, WorldOptions};
 use accord_jepsen::{Api, ApiError, ChannelRef, post_until_acknowledged, wait_until};
-use accord_storage::EXIT_CODE_FATAL;
 use futures_util::future::{join, join_all};
 
 use super::binary;
 use super::scenario::{SOON, channels, run};
 
+const EXIT_CODE_FATAL: i32 = 70;
 const CLIENTS: usize = 8;
 
 #[test]
