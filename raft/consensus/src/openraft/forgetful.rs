@@ -16,6 +16,9 @@ use accord_storage::GroupId;
 use accord_storage::Options;
 use accord_storage::Store;
 use accord_transport::NodeId;
+use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use openraft::EntryPayload;
 use openraft::Raft;
 use openraft::RaftNetworkFactory;
@@ -24,9 +27,9 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RPCError;
 use openraft::errors::ReplicationClosed;
 use openraft::errors::StreamingError;
-use openraft::errors::Unreachable;
 use openraft::impls::EmptyNode;
 use openraft::network::RPCOption;
+use openraft::network::stream_append_sequential;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::AppendEntriesRequest;
 use openraft::raft::AppendEntriesResponse;
@@ -38,6 +41,8 @@ use tokio::sync::watch;
 
 use super::config::config;
 use super::log_store::LogStore;
+use super::network::end_when_behind;
+use super::pipeline::Answer;
 use super::snapshot::SnapshotData;
 use super::state_machine::StateMachine;
 use super::types;
@@ -173,6 +178,17 @@ impl RaftNetworkV2<TypeConfig> for Client {
         Ok(answer)
     }
 
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Answer>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = Request> + Send + Unpin + 'static,
+    {
+        stream_append_sequential(self, end_when_behind(input), option)
+    }
+
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -183,13 +199,18 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn full_snapshot(
         &mut self,
-        _vote: Vote,
-        _snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let nothing = anyerror::AnyError::error("nothing is purged here");
-        Err(Unreachable::new(&nothing).into())
+        let last = types::stored_log_id(&snapshot.meta.last_log_id.unwrap());
+        let log = (0..=last.index).map(|index| {
+            let term = if index < ENTRIES { 1 } else { last.term };
+            types::log_id(storage::LogId { term, index })
+        });
+        self.follower.change(|memory| memory.log = log.collect());
+        Ok(SnapshotResponse::new(vote))
     }
 }
 
@@ -277,6 +298,16 @@ impl Cluster {
         written.expect("the leader goes on").log_id
     }
 
+    /// Requests a purge through the applied entry `last`. The leader postpones it while a stream needs the entries.
+    async fn request_purge(&self, last: LogId) {
+        self.raft.trigger().snapshot().await.unwrap();
+        let mut metrics = self.raft.data_metrics();
+        while metrics.borrow_watched().snapshot != Some(last) {
+            metrics.changed().await.unwrap();
+        }
+        self.raft.trigger().purge_log(last.index()).await.unwrap();
+    }
+
     /// Sends heartbeats until the third says so. The leader takes the answers in an order of its
     /// own, so one may say what the one before it said.
     async fn heartbeats_until(&self, done: impl Fn(&Memory) -> bool) {
@@ -362,4 +393,28 @@ async fn a_loss_that_an_older_answer_denies_is_found_again_and_does_not_stop_the
         .await;
     cluster.third.change(|third| third.is_kept = false);
     cluster.write_with_the_third().await;
+}
+
+/// A heartbeat reports the loss, and the leader purges its log and sends a snapshot. The old append stream resumes
+/// only then. Its entries are gone, but the follower no longer reports a conflict.
+#[tokio::test]
+async fn a_stream_that_a_snapshot_has_overtaken_is_replaced() {
+    let cluster = Cluster::start(None).await;
+    let matched = Some(cluster.write().await);
+    cluster
+        .heartbeats_until(|third| third.believed == matched)
+        .await;
+    let keeps: Keeps = Box::new(|_, asked| asked == Asked::Entries);
+    cluster.third.change(|third| third.keeps = Some(keeps));
+    cluster.write().await;
+    cluster.until(|third| third.is_kept).await;
+    let last = cluster.write().await;
+    cluster.request_purge(last).await;
+    cluster.third.change(|third| third.log.clear());
+    cluster
+        .heartbeats_until(|third| third.believed == Some(last))
+        .await;
+    cluster.third.change(|third| third.is_kept = false);
+    let written = tokio::time::timeout(Duration::from_secs(60), cluster.write_with_the_third());
+    written.await.expect("the follower receives entries again");
 }

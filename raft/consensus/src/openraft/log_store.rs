@@ -62,8 +62,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let entries = self.read(start, end, REQUEST_BYTES_MAX)?;
-        // A replication stream may be behind a purge. Entries that do not begin where it asked would
-        // leave a hole in what it sends; none at all make it ask the follower where it stands.
+        // A replication stream may be behind a purge. Later entries would leave a gap, so it gets none. It then
+        // sends an empty request, and `end_when_behind` ends it.
         match entries.first() {
             Some(first) if first.log_id.index() != start => Ok(Vec::new()),
             _ => Ok(entries),

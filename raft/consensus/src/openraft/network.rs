@@ -3,6 +3,8 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::task::Poll;
+use std::task::ready;
 use std::time::Duration;
 
 use accord_transport::CallError;
@@ -140,7 +142,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 peer,
                 Arc::clone(&self.network.overdue_purge),
                 self.network.copies.clone(),
-                input,
+                end_when_behind(input),
             )
             .answers()
             .boxed(),
@@ -217,6 +219,30 @@ impl RaftNetworkV2<TypeConfig> for Client {
         // A dead peer costs three tries a second; a link that comes up again is noticed as soon.
         Some(Backoff::new(std::iter::repeat(Duration::from_millis(300))))
     }
+}
+
+/// Ends a stream after an empty request that is behind the commit index. openraft then starts the next stream from its
+/// current state of the follower.
+///
+/// When a heartbeat shows that a follower has lost its log, openraft may purge the entries that the running stream
+/// needs. That stream then yields empty requests forever, and a follower that has installed a snapshot accepts them.
+/// openraft 0.10.2 ends such a stream itself.
+pub(super) fn end_when_behind(
+    input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin {
+    let mut input = Some(input);
+    futures_util::stream::poll_fn(move |context| {
+        let Some(requests) = &mut input else {
+            return Poll::Ready(None);
+        };
+        let request = ready!(requests.poll_next_unpin(context));
+        if (request.as_ref())
+            .is_some_and(|it| it.entries.is_empty() && it.prev_log_id < it.leader_commit)
+        {
+            input = None;
+        }
+        Poll::Ready(request)
+    })
 }
 
 pub(super) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
