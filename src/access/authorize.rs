@@ -237,6 +237,19 @@ impl Caller {
         }
     }
 
+    /// Whether the caller may learn the ids of the channels that `name` has left in a server. Those channels no longer
+    /// admit `name`, and may have been deleted.
+    pub fn may_see_departures(&self, access: &Access, name: &Username, server: Id) -> bool {
+        let scope = Scope::Server(server);
+        let Ok(rights) = self.inherited_rights(access, scope) else {
+            return false;
+        };
+        self.user() == Some(name)
+            || rights.allow(Right::Read)
+                && self.borrowed_name(access, scope) == Some(name)
+                && self.check_name(access, name, scope).is_ok()
+    }
+
     /// Whether the caller may see and cancel other users' scheduled messages and agent jobs.
     pub fn can_act_for_others(&self, access: &Access, scope: Scope) -> bool {
         let has = |right| self.check(access, right, scope).is_ok();

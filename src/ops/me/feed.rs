@@ -1,7 +1,7 @@
 //! Turns the changes to one user's memberships into the frames of a `me` socket.
 //!
-//! A feed compares the directory with what it has sent, so a slow reader skips intermediate states. A membership
-//! that begins and ends between two comparisons has no frame.
+//! A feed compares the directory with what it has sent, so a slow reader skips intermediate states. The client
+//! may have listed such a state. So the feed also reports each departure, even of a channel that it has never sent.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -53,7 +53,8 @@ pub struct Subscription {
 impl Subscription {
     /// Loads the user's memberships, and starts to report changes to them.
     pub async fn start(app: &Arc<App>, me: Me) -> Result<Subscription, Problem> {
-        let mailbox = Arc::<Mailbox>::default();
+        let departures = app.node.departure_count().map_err(read_failed)?;
+        let mailbox = Arc::new(Mailbox::new(departures));
         app.watchers.add_user(me.user.as_str(), &mailbox);
         let mut feed = Feed {
             app: Arc::clone(app),
@@ -110,7 +111,7 @@ struct Sent {
     group: u64,
     member: Member,
     head: u64,
-    /// False for a direct conversation that the user has left.
+    /// False after `channel_removed`. A direct conversation that the user has left stays watched.
     is_shown: bool,
 }
 
@@ -118,13 +119,23 @@ impl Feed {
     async fn handle_news(&mut self) -> Result<(), Problem> {
         let News {
             heads,
-            changed,
+            mut changed,
             mut must_reload,
+            departed,
+            has_lost_departures,
             caller,
         } = self.mailbox.take().await;
+        if has_lost_departures {
+            let detail = "Too many memberships ended at once.";
+            return Err(Problem::new(Kind::OVERLOADED, detail));
+        }
         if let Some(caller) = caller {
             must_reload |= caller != self.me.caller || self.wider_rules()? != self.rules;
             self.me.caller = caller;
+        }
+        for ids in departed {
+            self.report_departure(ids).await;
+            changed.insert(ids);
         }
         if must_reload {
             self.reload().await?;
@@ -143,6 +154,17 @@ impl Feed {
             }
         }
         self.refresh(returned).await
+    }
+
+    /// Takes a channel off the client's list. The next comparison adds it again if the user has returned.
+    async fn report_departure(&mut self, ids: ChannelIds) {
+        let sent = self.channels.get_mut(&ids);
+        let was_shown = sent.is_some_and(|sent| std::mem::take(&mut sent.is_shown));
+        let Me { caller, user } = &self.me;
+        if was_shown || caller.may_see_departures(&self.app.access, user, ids.0) {
+            let channel = Uuid::from_bytes(ids.1);
+            self.send(&MeFrame::ChannelRemoved { channel }).await;
+        }
     }
 
     async fn reload(&mut self) -> Result<(), Problem> {

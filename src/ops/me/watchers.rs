@@ -3,7 +3,8 @@
 //! Heads are polled, so a commit does no work for unread counts. Each tick reads the heads of the channels that
 //! are awake, and of some sleeping ones, which a partition may have hidden while they were awake.
 //!
-//! Invariant: a mailbox holds at most one head per watched channel, and [`CHANGES_MAX`] changes.
+//! Invariant: a mailbox holds at most one head per watched channel, [`CHANGES_MAX`] changes and
+//! [`DEPARTURES_KEPT`] departures.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -15,6 +16,8 @@ use std::time::Duration;
 
 use accord_raft::Heads;
 use accord_raft::lock;
+use accord_raft::machine::directory::departures::DEPARTURES_KEPT;
+use accord_raft::machine::directory::departures::Departure;
 use accord_raft::machine::directory::members::ChannelIds;
 use accord_raft::machine::directory::visibility::Listed;
 use accord_raft::pause;
@@ -38,17 +41,31 @@ pub(super) struct News {
     pub(super) heads: BTreeMap<ChannelIds, u64>,
     pub(super) changed: BTreeSet<ChannelIds>,
     pub(super) must_reload: bool,
+    /// The channels that have left the user's list. They may have returned since.
+    pub(super) departed: BTreeSet<ChannelIds>,
+    /// Whether `departed` is incomplete.
+    pub(super) has_lost_departures: bool,
     /// The socket's caller, after a possible change to its rights.
     pub(super) caller: Option<Caller>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Mailbox {
     news: Mutex<News>,
     has_news: Notify,
+    /// The departures up to this number happened before the socket opened.
+    old_departures: u64,
 }
 
 impl Mailbox {
+    pub(super) fn new(old_departures: u64) -> Mailbox {
+        Mailbox {
+            news: Mutex::default(),
+            has_news: Notify::new(),
+            old_departures,
+        }
+    }
+
     pub(super) fn post(&self, add: impl FnOnce(&mut News)) {
         add(&mut lock(&self.news));
         self.has_news.notify_one();
@@ -134,17 +151,56 @@ impl Watchers {
     }
 
     async fn follow_relations(&self, app: &App) {
-        let mut seen = 0;
+        let (mut revision, mut departures) = (0, 0);
         loop {
-            match app.node.relations_changed(&mut seen).await {
-                Ok(Some(changes)) => self.post_changes(changes),
-                Ok(None) => {
+            let Ok(changes) = app.node.relations_changed(&mut revision).await else {
+                pause(RETRY_DELAY).await;
+                continue;
+            };
+            // Departures go first. A feed that saw the change first would report the departure twice.
+            match app.node.departures_after(departures) {
+                Ok(found) => {
+                    departures = found.last;
+                    if let Some(last_lost) = found.last_lost {
+                        self.post_lost_departures(last_lost);
+                    }
+                    self.post_departures(found.kept);
+                }
+                Err(_) => self.post_lost_departures(u64::MAX),
+            }
+            match changes {
+                Some(changes) => self.post_changes(changes),
+                None => {
                     for mailbox in lock(&self.users).values().flat_map(Mailboxes::values) {
                         mailbox.post(|news| news.must_reload = true);
                     }
                 }
-                Err(_) => pause(RETRY_DELAY).await,
             }
+        }
+    }
+
+    fn post_departures(&self, departures: Vec<Departure>) {
+        let users = lock(&self.users);
+        for departure in departures {
+            let mailboxes = users.get(&departure.user).into_iter();
+            let mailboxes = mailboxes.flat_map(Mailboxes::values);
+            for mailbox in mailboxes.filter(|it| departure.number > it.old_departures) {
+                mailbox.post(
+                    |news| match (news.departed.len() as u64) < DEPARTURES_KEPT {
+                        true => news.departed.extend([departure.channel]),
+                        false => news.has_lost_departures = true,
+                    },
+                );
+            }
+        }
+    }
+
+    /// Tells the feeds that departures up to the number `last` are unknown.
+    fn post_lost_departures(&self, last: u64) {
+        let users = lock(&self.users);
+        let mailboxes = users.values().flat_map(Mailboxes::values);
+        for mailbox in mailboxes.filter(|it| last > it.old_departures) {
+            mailbox.post(|news| news.has_lost_departures = true);
         }
     }
 

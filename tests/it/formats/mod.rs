@@ -39,6 +39,12 @@ const LEVEL_9: &str = concat!(
     "/tests/it/formats/level-9.tar.gz"
 );
 
+/// The node of [`LEVEL_8`], upgraded to feature level 10 and killed after bea left the public channel.
+const LEVEL_10: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/it/formats/level-10.tar.gz"
+);
+
 async fn start_from(fixture: &str) -> Cluster {
     start_nodes_from(3, fixture).await
 }
@@ -344,6 +350,29 @@ fn state_at_level_9_opens_whole() {
             added.unwrap().json::<Value>().unwrap()["sums"],
             json!({"n": 3})
         );
+    });
+}
+
+#[test]
+fn departures_at_level_10_open_whole() {
+    run(120, async {
+        let cluster = start_nodes_from(1, LEVEL_10).await;
+        let api = cluster.api(1);
+        let mine = api.all_pages("/api/me/channels?username=bea").await;
+        let mine: Vec<Value> = mine.unwrap();
+        assert_eq!(column(&mine, "name"), json!(["plans"]));
+        let protocol = [("sec-websocket-protocol", "accord.v1")];
+        let socket = api.connect_raw("/api/connect?me=true&username=bea", &protocol);
+        let mut socket = socket.await.unwrap();
+        assert_eq!(socket.frame().await.unwrap().raw["type"], "hello");
+        let [server, id] = ["server_id", "id"].map(|field| mine[0][field].as_str().unwrap());
+        let leave = format!("/api/servers/{server}/channels/{id}/members/bea?username=bea");
+        assert_eq!(
+            api.send("DELETE", &leave, &[], "").await.unwrap().status,
+            204
+        );
+        let removed = json!({ "type": "channel_removed", "channel": id });
+        assert_eq!(socket.frame().await.unwrap().raw, removed);
     });
 }
 

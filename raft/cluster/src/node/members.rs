@@ -7,6 +7,8 @@ use accord_machine::directory::ChangeMember;
 use accord_machine::directory::Object;
 use accord_machine::directory::Profile;
 use accord_machine::directory::SetDisplayName;
+use accord_machine::directory::departures;
+use accord_machine::directory::departures::Departures;
 use accord_machine::directory::members;
 use accord_machine::directory::members::Change;
 use accord_machine::directory::members::ChannelIds;
@@ -124,6 +126,22 @@ impl Node {
     ) -> Result<Option<Vec<(String, ChannelIds)>>, ReadError> {
         self.follow_changes(seen, members::revision, members::changed)
             .await
+    }
+
+    /// Returns the number of the last departure.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn departure_count(&self) -> Result<u64, ReadError> {
+        departures::count(&self.ctx().directory_rows()).map_err(storage_error)
+    }
+
+    /// Returns the departures after the number `seen`.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn departures_after(&self, seen: u64) -> Result<Departures, ReadError> {
+        departures::after(&self.ctx().directory_rows(), seen).map_err(storage_error)
     }
 
     /// Changes a membership, a channel's grant or a read mark. Later reads on this node see the result, except for

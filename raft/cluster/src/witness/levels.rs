@@ -32,12 +32,13 @@ pub(crate) const FIRST: Levels = Levels {
 /// - Level 7: backups.
 /// - Level 8: private channels, members, read marks, display names and long user names.
 /// - Level 9: channel state and signals.
+/// - Level 10: the directory logs departures from channels.
 ///
 /// Some level-3 versions do not check the stored level at startup. So a higher level also raises the disk
 /// format version, which they do check (`raft/consensus/src/applier.rs`).
 pub(crate) const SUPPORTED_LEVELS: Levels = Levels {
     lowest: 1,
-    highest: 9,
+    highest: 10,
 };
 
 impl Levels {

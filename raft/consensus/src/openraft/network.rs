@@ -221,8 +221,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 }
 
-/// Ends a stream after an empty request that is behind the commit index. openraft then starts the next stream from its
-/// current state of the follower.
+/// Ends a stream after an empty request that is behind the commit index, or has none. openraft then starts the next
+/// stream from the follower's current progress.
 ///
 /// When a heartbeat shows that a follower has lost its log, openraft may purge the entries that the running stream
 /// needs. That stream then yields empty requests forever, and a follower that has installed a snapshot accepts them.
@@ -236,9 +236,11 @@ pub(super) fn end_when_behind(
             return Poll::Ready(None);
         };
         let request = ready!(requests.poll_next_unpin(context));
-        if (request.as_ref())
-            .is_some_and(|it| it.entries.is_empty() && it.prev_log_id < it.leader_commit)
-        {
+        let is_behind = |it: &AppendEntriesRequest<TypeConfig>| {
+            it.entries.is_empty()
+                && (it.leader_commit.is_none() || it.prev_log_id < it.leader_commit)
+        };
+        if request.as_ref().is_some_and(is_behind) {
             input = None;
         }
         Poll::Ready(request)

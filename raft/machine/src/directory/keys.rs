@@ -41,6 +41,8 @@
 //! | `32` slot u64 BE | a revision, and the relation that changed in it |
 //! | `33` | exists once a private or direct channel has been created |
 //! | `34` user | profile |
+//! | `35` | the number of departures |
+//! | `36` slot u64 BE | a departure: its number, user and channel |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -88,6 +90,8 @@ const RELATION_REVISION_TAG: u8 = 0x31;
 const RELATION_CHANGE_TAG: u8 = 0x32;
 const HAS_PRIVATE_TAG: u8 = 0x33;
 const PROFILE_TAG: u8 = 0x34;
+const DEPARTURE_COUNT_TAG: u8 = 0x35;
+const DEPARTURE_TAG: u8 = 0x36;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -325,6 +329,14 @@ pub(super) fn relation_revision() -> Vec<u8> {
 
 pub(super) fn relation_change(slot: u64) -> Vec<u8> {
     key(RELATION_CHANGE_TAG, &[&slot.to_be_bytes()])
+}
+
+pub(super) fn departure_count() -> Vec<u8> {
+    vec![DEPARTURE_COUNT_TAG]
+}
+
+pub(super) fn departure(slot: u64) -> Vec<u8> {
+    key(DEPARTURE_TAG, &[&slot.to_be_bytes()])
 }
 
 pub(super) fn has_private() -> Vec<u8> {

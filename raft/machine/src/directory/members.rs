@@ -15,7 +15,7 @@ use bincode::{Decode, Encode};
 
 use super::rules::{self, List, Rule, RuleRejection, Scope};
 use super::visibility::Visibility;
-use super::{get, keys, put, scan};
+use super::{departures, get, keys, put, scan};
 use crate::{MachineError, Overlay, View};
 
 /// The maximum number of channels in which one user is a member or has a grant. It bounds the user's lists.
@@ -222,6 +222,7 @@ pub(super) fn update(
     if new.rule(channel) != old.rule(channel) {
         rules::record_change(rows, user)?;
     }
+    departures::record(rows, user, channel, (old, new))?;
     let revision = revision(rows)? + 1;
     put(rows, keys::relation_revision(), VERSION, &revision);
     let slot = keys::relation_change(revision % CHANGES_KEPT);

@@ -11,6 +11,7 @@
 //!   node is removed.
 
 pub mod deletion;
+pub mod departures;
 mod generations;
 mod keys;
 pub mod members;
@@ -78,6 +79,8 @@ pub const BACKUP_LEVEL: u32 = 7;
 pub const MEMBERS_LEVEL: u32 = 8;
 /// The feature level that introduced channel state and signals.
 pub const STATE_LEVEL: u32 = 9;
+/// The feature level that introduced the log of [`departures`].
+pub const DEPARTURES_LEVEL: u32 = 10;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

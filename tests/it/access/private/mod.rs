@@ -3,6 +3,7 @@
 mod admission;
 mod direct;
 mod durability;
+mod lagging;
 mod names;
 mod unread;
 

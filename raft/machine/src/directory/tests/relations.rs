@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use super::*;
+use crate::directory::departures::{self, DEPARTURES_KEPT};
 use crate::directory::members::{Change, Member, Relation};
 use crate::directory::rules::{self, List, MANAGE, READ, WRITE};
 use crate::directory::visibility::Visibility;
@@ -211,6 +212,85 @@ fn read_marks_overwrite_a_bounded_number_of_rows() {
         Some(("a".to_owned(), ids(Visibility::Public)))
     );
     assert_eq!(changed(members::CHANGES_KEPT), None);
+}
+
+const RAISE_TO_DEPARTURES: Command<'static> = Command::RaiseLevel(RaiseLevel {
+    level: DEPARTURES_LEVEL,
+});
+
+#[test]
+fn departures_are_the_changes_that_take_a_channel_off_a_list() {
+    use Visibility::{Direct, Private, Public};
+    let (join, leave) = (Change::Join { head: 1 }, |head| Change::Leave { head });
+    let grant = |rights| Change::Grant { rights, head: 1 };
+    let mut directory = with_channels();
+    directory.ask(&[change("a", Public, leave(1))]);
+    assert_eq!(rows_of(&directory, 0x35, 0x36), [], "below the level");
+    directory.ask(&[RAISE_TO_DEPARTURES]);
+    let mut count = 0;
+    for (visibility, it, is_departure) in [
+        (Public, join, false),
+        (Public, Change::Read { seq: 2 }, false),
+        (Public, Change::Ban(true), true),
+        (Public, leave(1), false),
+        (Public, Change::Ban(false), false),
+        (Public, grant(READ), false),
+        (Public, grant(0), true),
+        (Private, leave(1), true),
+        (Private, Change::Ban(true), false),
+        (Direct, leave(1), true),
+        (Direct, leave(2), true),
+        (Direct, Change::Ban(true), false),
+        (Direct, Change::Ban(false), false),
+        (Direct, join, false),
+        (Direct, Change::Ban(true), true),
+    ] {
+        directory.ask(&[change("a", visibility, it)]);
+        let found = departures::after(directory.rows(), count).unwrap();
+        let kept = found.kept.iter().map(|it| (it.user.as_str(), it.channel));
+        let expected = is_departure.then_some(("a", ids(visibility)));
+        assert!(kept.eq(expected), "{visibility:?} {it:?}");
+        count = found.last;
+    }
+}
+
+#[test]
+fn departures_overwrite_a_bounded_number_of_rows() {
+    let mut directory = with_channels();
+    directory.ask(&[RAISE_TO_DEPARTURES]);
+    for head in 0..=DEPARTURES_KEPT {
+        directory.ask(&[change("a", Visibility::Direct, Change::Leave { head })]);
+    }
+    for (seen, last_lost) in [(0, Some(1)), (1, None)] {
+        let found = departures::after(directory.rows(), seen).unwrap();
+        assert_eq!(found.last_lost, last_lost);
+        assert!(
+            found
+                .kept
+                .iter()
+                .map(|it| it.number)
+                .eq(2..=DEPARTURES_KEPT + 1)
+        );
+    }
+    assert_eq!(
+        rows_of(&directory, 0x36, 0x36).len() as u64,
+        DEPARTURES_KEPT
+    );
+}
+
+#[test]
+fn golden_departure_rows() {
+    let mut directory = with_channels();
+    let leave = change("a", Visibility::Public, Change::Leave { head: 0 });
+    directory.ask(&[RAISE_TO_DEPARTURES, leave]);
+    let departure = [&[1, 1, 1, b'a'][..], &SERVER, &[2; 16]].concat();
+    assert_eq!(
+        rows_of(&directory, 0x35, 0x36),
+        [
+            (vec![0x35], vec![1, 1]),
+            (vec![0x36, 0, 0, 0, 0, 0, 0, 0, 1], departure)
+        ]
+    );
 }
 
 fn any_change() -> impl Strategy<Value = Change> {
