@@ -259,3 +259,53 @@ impl Watchers {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn departure(number: u64, user: &str) -> Departure {
+        Departure {
+            number,
+            user: user.to_owned(),
+            channel: ([0; 16], u128::from(number).to_be_bytes()),
+        }
+    }
+
+    /// Returns watchers with one socket of ada, which opened after five departures.
+    fn watching() -> (Watchers, Arc<Mailbox>) {
+        let (watchers, mailbox) = (Watchers::default(), Arc::new(Mailbox::new(5)));
+        watchers.add_user("ada", &mailbox);
+        (watchers, mailbox)
+    }
+
+    #[test]
+    fn a_socket_gets_only_its_user_s_departures_since_it_opened() {
+        let (watchers, mailbox) = watching();
+        let departures = [(5, "ada"), (6, "bea"), (7, "ada")];
+        watchers.post_departures(departures.map(|(n, user)| departure(n, user)).into());
+        let expected = BTreeSet::from([departure(7, "ada").channel]);
+        assert_eq!(lock(&mailbox.news).departed, expected);
+    }
+
+    #[test]
+    fn only_departures_since_a_socket_opened_count_as_lost() {
+        let (watchers, mailbox) = watching();
+        for (last_lost, expected) in [(5, false), (6, true)] {
+            watchers.post_lost_departures(last_lost);
+            assert_eq!(lock(&mailbox.news).has_lost_departures, expected);
+        }
+    }
+
+    #[test]
+    fn a_full_mailbox_reports_that_it_has_lost_departures() {
+        let (watchers, mailbox) = watching();
+        let next = 6 + DEPARTURES_KEPT;
+        watchers.post_departures((6..next).map(|n| departure(n, "ada")).collect());
+        assert!(!lock(&mailbox.news).has_lost_departures);
+        watchers.post_departures(vec![departure(next, "ada")]);
+        let news = lock(&mailbox.news);
+        assert!(news.has_lost_departures);
+        assert_eq!(news.departed.len() as u64, DEPARTURES_KEPT);
+    }
+}
