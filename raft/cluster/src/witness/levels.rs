@@ -33,12 +33,13 @@ pub(crate) const FIRST: Levels = Levels {
 /// - Level 8: private channels, members, read marks, display names and long user names.
 /// - Level 9: channel state and signals.
 /// - Level 10: the directory logs departures from channels.
+/// - Level 11: corrections to appends, retention, imports and the erasure of names.
 ///
 /// Some level-3 versions do not check the stored level at startup. So a higher level also raises the disk
 /// format version, which they do check (`raft/consensus/src/applier.rs`).
 pub(crate) const SUPPORTED_LEVELS: Levels = Levels {
     lowest: 1,
-    highest: 10,
+    highest: 11,
 };
 
 impl Levels {
