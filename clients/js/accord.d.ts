@@ -516,6 +516,9 @@ type ThreadState = {
      * Why it is closed, or why loading stalls.
      */
     error?: AccordError | undefined;
+    /**
+     * Absent if retention has removed it.
+     */
     root?: Message | undefined;
     /**
      * Oldest first.
@@ -610,6 +613,10 @@ type PageOptions = {
 type Retention = {
     max_age_ms?: number;
     max_messages?: number;
+};
+type RetentionPreview = {
+    messages_removed: number;
+    channels_affected: number;
 };
 /**
  * An absent field is kept, and `null` removes one.
@@ -1008,7 +1015,7 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
      * @param {{key?: string}} [options] A user's transactions with the same `key` take effect once.
      * @returns {Promise<TransactionResult>}
      */
-    transact(transaction: Transaction, { key }?: {
+    transact(transaction: Transaction, { key, ...others }?: {
         key?: string;
     }): Promise<TransactionResult>;
     /**
@@ -1359,6 +1366,15 @@ declare class Accord extends Emitter<{
      */
     updateChannel(server: string, id: string, change: SettingsChange, options?: CallOptions): Promise<ChannelInfo>;
     /**
+     * Counts the messages that a retention would delete now, and changes nothing.
+     * @param {string} server
+     * @param {string | undefined} id A channel, or `undefined` for the server's own retention.
+     * @param {Retention | null} retention
+     * @param {Pick<CallOptions, "signal">} [options]
+     * @returns {Promise<RetentionPreview>}
+     */
+    previewRetention(server: string, id: string | undefined, retention: Retention | null, { signal }?: Pick<CallOptions, "signal">): Promise<RetentionPreview>;
+    /**
      * Deletes a channel with all its messages.
      * @param {string} server
      * @param {string} id
@@ -1378,4 +1394,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Reaction, Receipt, RequestOptions, Retention, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, ValuesChange };

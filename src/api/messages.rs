@@ -20,6 +20,7 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::add_position;
+use super::changes::HoldsMessage;
 use super::conditions;
 use super::conditions::Heads;
 use super::extract;
@@ -179,12 +180,15 @@ pub async fn post(
     })?;
 
     let mut out = Vec::new();
-    sent.acknowledge(position, &username, &app.hub.names, |view| {
+    sent.acknowledge(&position, &username, &app.hub.names, |view| {
         view.write_object(&mut out)
     });
     let mut response = json(out);
     *response.status_mut() = StatusCode::CREATED;
     add_position(&mut response, era, Pos::of(position.seq));
+    if position.stored.is_some() {
+        response.extensions_mut().insert(HoldsMessage);
+    }
     let headers = response.headers_mut();
     headers.insert(header::LOCATION, location(ids, position.seq));
     headers.insert(header::ETAG, conditions::etag(position.seq));

@@ -201,7 +201,7 @@ pub async fn replies(
     let found = reading
         .run(&app, accord_raft::Query::Replies { root, after, limit })
         .await?;
-    ops::read::check_retained(&found.extent, root)?;
+    ops::read::check_thread(&app, &reading.channel, root, &found).await?;
     let route = format!("messages/{root}/replies");
     Ok(reading.respond(&app, &found, &route, |next| {
         format!("after={next}&limit={limit}")

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_raft::ChangeReceipt;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::ExecuteError;
@@ -10,7 +11,6 @@ use accord_raft::Range;
 use accord_raft::WriteError;
 use accord_raft::machine::channel;
 use accord_raft::machine::channel::ChangeRejection;
-use accord_raft::machine::channel::Changed;
 use accord_raft::machine::directory::CHANGES_LEVEL;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::MessageBody;
@@ -55,6 +55,11 @@ const APPEND_SKIPPED: Kind = Kind::new(
     "append-skipped",
     StatusCode::CONFLICT,
     "An append is missing",
+);
+const INDEX_REUSED: Kind = Kind::new(
+    "index-reused",
+    StatusCode::UNPROCESSABLE_ENTITY,
+    "Append index reused",
 );
 const TOO_MANY_REACTIONS: Kind = Kind::new(
     "too-many-reactions",
@@ -126,7 +131,7 @@ pub fn submit(
                 key,
                 bytes_max: bytes_max as u64,
             };
-            node.submit_change(channel, &edit, key.is_some())
+            node.submit_checked(channel, edit, key.is_some())
         }
         Action::Delete => {
             actor.caller.require_identified(&app.access)?;
@@ -160,7 +165,7 @@ pub fn submit(
                 text: text.as_str(),
                 is_end: *is_end,
             };
-            node.submit_change(channel, &append, true)
+            node.submit_checked(channel, append, true)
         }
     })
 }
@@ -176,7 +181,7 @@ pub async fn stop(
     channel: &Arc<Channel>,
     actor: Actor<'_>,
     seq: u64,
-) -> Result<Changed, Problem> {
+) -> Result<ChangeReceipt, Problem> {
     let stop = |author| {
         app.node
             .submit_change(channel, &channel::Stop { seq, author }, true)
@@ -237,7 +242,11 @@ impl From<ChangeRejection> for Problem {
                 "Another user wrote this message; nothing was written.",
             ),
             ChangeRejection::Banned => Refusal::Banned.into(),
-            ChangeRejection::KeyReused => post::key_reused(),
+            ChangeRejection::KeyReused | ChangeRejection::Superseded { .. } => post::key_reused(),
+            ChangeRejection::IndexReused => Problem::new(
+                INDEX_REUSED,
+                "This index was used for another append, or an edit has replaced its text; nothing was written.",
+            ),
             ChangeRejection::StillStreaming => Problem::new(
                 STILL_STREAMING,
                 "The message is still streaming. End or stop it before you edit it.",

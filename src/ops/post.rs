@@ -91,14 +91,19 @@ impl Sent {
         self.message.as_str().len() + data.map_or(0, String::len)
     }
 
-    /// Calls `write` with the committed message. A retry gets the same bytes as the first post.
+    /// Calls `write` with the committed message. A retry gets the same bytes as the first post, unless the
+    /// message has been edited or deleted.
     pub fn acknowledge<T>(
         &self,
-        position: Position,
+        position: &Position,
         username: &Username,
         names: &DisplayNames,
         write: impl FnOnce(&MessageView<'_>) -> T,
     ) -> T {
+        let display_name = names.of(username.as_str());
+        if let Some(stored) = &position.stored {
+            return write(&MessageView::of(stored, display_name.as_ref()));
+        }
         let details = self.extras.as_ref().map(|extras| Details {
             data: extras.data.as_deref().map(Into::into),
             thread: extras.thread,
@@ -106,7 +111,6 @@ impl Sent {
             ..Details::default()
         });
         let imported_ms = self.extras.as_ref().and_then(|extras| extras.timestamp_ms);
-        let display_name = names.of(username.as_str());
         write(&MessageView {
             id: position.id,
             timestamp_ms: imported_ms.unwrap_or(position.timestamp_ms),

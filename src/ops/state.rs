@@ -8,7 +8,7 @@ use accord_raft::machine::channel::{
 };
 use accord_raft::machine::directory::STATE_LEVEL;
 use accord_raft::names::IdempotencyKey;
-use accord_raft::{Channel, ExecuteError, TransactionDraft, WriteError};
+use accord_raft::{Channel, ExecuteError, Position, TransactionDraft, WriteError};
 use axum::http::StatusCode;
 
 use super::app::App;
@@ -40,6 +40,8 @@ const STATE_FULL: Kind = Kind::new(
 pub struct Committed {
     draft: Arc<TransactionDraft>,
     pub result: Transacted,
+    /// The position of the transaction's message.
+    pub position: Option<Position>,
 }
 
 /// Like [`super::change::require_level`], for state and signals.
@@ -86,9 +88,32 @@ pub fn submit(
     });
     app.counters.transactions.one();
     let pending = app.node.submit_transaction(channel, &draft);
+    let repeatable = draft
+        .message
+        .as_ref()
+        .and(key)
+        .map(|_| (app.node.clone(), Arc::clone(channel)));
     Ok(async move {
         match pending.await {
-            Ok(result) => Ok(Committed { draft, result }),
+            Ok(result) => {
+                let position = match (
+                    result.posted.map(Position::from),
+                    &draft.message,
+                    repeatable,
+                ) {
+                    (Some(position), Some(message), Some((node, channel))) => {
+                        let confirmed =
+                            Box::pin(node.confirm_post(&channel, message, position)).await;
+                        Some(confirmed.map_err(|error| Problem::of_execute(error, advice))?)
+                    }
+                    (position, ..) => position,
+                };
+                Ok(Committed {
+                    draft,
+                    result,
+                    position,
+                })
+            }
             Err(ExecuteError::Write(error)) => Err(Problem::of_write(error, advice)),
             Err(ExecuteError::Rejected(rejection)) => Err(match rejection {
                 TransactRejection::State(rejection) => problem_of(&draft.transaction, rejection),
@@ -102,23 +127,20 @@ pub fn submit(
 }
 
 impl Committed {
-    /// Writes `"pos":…,"sums":{…},"message":{…}` without braces. A repeat gets the same bytes.
+    /// Writes `"pos":…,"sums":{…},"message":{…}` without braces.
     pub fn write_fields(&self, app: &App, out: &mut Vec<u8>) {
-        let Transacted { pos, sums, posted } = &self.result;
+        let Transacted { pos, sums, .. } = &self.result;
         write_text(out, format_args!(r#""pos":"{pos}","sums":"#));
         write_map(
             out,
             self.draft.transaction.added_keys().zip(sums),
             write_json,
         );
-        if let (Some(posted), Some(draft)) = (posted, &self.draft.message) {
+        if let (Some(position), Some(draft)) = (&self.position, &self.draft.message) {
             out.extend_from_slice(b",\"message\":");
-            Sent::of(draft).acknowledge(
-                (*posted).into(),
-                &draft.username,
-                &app.hub.names,
-                |view| view.write_object(out),
-            );
+            Sent::of(draft).acknowledge(position, &draft.username, &app.hub.names, |view| {
+                view.write_object(out)
+            });
         }
     }
 }

@@ -2,10 +2,11 @@
 //! once for all sockets.
 
 use accord_raft::ChannelEra;
-use accord_raft::machine::channel::Changed;
+use accord_raft::ChangeReceipt;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::problem::FrameFields;
@@ -123,7 +124,7 @@ pub struct SentChange {
 }
 
 /// Encodes the acknowledgement that a change is durable on a majority.
-pub fn change_ack(nonce: Option<&str>, sent: SentChange, changed: Changed) -> Bytes {
+pub fn change_ack(nonce: Option<&str>, sent: SentChange, changed: &ChangeReceipt) -> Bytes {
     #[derive(Serialize)]
     struct Ack<'a> {
         r#type: &'static str,
@@ -135,7 +136,14 @@ pub fn change_ack(nonce: Option<&str>, sent: SentChange, changed: Changed) -> By
         index: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]
         edited_at: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        message: Option<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        data: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        deleted: bool,
     }
+    let stored = changed.stored.as_deref();
     encode(&Ack {
         r#type: "ack",
         nonce,
@@ -143,6 +151,9 @@ pub fn change_ack(nonce: Option<&str>, sent: SentChange, changed: Changed) -> By
         pos: changed.pos.to_string(),
         index: sent.index,
         edited_at: sent.is_edit.then_some(changed.timestamp_ms),
+        message: stored.map(|it| it.body.as_str()),
+        data: stored.and_then(|it| serde_json::from_str(it.data()?).ok()),
+        deleted: stored.is_some_and(|it| it.is_deleted()),
     })
 }
 

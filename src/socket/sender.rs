@@ -255,7 +255,7 @@ impl Sender {
         let nonce = receipt.nonce.as_deref();
         let (position, sent) = match receipt.outcome {
             Ok(Written::Post(position, sent)) => (position, sent),
-            Ok(Written::Change(changed, sent)) => return frames::change_ack(nonce, sent, changed),
+            Ok(Written::Change(changed, sent)) => return frames::change_ack(nonce, sent, &changed),
             Ok(Written::Transaction(committed)) => {
                 return frames::transaction_ack(nonce, |out| {
                     committed.write_fields(&self.app, out)
@@ -267,7 +267,7 @@ impl Sender {
         let hint = accepts_hints
             .then(|| self.app.agents.hint(sent.message.as_str()))
             .flatten();
-        sent.acknowledge(position, &self.username, &self.app.hub.names, |view| {
+        sent.acknowledge(&position, &self.username, &self.app.hub.names, |view| {
             frames::ack(nonce, view, hint.as_deref())
         })
     }

@@ -14,7 +14,7 @@ use std::task::ready;
 use accord_raft::PendingChange;
 use accord_raft::Position;
 use accord_raft::PostResult;
-use accord_raft::machine::channel::Changed;
+use accord_raft::ChangeReceipt;
 use futures_util::future::BoxFuture;
 
 use crate::ops::change;
@@ -56,7 +56,7 @@ type PendingTransaction = BoxFuture<'static, Result<state::Committed, Problem>>;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Written {
     Post(Position, Sent),
-    Change(Changed, SentChange),
+    Change(ChangeReceipt, SentChange),
     Transaction(Box<state::Committed>),
 }
 
@@ -202,6 +202,7 @@ mod tests {
         timestamp_ms: 2,
         id: Uuid::from_u128(3),
         repeated: false,
+        stored: None,
     };
 
     #[tokio::test]

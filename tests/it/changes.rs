@@ -70,7 +70,7 @@ pub async fn until(socket: &mut Socket, last: &str) -> Vec<Value> {
     frames
 }
 
-async fn response_to(socket: &mut Socket, nonce: &str) -> Value {
+pub async fn response_to(socket: &mut Socket, nonce: &str) -> Value {
     let found = socket.find(|frame| (frame.raw["nonce"] == nonce).then(|| frame.raw.clone()));
     found.await.unwrap()
 }

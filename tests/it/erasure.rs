@@ -344,3 +344,34 @@ fn trimmed_text_is_erased_unasked_and_a_follower_behind_the_floor_catches_up() {
         agreed_hashes(&cluster, &channel, page[0].seq).await;
     });
 }
+
+#[test]
+fn the_names_of_former_members_leave_every_file() {
+    run(180, async {
+        let cluster = started(options(3)).await;
+        let api = &cluster.api(1);
+        let channels = api.new_channels("names", 2).await.unwrap();
+        let names = ["qzx-of-deleted", "wvk-who-left", "jyp-who-stays"];
+        let member = |channel: usize, name| format!("{}/members/{name}", channels[channel].path());
+        for (channel, name) in [0, 1, 1].into_iter().zip(names) {
+            let target = format!("{}?username={name}", member(channel, name));
+            assert_eq!(api.send("PUT", &target, &[], "").await.unwrap().status, 204);
+        }
+        let leave = format!("{}?username={}", member(1, names[1]), names[1]);
+        for (target, expected) in [
+            (leave, [true, false, true]),
+            (channels[0].path(), [false, false, true]),
+        ] {
+            assert_eq!(
+                api.send("DELETE", &target, &[], "").await.unwrap().status,
+                204
+            );
+            request_erasure(api).await;
+            wait_erased(api, 3).await;
+            for node in cluster.ids() {
+                let files = Files::read(cluster.data_dir(node));
+                assert_eq!(names.map(|name| !files.with(name).is_empty()), expected);
+            }
+        }
+    });
+}

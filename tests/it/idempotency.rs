@@ -1,6 +1,8 @@
 //! The same key yields the one message: to any node, concurrently, on either
 //! kind of interface. Across failovers: see `leader_loss` and `restart`.
 
+mod changed;
+
 use serde_json::json;
 use tokio::task::JoinSet;
 

@@ -68,7 +68,7 @@ export async function jumpTo(room, { seq, thread: root }) {
     room.thread.viewport.moveTo(seq);
     drawNow();
     if (status === "ready" && replies.some((reply) => reply.seq === seq)) return reveal(seq, root);
-    // The root is trimmed, or the reply is beyond the thread's first page.
+    // The thread is trimmed, or the reply is beyond the thread's first page.
     room.closeThread();
   }
   await showInChannel(room, seq);

@@ -47,6 +47,7 @@ function threadView(room, thread) {
   const { status, root, hasMore, error } = view.state;
   const count = root?.replies?.count ?? 0;
   const divider = html`<p class="day caption">${count ? counted(count, "reply", "replies") : "No replies yet"}</p>`;
+  const expired = html`<p class="log-end muted">The first message of this thread is no longer kept.</p>`;
   const more = html`
     <p class="log-end">
       <button class="small" @click=${() => room.session.attempt(() => view.loadMore())}>Load more replies</button>
@@ -57,7 +58,8 @@ function threadView(room, thread) {
     <div class="log scroll" role="log" aria-label="Replies" aria-live="off" tabindex="0" @scroll=${onScroll}
       ?data-hides-newer=${viewport.hidesNewer}>
       ${status === "loading" ? html`<p class="log-end muted">Loading…</p>` : nothing}
-      ${failure(error?.status === 410 ? "The first message of this thread is no longer kept." : reason(error ?? ""))}
+      ${failure(error?.status === 410 ? "This thread is no longer kept." : reason(error ?? ""))}
+      ${status === "ready" && !root && !viewport.hidesOlder ? expired : nothing}
       <div>${unlessTyping(() => threadMessagesView(room, thread, divider))}</div>
       ${hasMore && status === "ready" && !viewport.hidesNewer ? more : nothing}
     </div>

@@ -1,6 +1,7 @@
 // The settings dialog of a channel or a server: name, topic, retention, and deletion.
 
 import { html, nothing, typed } from "../ui/draw.js";
+import { counted } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { focusMain } from "../ui/parts.js";
 import { confirmDeletion, formDialog } from "../ui/prompt.js";
@@ -16,6 +17,7 @@ import { describe, toFields, toPolicy, UNITS_MS } from "./retention.js";
  * @property {{name: string, topic?: string, retention?: Policy}} current
  * @property {Policy} [inherited]
  * @property {(changes: Changes, signal: AbortSignal) => Promise<unknown>} update
+ * @property {(policy: Policy | null, signal: AbortSignal) => Promise<{messages_removed: number}>} preview
  * @property {(signal: AbortSignal) => Promise<unknown>} remove
  */
 
@@ -31,6 +33,7 @@ export function openChannelSettings(app, current) {
     current,
     inherited: app.directory.serverInfo?.retention,
     update: (changes, signal) => client.updateChannel(server_id, id, changes, { signal }),
+    preview: (policy, signal) => client.previewRetention(server_id, id, policy, { signal }),
     remove: (signal) => client.deleteChannel(server_id, id, { signal }),
   });
 }
@@ -45,6 +48,7 @@ export function openServerSettings(app, current) {
     kind: "server",
     current,
     update: (changes, signal) => client.updateServer(current.id, changes, { signal }),
+    preview: (policy, signal) => client.previewRetention(current.id, undefined, policy, { signal }),
     remove: (signal) => client.deleteServer(current.id, { signal }),
   });
 }
@@ -75,10 +79,36 @@ function openSettings(app, subject) {
     if (fields.topic !== initial.topic) changes.topic = fields.topic.trim() || null;
     if (isPolicyChanged(fields, initial)) changes.retention = toPolicy(fields);
     if (Object.keys(changes).length === 0) return;
+    if (changes.retention !== undefined) await confirmRetention(subject, changes.retention, signal);
     await subject.update(changes, signal);
     await app.directory.refresh("linearizable");
   });
   dialog.className = "settings";
+}
+
+/**
+ * Shows how many messages a policy would delete now, and asks unless there are none. Throws if the user declines.
+ * @param {Subject} subject
+ * @param {Policy | null} policy
+ * @param {AbortSignal} signal
+ */
+async function confirmRetention({ preview, inherited }, policy, signal) {
+  const effective = policy ?? inherited;
+  const count = await preview(policy, signal).then(
+    (found) => found.messages_removed,
+    (error) => {
+      // A cluster cannot count until its upgrade is finalized.
+      if (error.status !== 501) throw error;
+      return effective?.max_age_ms || effective?.max_messages ? undefined : 0;
+    },
+  );
+  if (count === 0) return;
+  const what = count ? counted(count, "message") : "all older messages";
+  const consequence = html`<p class="muted">${describe(effective)} This deletes ${what} now. You cannot undo this.</p>`;
+  await new Promise((resolve, reject) => {
+    const dialog = confirmDeletion(`Delete ${what}?`, consequence, resolve);
+    dialog.addEventListener("close", () => reject(new Error("Nothing was changed.")));
+  });
 }
 
 /**

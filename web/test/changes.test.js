@@ -180,6 +180,22 @@ test("search continues, jumps to old messages and replies, and drops deleted tex
   });
 });
 
+test("a thread whose root has expired can be read and answered", async () => {
+  const channel = await cluster.channel();
+  await post(channel, { message: "root" });
+  await post(channel, { message: "still here", thread: 1 });
+  await cluster.request(channel.path, { retention: { max_messages: 1 } }, "PATCH");
+  await browse(browser, linkTo(channel), async (page) => {
+    const replies = page.getByRole("log", { name: "Replies" });
+    await click(page, "In a thread");
+    await see(replies, "The first message of this thread is no longer kept.");
+    await see(replies, "still here");
+    await page.getByRole("textbox", { name: "Reply" }).fill("solved");
+    await page.keyboard.press("Enter");
+    await replies.locator('[data-seq="3"]').waitFor();
+  });
+});
+
 test("channels and servers are renamed, trimmed and deleted, here and elsewhere", async () => {
   const channel = await cluster.channel();
   const server = `/api/servers/${channel.server}`;
@@ -198,11 +214,18 @@ test("channels and servers are renamed, trimmed and deleted, here and elsewhere"
     await inspect(page, "settings");
     const problem = { type: "/problems/not-finalized", message: "This needs feature level 5." };
     await page.route(`**${channel.path}`, (route) => route.fulfill({ status: 501, json: problem }), { times: 1 });
+    const question = page.getByRole("dialog", { name: "Delete 1 message?" });
     await click(dialog, "Save");
+    await click(question, "Cancel");
+    await see(dialog, "Nothing was changed.");
+    assert.equal(await committed(page).count(), 3);
+    await click(dialog, "Save");
+    await click(question, "Delete");
     await see(dialog, "not available until the cluster's upgrade is finalized");
     // Saving must not revert this.
     await cluster.request(channel.path, { name: "releases" }, "PATCH");
     await click(dialog, "Save");
+    await click(question, "Delete");
     await see(page.getByRole("log"), "renamed from #general to #releases");
     await see(page.getByRole("log"), "Older messages have expired. The newest 2 messages are kept for 36 hours.");
     assert.deepEqual(await committed(page).allTextContents(), ["two", "three"]);

@@ -1,6 +1,6 @@
 // The appends of one streamed message: pipelined, and stored exactly once.
 //
-// Invariant: an index keeps the text that it was first sent with. A node ignores an index that it has, and
+// Invariant: an index keeps the text that it was first sent with. A node ignores an append that it has, and
 // rejects one that skips ahead, so after any failure it is safe to resend all unacknowledged appends.
 
 import { AccordError, errorOf } from "./error.js";

@@ -16,6 +16,7 @@ import {
 import { checkKey, fieldsOf, parseSignal, parseTransaction } from "./fields.js";
 import { History, PAGE_MAX } from "./history.js";
 import { hasId, request, withQuery } from "./rest.js";
+import { checkRestrictions } from "./restrictions.js";
 import { throwIfAborted } from "./retry.js";
 import { pipe, Stream } from "./stream.js";
 import { Subscription } from "./subscription.js";
@@ -167,8 +168,10 @@ export class Channel extends StateEmitter {
    * @param {{key?: string}} [options] A user's transactions with the same `key` take effect once.
    * @returns {Promise<TransactionResult>}
    */
-  async transact(transaction, { key } = {}) {
+  async transact(transaction, { key, ...others } = {}) {
     const parts = parseTransaction(transaction);
+    this.#checkRestrictions(others);
+    this.#checkRestrictions(transaction.message);
     checkKey(key);
     this.#checkOpen();
     const fields = { type: /** @type {const} */ ("transact"), nonce: key, ...parts };
@@ -218,6 +221,7 @@ export class Channel extends StateEmitter {
     checkIntegers({ timestamp }, 1);
     checkKey(key);
     checkKey(follows);
+    this.#checkRestrictions(options, { follows, ifMatch });
     this.#typedAt = 0;
     const fields = { ...fieldsOf(options), message: text };
     if (ifMatch === undefined) return this.#write({ ...fields, nonce: key, follows, posted_at: timestamp });
@@ -240,6 +244,7 @@ export class Channel extends StateEmitter {
   async edit(seq, change) {
     const { message, data } = typeof change === "string" ? { message: change, data: undefined } : change;
     if (message !== undefined) checkText(message);
+    this.#checkRestrictions(change);
     return this.#write({
       type: "edit",
       seq: parseSeq(seq),
@@ -374,6 +379,7 @@ export class Channel extends StateEmitter {
   async schedule(text, at, options = {}) {
     // NaN would become `null`, which posts at once.
     checkIntegers({ at: Number(at) }, 1);
+    this.#checkRestrictions(options);
     return this.#post({ ...fieldsOf(options), message: text, deliver_at: Number(at) }, options);
   }
 
@@ -419,6 +425,15 @@ export class Channel extends StateEmitter {
     );
   }
 
+  /**
+   * @param {unknown} options
+   * @param {Record<string, unknown>} [applied]
+   */
+  #checkRestrictions(options, applied) {
+    const username = this.#host.connection.state.username ?? this.#host.settings.username;
+    checkRestrictions(options, { username, era: this.#subscription.era, ...applied });
+  }
+
   #checkOpen() {
     if (this.#isClosed)
       throw this.state.error ?? new AccordError("The channel was left.", 0, "/problems/closed");
@@ -459,6 +474,7 @@ export class Channel extends StateEmitter {
   /** @param {StreamOptions} options */
   #open(options) {
     const fields = fieldsOf(options);
+    this.#checkRestrictions(options);
     throwIfAborted(options.signal);
     this.#typedAt = 0;
     return new Stream(

@@ -12,6 +12,7 @@ import { abortable } from "./retry.js";
 import { Tokens } from "./tokens.js";
 
 /** @import { CallOptions, ChannelInfo, ChannelOptions, ConnectionState, Options } from "./types.js" */
+/** @import { Retention, RetentionPreview } from "./types.js" */
 /** @import { Member, NewChannelOptions, PageOptions, RequestOptions, ServerInfo, SettingsChange } from "./types.js" */
 
 /** @typedef {{channel: Channel, link: import("./channel.js").ChannelLink, holders: number}} OpenChannel */
@@ -174,15 +175,16 @@ export class Accord extends Emitter {
    */
   async createChannel(server, name, options) {
     const path = `${serverPath(server)}/channels`;
-    const { private: isPrivate = false, members = [], signal } = options ?? {};
+    const { private: isPrivate = false, members = [], ...call } = options ?? {};
+    const { signal } = call;
     checkArgument(typeof isPrivate === "boolean", "private must be true or false.");
     checkUsers(members);
-    if (!isPrivate && members.length === 0) return this.#call(path, hasId, { ...options, body: { name } });
+    if (!isPrivate && members.length === 0) return this.#call(path, hasId, { ...call, body: { name } });
     // An older node would ignore both fields, and create a public channel. 400 and 403 concern only the list.
     await listPage(this.#settings, MY_CHANNELS, { limit: 1, signal }).catch((error) => {
       if (![400, 403].includes(error.status)) throw error.status === 404 ? unsupported() : error;
     });
-    return this.#changeMembers(path, { ...options, body: { name, private: isPrivate, members } });
+    return this.#changeMembers(path, { ...call, body: { name, private: isPrivate, members } });
   }
 
   /**
@@ -328,6 +330,23 @@ export class Accord extends Emitter {
    */
   async updateChannel(server, id, change, options) {
     return this.#call(channelPath(server, id), hasId, { ...options, method: "PATCH", body: change });
+  }
+
+  /**
+   * Counts the messages that a retention would delete now, and changes nothing.
+   * @param {string} server
+   * @param {string | undefined} id A channel, or `undefined` for the server's own retention.
+   * @param {Retention | null} retention
+   * @param {Pick<CallOptions, "signal">} [options]
+   * @returns {Promise<RetentionPreview>}
+   */
+  async previewRetention(server, id, retention, { signal } = {}) {
+    const path = `${id === undefined ? serverPath(server) : channelPath(server, id)}?dry_run=true`;
+    const ask = (body = {}) =>
+      this.#call(path, (it) => it?.dry_run || hasId(it), { signal, method: "PATCH", body });
+    // An earlier version ignores `dry_run`, so the first request must be harmless.
+    if (!(await ask()).dry_run) throw unsupported();
+    return ask({ retention });
   }
 
   /**

@@ -9,6 +9,7 @@ import {
   requireGlobals,
   withKey,
 } from "./error.js";
+import { checkRestrictions } from "./restrictions.js";
 import {
   abortable,
   backoffMs,
@@ -195,6 +196,7 @@ function prepare(options, cookie) {
   const body = JSON.stringify(options.body);
   const method = options.method?.toUpperCase() ?? (body ? "POST" : "GET");
   checkArgument(!body || method !== "GET", "A GET has no body.");
+  if (!/GET|HEAD/.test(method)) checkRestrictions(options);
   const headers = new Headers(options.headers);
   if (body) headers.set("Content-Type", "application/json");
   if (!/GET|HEAD/.test(method) && !headers.has("Idempotency-Key"))

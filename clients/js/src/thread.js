@@ -88,12 +88,15 @@ export class Thread extends StateEmitter {
     return this.#history.follow(
       () =>
         Promise.all([
-          this.#history.page(route, { era }),
+          this.#history.page(route, { era }).catch((error) => {
+            // A thread outlives its root. If the replies are gone too, their read fails.
+            if (error.problem !== "/problems/gone") throw error;
+          }),
           this.#history.page(`${route}/replies`, { era, after, limit: PAGE_MAX }),
         ]),
       ([own, page], frames) => {
         const replies = [...this.state.replies, ...page.messages];
-        const root = this.state.root ?? own.messages[0];
+        const root = this.state.root ?? own?.messages[0];
         this.#keep = replies.length + PAGE_MAX;
         this.update({ status: "ready", error: undefined, root, replies, hasMore: Boolean(page.next) });
         for (const frame of frames) this.#apply(frame);
@@ -104,13 +107,14 @@ export class Thread extends StateEmitter {
   /** @param {Entry} frame */
   #apply(frame) {
     const old = this.state;
-    if (!old.root) return;
+    if (old.status !== "ready") return;
     const { username } = this.#history;
-    const [root] = applyFrame([old.root], frame, username);
-    if (!root) return this.#close(new AccordError("The thread is no longer stored.", 410, "/problems/gone"));
+    const [root] = applyFrame(old.root ? [old.root] : [], frame, username);
     let { replies, hasMore } = old;
     replies = applyFrame(replies, frame, username);
-    if (frame.type === "message" && frame.thread === root.seq && frame.seq > (replies.at(-1)?.seq ?? 0)) {
+    if (!root && !replies.length && !hasMore)
+      return this.#close(new AccordError("The thread is no longer stored.", 410, "/problems/gone"));
+    if (frame.type === "message" && frame.thread === this.seq && frame.seq > (replies.at(-1)?.seq ?? 0)) {
       hasMore ||= replies.length >= this.#keep;
       if (!hasMore) replies = [...replies, messageOf(frame)];
     }

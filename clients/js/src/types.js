@@ -173,7 +173,7 @@
  * @typedef {object} ThreadState Immutable; a field that did not change keeps its identity.
  * @property {"loading" | "ready" | "closed"} status `closed` is final, and has no messages.
  * @property {import("./error.js").AccordError} [error] Why it is closed, or why loading stalls.
- * @property {Message} [root]
+ * @property {Message} [root] Absent if retention has removed it.
  * @property {readonly Message[]} replies Oldest first.
  * @property {boolean} hasMore Whether `loadMore` has later replies.
  */
@@ -216,6 +216,7 @@
 /** @typedef {CallOptions & {private?: boolean, members?: readonly string[]}} NewChannelOptions */
 /** @typedef {{limit?: number, cursor?: string, signal?: AbortSignal}} PageOptions `limit` is 1,000 at most. */
 /** @typedef {{max_age_ms?: number, max_messages?: number}} Retention */
+/** @typedef {{messages_removed: number, channels_affected: number}} RetentionPreview */
 
 /**
  * @typedef {object} SettingsChange An absent field is kept, and `null` removes one.

@@ -100,3 +100,26 @@ test("a guest runs the README's examples, and another guest sees only the public
     ["general"],
   );
 });
+
+test("a call refuses a restriction that it would drop", async (t) => {
+  const ada = signIn(t, "ada");
+  const { id } = await ada.createChannel(server, "restricted", { private: true });
+  const channel = ada.channel(server, id);
+  const sent = await channel.send("hello");
+  const later = Date.now() + 60_000;
+  for (const call of [
+    () => ada.createServer("brief", { retention: { max_messages: 1 } }),
+    () => ada.createChannel(server, "brief", { retention: { max_messages: 1 } }),
+    () => ada.addMember(server, id, "bea", { allow: ["read"] }),
+    () => ada.deleteChannel(server, id, { dryRun: true }),
+    () => channel.send("later", { deliverAt: later }),
+    () => channel.send("not mine", { username: "bea" }),
+    () => channel.schedule("later", later, { ifMatch: 0 }),
+    () => channel.stream({ follows: "unknown" }),
+    () => channel.edit(sent.seq, { message: "new", ifMatch: 0 }),
+    () => channel.transact({ set: { a: 1 } }, { ifMatch: 0 }),
+    () => channel.transact({ message: { message: "later", deliver_at: later } }),
+  ])
+    await assert.rejects(async () => call(), /does not support/);
+  await channel.edit(sent.seq, { ...sent, message: "edited" });
+});

@@ -99,3 +99,26 @@ async def test_retention_ends_a_thread_and_keeps_the_state(accord, channel):
         await until(late, lambda event: event == CaughtUp())
         assert (late.values, [it.seq for it in late.messages]) == ({"kept": 1}, [4, 5])
         assert (await late.load_older(), late.has_older) == ([], False)
+
+
+async def test_a_previewed_retention_leaves_a_thread_without_its_root(accord, channel):
+    await channel.send("root")
+    replies = [await channel.send(text, thread=1) for text in "ab"]
+    ids, limit = (channel.server_id, channel.id), Retention(max_messages=2)
+    assert await accord.preview_retention(*ids, retention=limit) == 1
+    assert (await accord.get_channel(*ids)).retention is None
+    async with channel.thread(1) as early:
+        await accord.update_channel(*ids, retention=limit)
+        await until(early, lambda event: isinstance(event, Trimmed))
+        await accord.update_channel(*ids, retention=None)
+        async with channel.thread(1) as late:
+            replies.append(await channel.send("c", thread=1))
+            for thread in (early, late):
+                await until(thread, lambda event: event == replies[-1])
+                assert thread.messages == replies
+
+
+async def test_a_repeated_key_returns_the_deleted_message(channel):
+    await channel.send("first", data={"a": 1}, key="k")
+    await channel.delete(1)
+    assert (await channel.send("other", data={"a": 1}, key="k")).deleted

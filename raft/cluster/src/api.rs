@@ -192,7 +192,7 @@ impl DraftExtras {
 }
 
 /// The final position of a message in its channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The sequence number in the channel. It starts at 1 and has no gaps.
     pub seq: u64,
@@ -201,6 +201,9 @@ pub struct Position {
     pub id: Uuid,
     /// Whether this is the position of an earlier post with the same idempotency key.
     pub repeated: bool,
+    /// The message of that earlier post, if it was edited or deleted. The acknowledgement must then show this message,
+    /// because the repeat may have another text.
+    pub stored: Option<Box<Message>>,
 }
 
 impl From<Posted> for Position {
@@ -210,6 +213,7 @@ impl From<Posted> for Position {
             timestamp_ms: posted.timestamp_ms,
             id: Uuid::from_bytes(posted.id),
             repeated: posted.repeated,
+            stored: None,
         }
     }
 }

@@ -35,6 +35,7 @@ use crate::messages::encode_response;
 use crate::moves;
 use crate::query;
 use crate::query::QueryRequest;
+use crate::retention::preview;
 use crate::status::StatusResponse;
 use crate::vitals::report::Report;
 
@@ -119,6 +120,12 @@ pub fn peer_body(bytes: &[u8]) {
             heads::encode(&it)
         }),
         42 => assert_round_trip(body, heads::decode::<heads::Heads>, |it| heads::encode(&it)),
+        43 => assert_round_trip(body, heads::decode::<preview::Request>, |it| {
+            heads::encode(&it)
+        }),
+        44 => assert_round_trip(body, heads::decode::<preview::Counts>, |it| {
+            heads::encode(&it)
+        }),
         _ => {}
     }
     match kind % 32 {

@@ -79,6 +79,8 @@ pub(crate) const BACKUP_SURVEY: u8 = 39;
 pub(crate) const BACKUP_READ: u8 = 40;
 /// Requests the heads of several channels, without waking them. Sent from feature level 8.
 pub(crate) const HEADS: u8 = 41;
+/// Counts the messages of several channels that have expired under a policy. Sent from feature level 11.
+pub(crate) const EXPIRY: u8 = 42;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

@@ -19,6 +19,7 @@ use accord_machine::Kind;
 use accord_machine::Machine;
 use accord_machine::Overlay;
 use accord_machine::Pos;
+use accord_machine::Response;
 use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::directory;
@@ -326,7 +327,11 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
     if kind == Kind::Channel {
         return channel::leaves_text(batch, applied);
     }
-    let only_adds = |command: directory::Command<'_>| {
+    let only_adds = |(command, response): (directory::Command<'_>, &Response)| {
+        // Every node proposes this in its round. A late duplicate must not make another round necessary.
+        if matches!(command, ForgetNames(_)) {
+            return *response != Response::of::<directory::ForgetNames>(&Ok(()));
+        }
         matches!(
             command,
             CreateServer(_)
@@ -343,8 +348,11 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
         )
     };
     Batch::read(batch).is_ok_and(|batch| {
-        let parts = batch.parts().iter().filter_map(|part| part.commands());
-        !parts.flatten().all(only_adds)
+        let mut parts = batch.parts().iter().zip(applied.by_part());
+        !parts.all(|(part, (_, responses))| {
+            let commands = part.commands().into_iter().flatten();
+            commands.zip(responses).all(only_adds)
+        })
     })
 }
 

@@ -197,7 +197,7 @@ impl List {
 }
 
 /// Fails unless the user types `yes` at a terminal.
-fn confirm_deletion(what: &str) -> Result<(), Error> {
+pub fn confirm_deletion(what: &str) -> Result<(), Error> {
     if !io::stdin().is_terminal() {
         return Err(Error::Input(format!("pass --yes to delete {what}")));
     }

@@ -49,12 +49,17 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
 /// Prints the root of a thread and its replies. The given message may be any of them.
 pub async fn thread(nodes: &Nodes, output: Output, options: ThreadOptions) -> Result<(), Error> {
     let channel = options.target.channel.resolve(nodes).await?;
-    let mut root = channel.message(options.target.seq).await?;
-    if let Some(seq) = root.thread() {
-        root = channel.message(seq).await?;
+    let mut seq = options.target.seq;
+    let mut root = channel.message(seq).await;
+    if let Some(thread) = root.as_ref().ok().and_then(Message::thread) {
+        (seq, root) = (thread, channel.message(thread).await);
     }
-    output.print(&root, || root.to_text())?;
-    let path = format!("{}/replies", channel.message_path(root.seq));
+    match root {
+        Ok(root) => output.print(&root, || root.to_text())?,
+        Err(error) if error.is_trimmed() => note(&format!("message {seq} has expired")),
+        Err(error) => return Err(error),
+    }
+    let path = format!("{}/replies", channel.message_path(seq));
     let query = format!("limit={PAGE_ITEMS}");
     print_pages(nodes, output, &path, query, usize::MAX).await?;
     Ok(())

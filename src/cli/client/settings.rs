@@ -1,5 +1,7 @@
 //! `accord settings`: shows or changes the name, topic, data and retention of a server or a channel.
 
+use std::io;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -9,11 +11,13 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::directory::List;
+use super::directory::confirm_deletion;
 use super::error::Error;
 use super::http::Request;
 use super::input;
 use super::nodes::Nodes;
 use super::output::Output;
+use super::output::note;
 use super::output::table;
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +35,7 @@ pub struct Options {
     /// Set the data, as a JSON object; null removes it
     #[arg(long, value_name = "JSON", value_parser = input::parse_object_or_null)]
     data: Option<Box<RawValue>>,
-    /// Replace the retention: delete messages older than this, such as 30d
+    /// Replace the retention: delete messages older than this, such as 30d or 6months (6m is six minutes)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
     /// Replace the retention: keep only this many messages; can be combined with --max-age
@@ -43,6 +47,9 @@ pub struct Options {
     /// Remove the channel's own retention, so that the server's applies
     #[arg(long, requires = "channel", conflicts_with_all = ["max_age", "max_messages", "keep_forever"])]
     inherit_retention: bool,
+    /// Do not ask before a retention deletes messages; only a terminal is asked
+    #[arg(long)]
+    yes: bool,
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
@@ -54,13 +61,57 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         }
         None => (List::Servers, server),
     };
+    // A script that captures the output may still have its caller's terminal as input.
+    let asks = !options.yes
+        && !options.keep_forever
+        && io::stdin().is_terminal()
+        && io::stderr().is_terminal();
     let (path, changes) = (format!("{}/{id}", list.path()), options.changes());
+    if let Some(retention) = changes.get("retention").filter(|_| asks) {
+        confirm_retention(nodes, &path, retention).await?;
+    }
     let request = match changes.is_empty() {
         true => Request::get(path),
         false => Request::write(Method::PATCH, path).json(&changes),
     };
     let settings: Value = nodes.fetch(&request).await?.into_body();
     output.print(&settings, || to_text(&settings))
+}
+
+/// Shows how many messages the retention would delete now, and asks unless there are none.
+async fn confirm_retention(nodes: &Nodes, path: &str, retention: &Value) -> Result<(), Error> {
+    // An earlier version ignores `dry_run`, so the first request must be harmless.
+    let count = match dry_run(nodes, path, json!({})).await? {
+        Some(_) => dry_run(nodes, path, json!({ "retention": retention })).await?,
+        None => None,
+    };
+    let what = match count {
+        Some(0) => return Ok(()),
+        Some(1) => "1 message".to_owned(),
+        Some(count) => format!("{count} messages"),
+        None => "all messages beyond that limit".to_owned(),
+    };
+    let policy = match retention {
+        Value::Null => "the server's".to_owned(),
+        _ => retention_text(retention),
+    };
+    note(&format!("the new retention is {policy}"));
+    if let Some(age_ms) = retention["max_age_ms"].as_u64()
+        && (60_000..3_600_000).contains(&age_ms)
+    {
+        note("\"m\" means minutes, and \"M\" means months");
+    }
+    confirm_deletion(&what)
+}
+
+/// Returns the number of messages that an update would remove, or `None` if the cluster is too old to tell.
+async fn dry_run(nodes: &Nodes, path: &str, update: Value) -> Result<Option<u64>, Error> {
+    let request = Request::write(Method::PATCH, format!("{path}?dry_run=true")).json(&update);
+    match nodes.fetch::<Value>(&request).await {
+        Ok(response) => Ok(response.body()["messages_removed"].as_u64()),
+        Err(error) if error.status() == Some(501) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 impl Options {

@@ -45,6 +45,19 @@ const LEVEL_10: &str = concat!(
     "/tests/it/formats/level-10.tar.gz"
 );
 
+/// A killed node at feature level 11. Its channel has a trimmed root, and a reply that was streamed as "to " and
+/// "ken". An erasure has removed a former member from the change logs.
+const LEVEL_11: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/it/formats/level-11.tar.gz"
+);
+
+/// A killed node at feature level 10. Its change logs name the member of a deleted private channel, after an erasure.
+const NAMES_10: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/it/formats/names-10.tar.gz"
+);
+
 async fn start_from(fixture: &str) -> Cluster {
     start_nodes_from(3, fixture).await
 }
@@ -373,6 +386,55 @@ fn departures_at_level_10_open_whole() {
         );
         let removed = json!({ "type": "channel_removed", "channel": id });
         assert_eq!(socket.frame().await.unwrap().raw, removed);
+    });
+}
+
+#[test]
+fn appends_and_threads_at_level_11_open_whole() {
+    run(120, async {
+        let cluster = start_nodes_from(1, LEVEL_11).await;
+        let api = cluster.api(1);
+        let channel = first_channel(&api).await;
+        assert_problem(
+            &call(&api, &channel, "GET", "messages/1", Value::Null).await,
+            410,
+        );
+        for (text, status) in [("to ", 200), ("ken", 422)] {
+            let (path, append) = (
+                "messages/2/append?username=ada",
+                json!({"index": 0, "text": text}),
+            );
+            assert_eq!(
+                call(&api, &channel, "POST", path, append).await.status,
+                status
+            );
+        }
+        let reply = json!({"username": "ada", "message": "more", "thread": 1});
+        ok(&api, &channel, "POST", "messages", reply).await;
+        let replies = get(&api, &channel, "messages/1/replies").await;
+        assert_eq!(
+            column(replies.as_array().unwrap(), "message"),
+            json!(["to ken", "more"])
+        );
+    });
+}
+
+#[test]
+fn names_in_the_change_logs_of_level_10_are_erased_after_the_upgrade() {
+    run(120, async {
+        let cluster = start_nodes_from(1, NAMES_10).await;
+        let api = cluster.api(1);
+        let is_stored = || {
+            !Files::read(cluster.data_dir(1))
+                .with("former-member")
+                .is_empty()
+        };
+        assert!(is_stored());
+        let finalized = api.send("POST", "/api/cluster/upgrade", &[], "").await;
+        assert_eq!(finalized.unwrap().status, 200);
+        request_erasure(&api).await;
+        wait_erased(&api, 1).await;
+        assert!(!is_stored());
     });
 }
 

@@ -1,6 +1,7 @@
 //! Settings, renames, deletion and retention of servers and channels.
 
 mod deletion;
+mod preview;
 mod retention;
 mod settings;
 

@@ -4,10 +4,11 @@ use accord_jepsen::{Api, ChannelRef, ClusterOptions, wait_until};
 use serde_json::json;
 
 use super::{get, patch, server_path};
+use crate::changes;
 use crate::hibernation::{asleep, sleepy_cluster, wakes_of};
-use crate::support::{SOON, assert_problem, options, run, shared_apis, started};
+use crate::support::{SOON, assert_problem, options, run, shared_apis, shared_channel, started};
 
-async fn post(api: &Api, channel: &ChannelRef, count: usize) {
+pub(super) async fn post(api: &Api, channel: &ChannelRef, count: usize) {
     for _ in 0..count {
         api.post(channel, "ann", "hello").await.unwrap();
     }
@@ -163,5 +164,41 @@ fn a_node_without_a_replica_sets_a_policy_and_hears_of_the_trim() {
         let trimmed = socket
             .find(|frame| (frame.raw["type"] == "trimmed").then(|| frame.raw["oldest"].clone()));
         assert_eq!(trimmed.await.unwrap(), 4);
+    });
+}
+
+#[test]
+fn a_thread_and_an_open_stream_continue_after_a_trim() {
+    run(120, async {
+        let (api, channel) = &shared_channel().await;
+        let (apis, reply) = (
+            &shared_apis().await,
+            json!({"message": "reply", "thread": 1}),
+        );
+        for body in [
+            json!({"message": "root"}),
+            json!({"streaming": true}),
+            reply.clone(),
+        ] {
+            changes::post(api, channel, body).await;
+        }
+        patch(
+            api,
+            &channel.path(),
+            json!({"retention": {"max_messages": 1}}),
+        )
+        .await;
+        wait_for_oldest(apis, channel, 2).await;
+        changes::post(api, channel, reply).await;
+        let replies = format!("{}/1/replies", channel.messages());
+        for (after, seqs) in [(0, json!([3, 4])), (3, json!([4])), (4, json!([]))] {
+            let page = get(api, &format!("{replies}?after={after}")).await;
+            assert_eq!(changes::column(page.as_array().unwrap(), "seq"), seqs);
+        }
+        post(api, channel, 1).await;
+        let end = json!({"index": 0, "text": "done", "end": true});
+        changes::ok(api, channel, "POST", "messages/2/append?username=ada", end).await;
+        wait_for_oldest(apis, channel, 5).await;
+        assert_problem(&api.get(&replies).await.unwrap(), 410);
     });
 }

@@ -1,7 +1,7 @@
 """The text of a streamed message that the cluster has not acknowledged yet. No I/O.
 
 Text gets its index when it is first sent, and an index that may be stored never gets other text.
-The cluster ignores a repeated index, so resending stores each append exactly once.
+The cluster ignores a repeated append, so resending stores each append exactly once.
 """
 
 from collections import deque

@@ -355,10 +355,10 @@ class AsyncChannel:
     ) -> AsyncIterator[AsyncWatch]:
         """Watches one thread. Its `messages` are the root and the newest `keep` replies.
 
-        The watch raises GoneError if the root is trimmed, or where another would report a `Gap`.
+        The watch raises GoneError once all are trimmed, or where another would report a `Gap`.
         """
         start = await self._history.read_thread(seq, keep)
-        timeline = ThreadTimeline(start.messages, keep)
+        timeline = ThreadTimeline(seq, start.messages, keep)
         async with self._watch(start, timeline, False, caught_up) as watch:
             yield watch
 

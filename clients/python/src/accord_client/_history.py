@@ -1,6 +1,7 @@
 """Reads a channel's stored messages."""
 
 from collections import deque
+from contextlib import suppress
 from typing import NamedTuple
 
 from ._changes import Position
@@ -61,15 +62,19 @@ class History:
         """Reads a root and its newest replies. They include every change up to the page's `pos`."""
         start = await self.read_newest(0)
         path = f"/messages/{seq:d}"
-        root = parse_json(await self._http.get(self._url(path, era=start.era)))
-        replies = deque[Message](maxlen=keep)
+        root = []
+        # A thread outlives its root. If the replies are gone too, their read fails.
+        with suppress(GoneError):
+            response = await self._http.get(self._url(path, era=start.era))
+            root.append(Message.from_json(parse_json(response)))
+        replies = deque[Message](maxlen=max(keep, 1))
         after = None
         while page := await self._collect(
             f"{path}/replies", PAGE_ITEMS, after=after, era=start.era
         ):
             replies += page
             after = page[-1].seq
-        return start._replace(messages=[Message.from_json(root), *replies])
+        return start._replace(messages=[*root, *replies])
 
     async def message(self, seq: int) -> Message:
         return Message.from_json(parse_json(await self._http.get(self._url(f"/messages/{seq:d}"))))

@@ -281,7 +281,7 @@ class Channel:
     ) -> Iterator[Watch]:
         """Watches one thread. Its `messages` are the root and the newest `keep` replies.
 
-        The watch raises GoneError if the root is trimmed, or where another would report a `Gap`.
+        The watch raises GoneError once all are trimmed, or where another would report a `Gap`.
         """
         with self._loop.enter(self._channel.thread(seq, keep=keep, caught_up=caught_up)) as watch:
             yield Watch(self._loop, watch)

@@ -48,30 +48,36 @@ class Timeline:
 
 
 class ThreadTimeline(Timeline):
-    """A root and its newest replies."""
+    """A root, unless it is trimmed, and its newest replies."""
 
-    def __init__(self, messages: Sequence[Message], keep: int) -> None:
-        self.root = messages[0]
-        self._last_seq = self.root.seq
-        super().__init__(messages[1:], keep)
+    def __init__(self, seq: int, messages: Sequence[Message], keep: int) -> None:
+        self._seq = self.last_seq = seq
+        self._root = next((message for message in messages if message.seq == seq), None)
+        super().__init__([message for message in messages if message.seq != seq], keep)
 
     def messages(self) -> list[Message]:
-        return [self.root, *super().messages()]
+        return ([self._root] if self._root else []) + super().messages()
 
     def get(self, seq: int) -> Message | None:
-        return self.root if seq == self.root.seq else super().get(seq)
+        return self._root if seq == self._seq else super().get(seq)
 
     def apply(self, event: Message | Change) -> bool:
         """Also returns False for an event outside the thread, and for a reply that it has."""
-        before, self.root = self.root, self.root.apply(event)
+        if isinstance(event, Trimmed):
+            count = len(self.messages())
+            if self._seq < event.oldest:
+                self._root = None
+            super().apply(event)
+            return 0 < len(self.messages()) < count
+        before, self._root = self._root, self._root.apply(event) if self._root else None
         if isinstance(event, Message):
-            if event.thread != self.root.seq or event.seq <= self._last_seq:
+            if event.thread != self._seq or event.seq <= self.last_seq:
                 return False
-            self._last_seq = event.seq
+            self.last_seq = event.seq
             self._messages[event.seq] = event
             if len(self._messages) > self.keep:
                 self._messages.popitem(last=False)
             return True
-        if isinstance(event, Trimmed) or event.seq not in self._messages:
-            return self.root is not before
+        if event.seq not in self._messages:
+            return self._root is not before
         return super().apply(event)

@@ -218,7 +218,7 @@ class AsyncWatch(LoopBound, AsyncReader[WatchEvent]):
 
     def _trim(self, oldest: int) -> None:
         self._oldest = max(self._oldest, oldest)
-        if isinstance(self._timeline, ThreadTimeline) and self._timeline.root.seq < oldest:
+        if isinstance(self._timeline, ThreadTimeline) and self._timeline.last_seq < oldest:
             error = GoneError("the thread is no longer stored", 410, GONE)
             error.oldest = oldest
             self._feed.fail(error)

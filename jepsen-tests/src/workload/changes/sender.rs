@@ -25,6 +25,9 @@ const SWITCH_EVERY: u64 = 6;
 const DOUBLE_EVERY: u64 = 5;
 /// The acknowledged writes that are kept for [`Sender::repeat`].
 const REPEATABLE_MAX: usize = 12;
+/// A text that no write stores, and the feature level from which a node compares every repeat.
+const OTHER_TEXT: &str = "never stored";
+const COMPARING_LEVEL: u64 = 11;
 
 pub struct Sender {
     context: Arc<Context>,
@@ -96,6 +99,57 @@ impl Sender {
             };
             self.drain(VecDeque::from([pending])).await;
         }
+    }
+
+    /// Sends another text with the key or index of an acknowledged write. No node may confirm it.
+    pub async fn repeat_with_other_text(&mut self) {
+        if self.repeatable.is_empty() {
+            return;
+        }
+        let (mut op, key) = self.rng.pick(self.repeatable.make_contiguous()).clone();
+        let (Op::Post { text, .. }
+        | Op::Append { text, .. }
+        | Op::Edit {
+            text: Some(text), ..
+        }) = &mut op
+        else {
+            return;
+        };
+        OTHER_TEXT.clone_into(text);
+        let node = self.context.pick_node(&mut self.rng);
+        let status = self
+            .accepted(node, &Request::get("/api/cluster".to_owned()))
+            .await;
+        if status.and_then(|it| it["feature_level"].as_u64()) < Some(COMPARING_LEVEL) {
+            return;
+        }
+        let pending = Pending {
+            key,
+            ..self.pending(op)
+        };
+        let repeat = request(&self.target, &self.user, &pending);
+        if let Some(body) = self.accepted(node, &repeat).await
+            && (body["message"] == OTHER_TEXT
+                || body["edited_at"].is_null() && body["deleted"].is_null())
+        {
+            self.context.odd(format!(
+                "node {} confirmed {:?} with {body}",
+                node.id, pending.op
+            ));
+        }
+    }
+
+    /// Returns the body of the response, if the request succeeded.
+    async fn accepted(&self, node: NodeAddress, request: &Request) -> Option<Value> {
+        self.requests.send(node, request).await.ok()?.json().ok()
+    }
+
+    /// Returns whether an acknowledged edit has replaced the text of the message that `op` changes.
+    fn has_replaced_text(&self, op: &Op) -> bool {
+        let mut recent = self.repeatable.iter();
+        recent.any(|(it, _)| {
+            matches!(it, Op::Edit { text: Some(_), .. }) && it.target() == op.target()
+        })
     }
 
     async fn drain(&mut self, mut queue: VecDeque<Pending>) -> Option<Ack> {
@@ -242,6 +296,9 @@ impl Sender {
             // The message of another user may have been deleted.
             "message-deleted" => first.record.is_none() || matches!(first.op, Op::React { .. } | Op::Post { .. }),
             "not-streaming" => first.record.is_none(),
+            "index-reused" => first.record.is_none() && self.has_replaced_text(&first.op),
+            // Nothing is left to compare with if the message was changed and then trimmed.
+            "key-reused" => first.record.is_none() && matches!(first.op, Op::Post { .. }) && self.target.has_retention(),
             _ => self.target.explains(*status),
         });
         let is_not_streaming =

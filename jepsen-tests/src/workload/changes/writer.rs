@@ -57,6 +57,12 @@ pub(super) async fn run(mut client: Client, slot: Slot) {
             false => Box::pin(writer.post(false, None, false)).await,
         }
     }
+    // An open stream holds back the trim that the final reads expect.
+    if let Some(mut writer) = current.filter(|it| it.sender.target.has_retention())
+        && let Some((seq, _)) = writer.stream
+    {
+        Box::pin(writer.sender.send(vec![Op::Stop { seq }])).await;
+    }
 }
 
 impl Writer {
@@ -68,7 +74,10 @@ impl Writer {
             (3..5, _) if !self.own.is_empty() => self.delete().await,
             (5..9, Some(recent)) => self.react(recent.seq).await,
             (9..13, _) => self.stream(has_data).await,
-            (13, _) => self.sender.repeat().await,
+            (13, _) => {
+                self.sender.repeat().await;
+                self.sender.repeat_with_other_text().await;
+            }
             (14..16, Some(root)) if !root.is_reply => {
                 self.post(has_data, Some(root.seq), false).await
             }

@@ -14,6 +14,7 @@ mod catch_up;
 mod exchange;
 mod floors;
 mod marks;
+mod names;
 mod replica;
 mod round;
 pub(crate) mod wire;

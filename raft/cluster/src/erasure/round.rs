@@ -185,6 +185,7 @@ impl Rounds {
         let steps = [
             self.catch_up(round).await,
             self.wait_for_deletions().await,
+            erasure.forget_names().await,
             self.review_old_groups(&mut pacer).await,
         ];
         let unfinished = match &round.backlog {

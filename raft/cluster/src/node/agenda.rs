@@ -383,11 +383,14 @@ impl Node {
             ),
         };
         let encoded = EncodedCommand::new(&command);
-        let recover = self.recover_schedule(channel, command, draft.id);
+        let recover = self.recover_schedule(channel, command.clone(), draft.id);
         let scheduled = self
             .execute_command::<Schedule<'_>>(&self.group(channel), encoded, level, recover)
             .await?;
         let id = Uuid::from_bytes(scheduled.id);
+        if id != draft.id && !self.has_text_hash(channel, &command).await? {
+            return Err(ExecuteError::Rejected(ScheduleRejection::KeyReused));
+        }
         Ok(ScheduledReceipt {
             id,
             deliver_at_ms: scheduled.due_ms,
@@ -487,6 +490,7 @@ impl Node {
         let message = self.stored_message(channel, seq).await;
         let message = message.ok().flatten().ok_or(WriteError::OutcomeUnknown)?;
         Ok(Position {
+            stored: None,
             seq,
             timestamp_ms: message.timestamp_ms,
             id: Uuid::from_bytes(message.id),
@@ -504,6 +508,14 @@ impl Node {
         let Some(keyed) = KeyedRequest::of(command) else {
             return Ok(None);
         };
+        self.recall_key::<O>(channel, keyed).await
+    }
+
+    pub(super) async fn recall_key<O: Operation>(
+        &self,
+        channel: &Arc<Channel>,
+        keyed: KeyedRequest,
+    ) -> Result<Option<OpResult<O>>, ReadError> {
         match self
             .agenda(
                 channel,

@@ -14,6 +14,7 @@ pub(crate) mod pending;
 mod reads;
 mod ready;
 mod repair;
+mod repeats;
 mod rules;
 mod start;
 pub(crate) mod state;

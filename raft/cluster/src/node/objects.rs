@@ -6,6 +6,7 @@ use accord_machine::directory::Object;
 use accord_machine::directory::Update;
 use accord_machine::directory::deletion;
 use accord_machine::directory::settings;
+use accord_machine::directory::settings::Retention;
 use accord_machine::directory::settings::Settings;
 
 use super::Node;
@@ -16,6 +17,8 @@ use crate::api::ReadError;
 use crate::api::WriteError;
 use crate::api::storage_error;
 use crate::deletion::confirm;
+use crate::retention::preview;
+use crate::retention::preview::RetentionPreview;
 
 impl Node {
     /// Waits until this node's lookups of servers, channels and settings have the given consistency.
@@ -60,6 +63,19 @@ impl Node {
         self.execute_or_recover(&directory, update, recover).await?;
         let applied = directory.is_caught_up().await;
         applied.map_err(|_| WriteError::OutcomeUnknown.into())
+    }
+
+    /// Counts the messages that retention would remove now if `policy` were the object's own. The caller has checked
+    /// the feature level, and that the object exists.
+    ///
+    /// # Errors
+    /// `NoLeader` if most replicas of a channel do not respond. See also [`ReadError`].
+    pub async fn preview_retention(
+        &self,
+        object: Object,
+        policy: Option<Retention>,
+    ) -> Result<RetentionPreview, ReadError> {
+        preview::of(self.groups(), object, policy).await
     }
 
     /// Deletes a channel, or a server with its channels. On success, those channels can commit no further

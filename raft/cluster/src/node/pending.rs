@@ -103,7 +103,7 @@ pub(crate) fn encode(draft: &Draft) -> EncodedCommand {
     EncodedCommand::new(&command(draft))
 }
 
-fn command(draft: &Draft) -> Command<'_> {
+pub(super) fn command(draft: &Draft) -> Command<'_> {
     let post = post(draft);
     let extras = draft.extras.as_ref().map(|extras| extras.borrowed());
     match (draft.call.as_ref().map(call), extras) {
@@ -157,6 +157,11 @@ impl Future for Pending {
                         .unwrap_or(CommandOutcome::Unknown)
                         .result::<Post<'_>>()
                     {
+                        Some(Ok(posted)) if posted.repeated => {
+                            let origin = origin.take().ok_or(UNKNOWN)?;
+                            let confirming = async move { origin.confirm(posted.into()).await };
+                            self.state = PendingState::Searching(Box::pin(confirming));
+                        }
                         Some(result) => return Poll::Ready(result.map(Position::from)),
                         None => match origin.take() {
                             Some(origin) => {
@@ -181,14 +186,22 @@ impl Origin {
                 .await;
             if let Some(result) = stored.map_err(|_| UNKNOWN)? {
                 let position = Position::from(result.map_err(ExecuteError::Rejected)?);
-                return Ok(Position {
-                    repeated: position.id != self.id,
-                    ..position
-                });
+                let repeated = position.id != self.id;
+                return self
+                    .confirm(Position {
+                        repeated,
+                        ..position
+                    })
+                    .await;
             }
             // The post was rejected, or its key has expired since.
         }
         self.search().await
+    }
+
+    async fn confirm(&self, position: Position) -> PostResult {
+        let draft = self.keyed.as_ref().ok_or(UNKNOWN)?;
+        self.node.confirm_post(&self.channel, draft, position).await
     }
 
     /// Searches the newest messages for the post.
@@ -215,6 +228,7 @@ impl Origin {
                     timestamp_ms: message.timestamp_ms,
                     id: self.id,
                     repeated: false,
+                    stored: None,
                 });
             }
             // Messages that existed before the post was submitted need no search.

@@ -23,6 +23,7 @@ mod disk_space;
 mod disks_seen;
 mod ephemeral;
 mod erasure;
+mod expiry;
 mod fall_back;
 mod fast_append;
 mod fast_vote;
@@ -133,7 +134,8 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<moves::Report>()
     .with::<backup::Survey>()
     .with::<backup::Read>()
-    .with::<heads::Heads>();
+    .with::<heads::Heads>()
+    .with::<expiry::Expiry>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -282,6 +284,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=41).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=42).collect::<Vec<_>>());
     }
 }

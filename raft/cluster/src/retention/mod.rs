@@ -13,6 +13,7 @@
 mod awake;
 mod inspect;
 mod policy;
+pub(crate) mod preview;
 mod scan;
 mod schedule;
 mod trim;

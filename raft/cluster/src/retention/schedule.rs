@@ -18,6 +18,8 @@ const BACKLOG_MIN: usize = 1_024;
 const TRIM_PAUSE_MS: u64 = 500;
 /// The time that a replica leaves to the responsible node, and the delay after a failure.
 const RETRY_PAUSE_MS: u64 = 5_000;
+/// The delay while a stream holds back the trim. Most streams end within seconds.
+const STREAMING_PAUSE_MS: u64 = 2_000;
 /// The delay while a trim is not possible. It is long because each attempt may wake the channel.
 const BLOCKED_PAUSE_MS: u64 = 30_000;
 
@@ -32,6 +34,8 @@ pub(super) enum Outcome {
     Trimmed,
     /// Another node is responsible for the group.
     Elsewhere,
+    /// An open stream holds back the trim.
+    Streaming,
     /// A job holds back the trim, or too few replicas are up.
     Blocked,
     Failed,
@@ -110,6 +114,7 @@ impl Schedule {
             }
             Outcome::Trimmed => TRIM_PAUSE_MS,
             Outcome::Elsewhere | Outcome::Failed => RETRY_PAUSE_MS,
+            Outcome::Streaming => STREAMING_PAUSE_MS,
             Outcome::Blocked => BLOCKED_PAUSE_MS,
         };
         let is_late = matches!(outcome, Outcome::Elsewhere | Outcome::Failed);

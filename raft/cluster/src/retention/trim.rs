@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use accord_consensus::quorum;
+use accord_machine::EncodedCommand;
 use accord_machine::ToCommand;
 use accord_machine::channel;
+use accord_machine::channel::Checked;
 use accord_machine::channel::Trim;
+use accord_machine::directory;
 use accord_storage::GroupId;
 
 use super::inspect;
@@ -63,9 +66,19 @@ async fn attempt(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> Result<Out
         // Another node has trimmed the channel, or the policy has changed.
         return Ok(Outcome::Trimmed);
     }
-    let oldest = propose(&group, Trim { through }).await?;
+    let level = directory::level(&ctx.directory_rows()).map_err(storage_error)?;
+    let trim = match level >= directory::CHECKED_LEVEL {
+        true => Checked(Trim { through }).to_command(),
+        false => Trim { through }.to_command(),
+    };
+    let oldest = propose(&group, &trim).await?;
     if oldest == head.oldest() && !head.has_unfinished_trim() {
-        return Ok(Outcome::Blocked);
+        let streams =
+            channel::stream_deadlines(&inspect::rows_of(ctx, id)?).map_err(storage_error)?;
+        return Ok(match streams.iter().any(|(seq, _)| *seq == oldest) {
+            true => Outcome::Streaming,
+            false => Outcome::Blocked,
+        });
     }
     groups.record_trim();
     Ok(Outcome::Trimmed)
@@ -95,13 +108,10 @@ async fn expired(groups: &Arc<Groups>, id: GroupId) -> Result<(channel::Head, u6
 
 /// Proposes the trim until its rows are deleted, and returns the oldest remaining `seq`. The commands bypass
 /// the check for disk space, because they free space.
-async fn propose(group: &GroupHandle, trim: Trim) -> Result<u64, ReadError> {
+async fn propose(group: &GroupHandle, trim: &EncodedCommand) -> Result<u64, ReadError> {
     let mut oldest = 0;
     for _ in 0..COMMANDS_MAX {
-        let response = group
-            .lane()
-            .submit(trim.to_command())
-            .ok_or(ReadError::Busy)?;
+        let response = group.lane().submit(trim.clone()).ok_or(ReadError::Busy)?;
         let outcome = response.await.unwrap_or(CommandOutcome::Unknown);
         let Some(Ok(trimmed)) = outcome.result::<Trim>() else {
             return Err(ReadError::NoLeader);

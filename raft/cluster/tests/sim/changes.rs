@@ -17,6 +17,7 @@ use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Draft;
 use accord_raft::DraftExtras;
+use accord_raft::ExecuteError;
 use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::Query;
@@ -371,7 +372,7 @@ async fn write_once(common: &Common, node: &Node, channel: &Arc<Channel>) {
                 key,
                 bytes_max: 4_096,
             };
-            if let Ok(changed) = node.submit_change(channel, &edit, key.is_some()).await {
+            if let Ok(changed) = node.submit_checked(channel, edit, key.is_some()).await {
                 let edits = &mut common.changes.borrow_mut().acknowledged.edits;
                 edits.entry(seq).or_default().insert(changed.pos, text);
             }
@@ -434,9 +435,9 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
         let indexes = next.saturating_sub(2)..count.min(next + 5);
         let append = |index| {
             let (text, is_end) = (&token(index), ends && index + 1 == count);
-            node.submit_change(
+            node.submit_checked(
                 channel,
-                &channel::Append {
+                channel::Append {
                     seq,
                     author: BOT,
                     index,
@@ -447,6 +448,15 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
             )
         };
         let results = join_all(indexes.clone().map(append)).await;
+        let reused = Err(ExecuteError::Rejected(
+            channel::ChangeRejection::IndexReused,
+        ));
+        if results.contains(&reused) {
+            common
+                .checker
+                .borrow_mut()
+                .violation(format!("a retried append to message {seq} was rejected"));
+        }
         let acknowledged = indexes.zip(results).filter(|(_, result)| result.is_ok());
         next = acknowledged
             .map(|(index, _)| index + 1)
@@ -459,8 +469,29 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
             .insert(seq, next);
         if next == count {
             common.changes.borrow_mut().abandoned += u64::from(!ends);
-            return;
+            return repeat_with_other_text(common, node, channel, seq, random() % count).await;
         }
+    }
+}
+
+async fn repeat_with_other_text(
+    common: &Common,
+    node: &Node,
+    channel: &Arc<Channel>,
+    seq: u64,
+    index: u64,
+) {
+    let append = channel::Checked(channel::Append {
+        seq,
+        author: BOT,
+        index,
+        text: "other",
+        is_end: false,
+    });
+    if node.submit_change(channel, &append, true).await.is_ok() {
+        common.checker.borrow_mut().violation(format!(
+            "message {seq} confirmed another text at index {index}"
+        ));
     }
 }
 

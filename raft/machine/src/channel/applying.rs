@@ -19,6 +19,8 @@ pub(super) struct Applying {
     pub(super) originals: Vec<Original>,
     /// The size of the texts that edits have written.
     pub(super) edited_bytes: usize,
+    /// The number of index rows and changes that were read to compare repeated appends.
+    pub(super) compared: usize,
     /// See [`Applied::transaction_bytes`](crate::Applied::transaction_bytes).
     pub(super) transaction_bytes: usize,
     /// The keys under which the batch has stored results of transactions.
@@ -40,6 +42,7 @@ impl Applying {
             cancelled: Vec::new(),
             originals: Vec::new(),
             edited_bytes: 0,
+            compared: 0,
             transaction_bytes: 0,
             result_keys: Vec::new(),
             accepted: AcceptedSlots::default(),

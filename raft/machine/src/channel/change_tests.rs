@@ -63,6 +63,16 @@ impl Channel {
             .map(|posted| posted.seq)
     }
 
+    fn trim(&mut self, through: u64) -> Trimmed {
+        self.run::<Trim>(checked(Command::Trim(Trim { through })))
+            .unwrap()
+    }
+
+    fn thread(&self, root: u64) -> Vec<u64> {
+        let (replies, _) = self.history().replies(root, 0, ALL).unwrap();
+        replies.iter().map(|reply| reply.seq).collect()
+    }
+
     fn history(&self) -> History<'_> {
         History::new(self.replicas.rows()).unwrap()
     }
@@ -160,6 +170,15 @@ fn append(seq: u64, index: u64, text: &str, is_end: bool) -> Command<'_> {
         text,
         is_end,
     })
+}
+
+fn checked(command: Command<'_>) -> Command<'_> {
+    match command {
+        Command::Append(append) => Command::CheckedAppend(Checked(append)),
+        Command::Edit(edit) => Command::CheckedEdit(Checked(edit)),
+        Command::Trim(trim) => Command::CheckedTrim(Checked(trim)),
+        other => other,
+    }
 }
 
 fn at(text: &str) -> Pos {
@@ -489,6 +508,91 @@ fn a_trim_deletes_large_rows_in_bounded_steps_and_no_kind_runs_ahead() {
 }
 
 #[test]
+fn a_repeated_index_must_have_its_first_text() {
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    let texts: Vec<_> = (0..40).map(|index| format!("{index} ")).collect();
+    let nth = |index: usize, text: usize| append(1, index as u64, &texts[text], index == 39);
+    let reused = Err(ChangeRejection::IndexReused);
+    // The released command records no position, and accepts any repeat.
+    channel.change(nth(0, 0)).unwrap();
+    channel.change(nth(0, 1)).unwrap();
+    let responses = channel.apply(&[nth(1, 1), nth(1, 1), nth(1, 0)].map(checked));
+    assert_eq!(responses[0], responses[1]);
+    assert_eq!(
+        responses[2],
+        Response::of::<Edit<'_>>(&Err(ChangeRejection::IndexReused))
+    );
+    assert_eq!(
+        channel.replicas.rows().state[&keys::appends(1, 0)],
+        [1, 1, 1, 1, 2]
+    );
+    assert_eq!(channel.change(checked(append(1, 1, "1 ", true))), reused);
+    for index in 2..40 {
+        channel.change(checked(nth(index, index))).unwrap();
+    }
+    for index in 0..40 {
+        assert_eq!(channel.change(checked(nth(index, index))), Ok(at("1.40")));
+        assert_eq!(channel.change(checked(nth(index, 39 - index))), reused);
+    }
+    assert_eq!(channel.message(1).body, *texts.concat());
+    channel.change(edit(1, "ada", "0 only", None)).unwrap();
+    channel.change(checked(nth(0, 0))).unwrap();
+    assert_eq!(channel.change(checked(nth(1, 1))), reused);
+    channel.trim(1);
+    assert_eq!(channel.rows_with(0x14), 0);
+}
+
+#[test]
+fn a_thread_lasts_as_long_as_its_replies() {
+    let mut channel = Channel::new();
+    channel.post("root", plain()).unwrap();
+    for _ in 0..42 {
+        channel.apply(&vec![post("ada", "reply", None, in_thread(1)); 100]);
+    }
+    for (has_more, seq) in [(true, 4_202), (false, 4_203)] {
+        assert_eq!(channel.trim(2).has_more, has_more);
+        assert_eq!(channel.post("more", in_thread(1)), Ok(seq));
+        assert_eq!(channel.thread(1), Vec::from_iter(3..=seq));
+    }
+    assert!(channel.post("nested", in_thread(2)).is_err());
+    while channel.trim(4_203).has_more {}
+    assert!(channel.post("late", in_thread(1)).is_err());
+    assert_eq!([0x0c, 0x15, 0x16].map(|tag| channel.rows_with(tag)), [0; 3]);
+}
+
+#[test]
+fn the_released_trim_still_ends_threads_and_streams() {
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    channel.post("reply", in_thread(1)).unwrap();
+    channel.apply(&[Command::Trim(Trim { through: 1 })]);
+    assert!(channel.post("more", in_thread(1)).is_err());
+    assert!(channel.replicas.rows().state.keys().all(|key| key[0] <= 2));
+}
+
+#[test]
+fn an_open_stream_holds_back_a_trim_for_a_limited_time() {
+    let mut channel = Channel::new();
+    for extras in [plain(), streaming(), streaming()] {
+        channel.clock_ms += 1;
+        channel.post("text", extras).unwrap();
+    }
+    assert_eq!(channel.trim(3).oldest, 2);
+    channel.clock_ms = 1_002 + STREAM_HOLD_MS_MAX;
+    assert_eq!(channel.trim(3).oldest, 3);
+    channel.change(append(3, 0, "", true)).unwrap();
+    assert_eq!(channel.trim(3).oldest, 4);
+    // An import continues from the last trimmed message.
+    let dated = |ms| Extras {
+        timestamp_ms: Some(ms),
+        ..plain()
+    };
+    assert!(channel.post("old", dated(1_002)).is_err());
+    assert_eq!(channel.post("old", dated(1_003)), Ok(4));
+}
+
+#[test]
 fn a_search_continues_until_it_has_seen_every_message() {
     let mut channel = Channel::new();
     for body in ["Red Fox", "red hen", "a fox, RED", "fox", "red fox", "old"] {
@@ -573,7 +677,7 @@ fn command<'a>(step: Step, channel: &Channel, texts: &'a [String]) -> Command<'a
     let index = row
         .and_then(|row| row.stream)
         .map_or(0, |stream| stream.next_index);
-    match step.kind {
+    let command = match step.kind {
         0 | 1 => post("ada", text, None, plain()),
         2 | 3 => post(
             "ada",
@@ -593,6 +697,10 @@ fn command<'a>(step: Step, channel: &Channel, texts: &'a [String]) -> Command<'a
         _ => Command::Trim(Trim {
             through: seq.saturating_sub(step.choice as u64),
         }),
+    };
+    match step.choice % 3 {
+        0 => command,
+        _ => checked(command),
     }
 }
 

@@ -12,7 +12,7 @@ use accord_types::{Order, Table};
 use super::index::{index_at, index_from, index_up_to, messages_of};
 use super::message::Message;
 use super::message_row::{self, MessageRow};
-use super::{Head, keys};
+use super::{Head, keys, threads};
 use crate::{MachineError, Pos, Row, View};
 
 /// The maximum number of index rows or message rows fetched at a time.
@@ -90,23 +90,17 @@ impl<'v> History<'v> {
         after: u64,
         mut limit: PageLimit,
     ) -> Result<(Vec<Message>, bool), MachineError> {
-        let (from, to) = (keys::reply(root, after), keys::reply(root, u64::MAX));
-        let (from, to) = (Bound::Excluded(&*from), Bound::Included(&*to));
-        let rows = self.view.scan(
-            Table::State,
-            from,
-            to,
-            Order::Ascending,
+        let seqs = threads::replies(
+            self.view,
+            &self.head,
+            root,
+            after,
             limit.items.saturating_add(1),
         )?;
         let mut page = Vec::new();
         // The messages of the last entry read. Many replies can share an entry.
         let mut batch: Vec<Message> = Vec::new();
-        for (key, _) in &rows {
-            let seq = keys::parse_reply(key).ok_or(MachineError::Row("thread"))?;
-            if seq < self.head.oldest() {
-                continue;
-            }
+        for &seq in &seqs {
             let damaged = || MachineError::Row("message index");
             if batch.last().is_none_or(|last| last.seq < seq) {
                 let (first, row) = index_at(self.view, Pos::of(seq))?.ok_or_else(damaged)?;
@@ -120,7 +114,7 @@ impl<'v> History<'v> {
             let flow = limit.take(message.text_bytes());
             page.push(message);
             if flow.is_break() {
-                return Ok((page, rows.last().is_some_and(|(last, _)| last != key)));
+                return Ok((page, seqs.last() != Some(&seq)));
             }
         }
         Ok((page, false))

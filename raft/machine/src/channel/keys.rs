@@ -22,6 +22,10 @@
 //! | State | `11` key | a large value of a state key |
 //! | State | `12` key hash (16 bytes) | stored result of a transaction |
 //! | State | `13` number u64 BE | expiry index of a batch's results |
+//! | State | `14` seq u64 BE, page u64 BE | the positions of a stream's appends, see `ops/appends.rs` |
+//! | State | `15` root seq u64 BE, seq u64 BE | a reply whose root is trimmed, see `threads.rs` |
+//! | State | `16` seq u64 BE, root seq u64 BE | the same reply, in the order of trimming |
+//! | State | `17` | exists after a checked trim: the timestamp of the last trimmed message |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -45,7 +49,7 @@ const BAN_TAG: u8 = 0x08;
 const MESSAGE_TAG: u8 = 0x09;
 pub(super) const TEXT_TAG: u8 = 0x0a;
 pub(super) const USER_REACTIONS_TAG: u8 = 0x0b;
-const REPLY_TAG: u8 = 0x0c;
+pub(super) const REPLY_TAG: u8 = 0x0c;
 const STREAM_TAG: u8 = 0x0d;
 const CHANGE_KEY_TAG: u8 = 0x0e;
 const CHANGE_KEY_EXPIRY_TAG: u8 = 0x0f;
@@ -53,9 +57,20 @@ const STATE_VERSION_TAG: u8 = 0x10;
 const STATE_VALUE_TAG: u8 = 0x11;
 const RESULT_TAG: u8 = 0x12;
 const RESULT_EXPIRY_TAG: u8 = 0x13;
+const APPENDS_TAG: u8 = 0x14;
+pub(super) const ORPHAN_TAG: u8 = 0x15;
+pub(super) const ORPHAN_EXPIRY_TAG: u8 = 0x16;
+const CHECKED_TRIM_TAG: u8 = 0x17;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
-pub(super) const MESSAGE_TAGS: [u8; 4] = [TEXT_TAG, MESSAGE_TAG, USER_REACTIONS_TAG, REPLY_TAG];
+pub(super) const MESSAGE_TAGS: [u8; 6] = [
+    TEXT_TAG,
+    MESSAGE_TAG,
+    USER_REACTIONS_TAG,
+    REPLY_TAG,
+    APPENDS_TAG,
+    ORPHAN_EXPIRY_TAG,
+];
 
 /// The hash of a username and an idempotency key.
 pub(super) type KeyHash = [u8; 16];
@@ -167,13 +182,24 @@ pub(super) fn user_reactions(seq: u64, user: &str) -> Vec<u8> {
 }
 
 pub(super) fn reply(root: u64, seq: u64) -> Vec<u8> {
-    numbered(REPLY_TAG, root, &seq.to_be_bytes())
+    pair(REPLY_TAG, root, seq)
 }
 
-/// Returns the `seq` of the reply in the key of a thread row.
-pub(super) fn parse_reply(key: &[u8]) -> Option<u64> {
-    let (_, seq) = parse_number(REPLY_TAG, key)?;
-    Some(u64::from_be_bytes(seq.try_into().ok()?))
+pub(super) fn pair(tag: u8, first: u64, second: u64) -> Vec<u8> {
+    numbered(tag, first, &second.to_be_bytes())
+}
+
+pub(super) fn parse_pair(tag: u8, key: &[u8]) -> Option<(u64, u64)> {
+    let (first, second) = parse_number(tag, key)?;
+    Some((first, u64::from_be_bytes(second.try_into().ok()?)))
+}
+
+pub(super) fn appends(seq: u64, page: u64) -> Vec<u8> {
+    pair(APPENDS_TAG, seq, page)
+}
+
+pub(super) fn checked_trim() -> Vec<u8> {
+    vec![CHECKED_TRIM_TAG]
 }
 
 pub(super) fn stream(seq: u64) -> Vec<u8> {

@@ -34,6 +34,7 @@ mod restore;
 mod search;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod values;
 mod window;
 

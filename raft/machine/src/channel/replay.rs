@@ -22,7 +22,7 @@ use super::history::{History, PageLimit};
 use super::index::{ChangeRecord, IndexRow, RecordKind, index_from, visit_commands};
 use super::message::{Change, ChangeKind, Committed};
 use super::message_row::MessageRow;
-use super::ops::Command;
+use super::ops::{Checked, Command};
 use crate::{MachineError, Pos, Text};
 
 /// The maximum number of index rows that one page examines. It bounds the work for a page whose changes are all
@@ -247,6 +247,12 @@ impl History<'_> {
         })
     }
 
+    /// Returns the text of the append in a slot of a row's entry.
+    pub(super) fn appended_text(&self, row: &IndexRow, slot: usize) -> Result<Text, MachineError> {
+        let texts = self.command_texts(row)?.remove(&slot);
+        Ok(texts.ok_or(row.damaged_entry())?.text)
+    }
+
     /// Returns the texts of a row's accepted appends and reactions, by slot.
     fn command_texts(&self, row: &IndexRow) -> Result<BTreeMap<usize, CommandTexts>, MachineError> {
         let payload = row.payload(self.view)?;
@@ -258,7 +264,9 @@ impl History<'_> {
         let mut texts = BTreeMap::new();
         let read = visit_commands(&payload, is_change, |slot, command| {
             let (text, username, is_on) = match command {
-                Command::Append(append) => (append.text, append.author, false),
+                Command::Append(append) | Command::CheckedAppend(Checked(append)) => {
+                    (append.text, append.author, false)
+                }
                 Command::React(react) => (react.reaction, react.username, react.is_on),
                 _ => return Some(()),
             };

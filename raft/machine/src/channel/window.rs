@@ -128,6 +128,13 @@ impl KeyedRequest {
         Self::new(post, due_ms, &command.extras())
     }
 
+    /// Returns a request with the same key and other content. It matches only a record whose hash is cleared.
+    #[must_use]
+    pub fn with_other_content(mut self) -> Self {
+        self.fingerprint[0] ^= 1;
+        self
+    }
+
     fn new(post: &Post<'_>, due_ms: Option<u64>, extras: &Extras<'_>) -> Option<Self> {
         Some(Self {
             key_hash: key_hash(post.username, post.key?),

@@ -52,14 +52,19 @@ pub fn after(view: &dyn View, seen: u64) -> Result<Departures, MachineError> {
         last,
     };
     for number in found.last_lost.unwrap_or(seen) + 1..=last {
-        let key = keys::departure(number % DEPARTURES_KEPT);
-        match get::<Departure>(view, &key, VERSION, "departure")? {
-            Some(departure) if departure.number == number => found.kept.push(departure),
-            // A later departure has overwritten it during this read.
-            _ => found.last_lost = Some(number),
+        match at(view, number)? {
+            Some(departure) => found.kept.push(departure),
+            None => found.last_lost = Some(number),
         }
     }
     Ok(found)
+}
+
+/// Returns a departure, unless it is erased or a later one has overwritten it.
+pub(super) fn at(view: &dyn View, number: u64) -> Result<Option<Departure>, MachineError> {
+    let key = keys::departure(number % DEPARTURES_KEPT);
+    let slot: Option<Departure> = get(view, &key, VERSION, "departure")?;
+    Ok(slot.filter(|departure| departure.number == number))
 }
 
 /// Records the change of a relation from `old` to `new`, if it is a departure.

@@ -81,6 +81,8 @@ pub const MEMBERS_LEVEL: u32 = 8;
 pub const STATE_LEVEL: u32 = 9;
 /// The feature level that introduced the log of [`departures`].
 pub const DEPARTURES_LEVEL: u32 = 10;
+/// The feature level that introduced checked appends, edits and trims, previews of retention, and [`ForgetNames`].
+pub const CHECKED_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

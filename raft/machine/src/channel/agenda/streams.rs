@@ -59,6 +59,11 @@ impl Streams {
             .is_some_and(|due_ms| *due_ms <= clock_ms)
     }
 
+    /// Returns the first open stream above the message `seq`.
+    pub(in super::super) fn first_after(&self, seq: u64) -> Option<u64> {
+        self.deadlines.range(seq + 1..).next().map(|(seq, _)| *seq)
+    }
+
     /// Opens a stream or records an append to it.
     pub(in super::super) fn touch(&mut self, rows: &mut Overlay<'_>, seq: u64, clock_ms: u64) {
         let earliest_ms = clock_ms.saturating_add(STREAM_IDLE_MS_MAX);

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::channel::Extended;
 use crate::channel::{
-    Append, Delete, Edit, Extras, History, PageLimit, Post, Schedule, Trim, Unschedule,
+    Append, Checked, Delete, Edit, Extras, History, PageLimit, Post, Schedule, Trim, Unschedule,
 };
 use crate::testing::{Rows, encode_part};
 use crate::{ChannelMachine, Message, Overlay, SessionId};
@@ -98,6 +98,15 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
             seq: seq(back),
             author: Some(author),
         }),
+        Action::Append(back, index, is_end) if back % 2 == 0 => {
+            Command::CheckedAppend(Checked(Append {
+                seq: seq(back),
+                author,
+                index,
+                text,
+                is_end,
+            }))
+        }
         Action::Append(back, index, is_end) => Command::Append(Append {
             seq: seq(back),
             author,

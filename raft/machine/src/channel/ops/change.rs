@@ -50,6 +50,10 @@ pub enum ChangeRejection {
     StreamFull,
     #[error("the batch has rewritten too much text; a retry may succeed")]
     Overloaded,
+    #[error("the message does not have this text at this index")]
+    IndexReused,
+    #[error("the edit with this key has been replaced, so its text cannot be compared")]
+    Superseded { seq: u64, first: Changed },
 }
 
 /// Returns early from an operation with the rejection in a result.

@@ -6,7 +6,7 @@ use accord_types::{Order, Table};
 use bincode::{BorrowDecode, Encode};
 
 use super::change::or_reject;
-use super::{ChangeRejection, Changed, ChannelOp, State};
+use super::{ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::change_keys::{ChangeKey, Stored};
 use crate::channel::message::ChangeKind;
 use crate::channel::message_row::{Body, MessageRow};
@@ -98,6 +98,21 @@ impl ChannelOp for Edit<'_> {
 
     fn clear_text(&mut self) {
         (self.text, self.data) = (None, None);
+    }
+}
+
+/// Reports a repeat whose text could not be compared with the first edit's.
+impl ChannelOp for Checked<Edit<'_>> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let (seq, first) = (self.0.seq, or_reject!(self.0.apply(state)?));
+        Ok(match or_reject!(state.target(seq)?).edited {
+            Some((pos, _)) if pos == first.pos => Ok(first),
+            _ => Err(ChangeRejection::Superseded { seq, first }),
+        })
+    }
+
+    fn clear_text(&mut self) {
+        self.0.clear_text();
     }
 }
 

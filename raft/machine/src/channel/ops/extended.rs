@@ -3,19 +3,15 @@
 //! A released operation cannot gain fields, so [`Extended`] wraps it. A message without extras uses the released
 //! operation, which every feature level supports.
 
-use accord_types::Table;
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
 use super::{ChangeRejection, ChannelOp, Content, Deliver, Post, PostCall, Schedule, State};
 use crate::channel::message::Replies;
 use crate::channel::message_row::{MessageRow, Stream};
-use crate::channel::{keys, window};
+use crate::channel::{threads, window};
 use crate::directory::CHANGES_LEVEL;
 use crate::{ApplyResult, MachineError, Operation, ToCommand};
-
-/// The whole value of a thread row. The key holds the root and the reply.
-const REPLY_VERSION: u8 = 1;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Extras<'a> {
@@ -147,7 +143,9 @@ impl State<'_, '_> {
         {
             return Ok(Err(ExtrasRejection::NotStored));
         }
-        if let Some(root) = extras.thread {
+        if let Some(root) = extras.thread
+            && !self.has_orphans(root)?
+        {
             let row = or_reject!(self.target(root)?.map_err(ExtrasRejection::Root));
             if row.replies.is_none() && self.original(root)?.message.thread().is_some() {
                 return Ok(Err(ExtrasRejection::RootIsReply));
@@ -188,8 +186,12 @@ impl State<'_, '_> {
                 last_seq: seq,
             });
             self.store_row(root, &row);
-            self.rows
-                .put(Table::State, keys::reply(root, seq), vec![REPLY_VERSION]);
+            threads::add_reply(self.rows, root, seq);
+        } else if let Some(root) = extras.thread
+            && self.checked_trim()?.is_some()
+        {
+            self.head.extension.has_message_rows = true;
+            threads::add_orphan(self.rows, root, seq);
         }
         if extras.is_streaming {
             let row = MessageRow {
@@ -205,11 +207,20 @@ impl State<'_, '_> {
         Ok(())
     }
 
-    /// Returns the timestamp of the last message, or an upper bound if that message is trimmed.
+    /// Returns whether `root` is trimmed, and its thread continues because it has a retained reply.
+    fn has_orphans(&self, root: u64) -> Result<bool, MachineError> {
+        Ok(root < self.head.oldest()
+            && self.checked_trim()?.is_some()
+            && !threads::replies(self.rows, self.head, root, 0, 1)?.is_empty())
+    }
+
+    /// Returns the timestamp of the last message, or an upper bound if an unchecked trim has removed it.
     fn last_timestamp_ms(&mut self) -> Result<u64, MachineError> {
         match self.head.seq >= self.head.oldest() {
             true => Ok(self.original(self.head.seq)?.message.timestamp_ms),
-            false => Ok(self.head.extension.trimmed_ms),
+            false => Ok(self
+                .checked_trim()?
+                .unwrap_or(self.head.extension.trimmed_ms)),
         }
     }
 }

@@ -3,9 +3,11 @@
 //! Invariant: an operation that adds a message contains the whole message and returns it from
 //! [`ChannelOp::message`]. An index row and its log entry are then enough to read the message again.
 
+mod appends;
 mod attempt;
 mod ban;
 mod change;
+mod checked;
 mod edit;
 mod extended;
 mod job;
@@ -20,6 +22,7 @@ pub use attempt::*;
 pub use ban::*;
 pub(super) use change::Original;
 pub use change::{ChangeRejection, Changed};
+pub use checked::*;
 pub use edit::*;
 pub use extended::*;
 pub use job::*;
@@ -70,6 +73,9 @@ commands! {
         GrantedSchedule(GrantedSchedule<'a>),
         Transact(Transact<'a>),
         ReplyWithState(ReplyWithState<'a>),
+        CheckedAppend(Checked<Append<'a>>),
+        CheckedEdit(Checked<Edit<'a>>),
+        CheckedTrim(Checked<Trim>),
     }
 }
 
@@ -347,8 +353,20 @@ mod tests {
             is_end: true,
         };
         check(Command::Append(append), &[b"\x12\x07\x01a\x02\x01t\x01"]);
+        check(
+            Command::CheckedAppend(Checked(append)),
+            &[b"\x1c\x07\x01a\x02\x01t\x01"],
+        );
+        check(
+            Command::CheckedEdit(Checked(edit)),
+            &[b"\x1d\x07\x01a\x01\x01t\x01\x00\x01\x01k\x09"],
+        );
         check(Command::Stop(Stop { seq, author: None }), &[&[19, 7, 0]]);
         check(Command::ExpireStream(ExpireStream { seq }), &[&[20, 7]]);
         check(Command::Trim(Trim { through: seq }), &[&[21, 7]]);
+        check(
+            Command::CheckedTrim(Checked(Trim { through: seq })),
+            &[&[30, 7]],
+        );
     }
 }

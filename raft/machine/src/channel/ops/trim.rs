@@ -8,12 +8,15 @@ use std::ops::{Bound, Range};
 use accord_types::{Order, Table};
 use bincode::{BorrowDecode, Decode, Encode};
 
-use super::{ChannelOp, State};
-use crate::channel::keys;
+use super::{ChannelOp, Checked, State};
 use crate::channel::message::ChangeKind;
+use crate::channel::{keys, threads};
 use crate::directory::CHANGES_LEVEL;
-use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
+use crate::{ApplyResult, MachineError, NoRejection, Operation, View, codec};
 
+/// The age up to which an open stream holds back trimming. Without a limit, any writer could suspend retention.
+pub const STREAM_HOLD_MS_MAX: u64 = 60 * 60 * 1000;
+const CHECKED_TRIM_VERSION: u8 = 1;
 /// The maximum number of rows of each kind that one trim deletes.
 const SWEEP_ROWS_MAX: usize = 4_096;
 /// The size of the rows of one kind after which a trim stops reading, because it delays the channel's posts.
@@ -55,6 +58,10 @@ impl ChannelOp for Trim {
             .map_or(state.head.seq, |seq| seq - 1);
         let through = self.through.min(unneeded);
         if through >= state.head.oldest() {
+            if state.checked_trim()?.is_some() {
+                let last = state.original(through)?.message;
+                state.set_checked_trim(last.timestamp_ms);
+            }
             state.agenda.streams.close_through(state.rows, through);
             let changed = state.publish(through + 1, ChangeKind::Trimmed);
             let extension = &mut state.head.extension;
@@ -68,7 +75,39 @@ impl ChannelOp for Trim {
     }
 }
 
+/// Stops before an open stream. From a channel's first such trim on, its threads outlive their roots.
+impl ChannelOp for Checked<Trim> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        if state.checked_trim()?.is_none() {
+            state.set_checked_trim(state.head.extension.trimmed_ms);
+        }
+        let (mut through, mut after) = (self.0.through, 0);
+        while let Some(seq) = state.agenda.streams.first_after(after)
+            && seq <= through
+        {
+            let opened_ms = state.original(seq)?.message.timestamp_ms;
+            if state.head.clock_ms.saturating_sub(opened_ms) < STREAM_HOLD_MS_MAX {
+                through = seq - 1;
+            }
+            after = seq;
+        }
+        Trim { through }.apply(state)
+    }
+}
+
 impl State<'_, '_> {
+    /// Returns the timestamp of the last trimmed message, or `None` before the channel's first checked trim.
+    pub(super) fn checked_trim(&self) -> Result<Option<u64>, MachineError> {
+        let row = self.rows.get(Table::State, &keys::checked_trim())?;
+        let decoded = row.map(|row| codec::decode_record(CHECKED_TRIM_VERSION, &row));
+        decoded.transpose().map_err(|_| MachineError::Row("trim"))
+    }
+
+    fn set_checked_trim(&mut self, timestamp_ms: u64) {
+        let row = codec::encode_record(CHECKED_TRIM_VERSION, &timestamp_ms);
+        self.rows.put(Table::State, keys::checked_trim(), row);
+    }
+
     /// Deletes rows of trimmed messages. Returns whether some remain.
     fn sweep(&mut self) -> Result<bool, MachineError> {
         let (first, oldest) = (self.head.extension.swept + 1, self.head.oldest());
@@ -82,7 +121,11 @@ impl State<'_, '_> {
             }
             // No kind of row runs ahead of the others, or each later step would scan its tombstones again.
             found.retain(|key| keys::parse_seq(key) <= Some(first_left));
+            let keeps_threads = self.checked_trim()?.is_some();
             for key in found {
+                if keeps_threads {
+                    threads::update_orphans(self.rows, &key, oldest);
+                }
                 self.rows.delete(Table::State, key);
             }
         }

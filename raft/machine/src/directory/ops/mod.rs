@@ -4,6 +4,7 @@ mod backup;
 mod cluster;
 mod create;
 mod delete;
+mod forget;
 mod member;
 mod membership;
 mod profile;
@@ -14,6 +15,7 @@ pub use backup::*;
 pub use cluster::*;
 pub use create::*;
 pub use delete::*;
+pub use forget::*;
 pub use member::*;
 pub use membership::*;
 pub use profile::*;
@@ -43,6 +45,7 @@ commands! {
         CreateWithMembers(CreateWithMembers<'a>),
         ChangeMember(ChangeMember<'a>),
         SetDisplayName(SetDisplayName<'a>),
+        ForgetNames(ForgetNames),
     }
 }
 
