@@ -36,6 +36,9 @@ pub const DEV_CONFIG: &str = "data/dev/cluster.toml";
 /// The configuration of the Debian package and the container image.
 const SYSTEM_CONFIG: &str = "/etc/accord/cluster.toml";
 
+/// The working directory of the packaged service.
+const SYSTEM_STATE: &str = "/var/lib/accord";
+
 /// A configuration file that is looked for in the usual places.
 #[derive(Debug, clap::Args)]
 pub struct FoundConfig {
@@ -83,5 +86,32 @@ impl Target {
             known: String::new(),
         })?;
         Ok((config, own))
+    }
+
+    /// Checks that a new store would be where the node looks for it. A relative `data_dir` depends on the working
+    /// directory, and a service has another one than an operator's shell.
+    ///
+    /// # Errors
+    /// If nothing suggests that the node runs in this working directory.
+    pub fn check_data_dir(&self, own: &NodeConfig) -> Result<(), String> {
+        let dir = &own.data_dir;
+        if !own.is_data_dir_relative || self.overrides.data_dir.is_some() || dir.exists() {
+            return Ok(());
+        }
+        let here = std::env::current_dir().unwrap_or_default();
+        let file = self.file.config.canonicalize().unwrap_or_default();
+        let has_file =
+            file.starts_with(&here) && here.parent().is_some() && !here.starts_with("/etc");
+        let has_parent = dir.parent().is_some_and(|it| it != here && it.is_dir());
+        if has_file || has_parent || here == Path::new(SYSTEM_STATE) {
+            return Ok(());
+        }
+        Err(format!(
+            "the data_dir of node {} is a relative path, which here means {}. That directory does not exist, so the node \
+             may use another one. Nothing was changed. Run this command in the node's working directory ({SYSTEM_STATE} \
+             for the packaged service), or name the directory with --data-dir",
+            own.id,
+            dir.display()
+        ))
     }
 }

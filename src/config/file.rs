@@ -92,6 +92,8 @@ pub struct NodeSection {
     pub peer: String,
     pub peer_listen: Option<String>,
     pub data_dir: PathBuf,
+    #[serde(skip)]
+    pub is_data_dir_relative: bool,
     pub zone: Option<String>,
     pub fast_path: Option<bool>,
 }
@@ -330,6 +332,7 @@ impl File {
         }
         for section in self.node.iter_mut().filter(|section| section.id == node) {
             expand("node.data_dir", &mut section.data_dir)?;
+            section.is_data_dir_relative = section.data_dir.is_relative();
             // An absolute path makes later messages unambiguous. An empty path stays empty and is rejected
             // later.
             if let Ok(whole) = std::path::absolute(&section.data_dir) {
@@ -563,6 +566,7 @@ fn check_nodes(sections: Vec<NodeSection>) -> Result<Vec<NodeConfig>, ConfigErro
             peer: section.peer,
             peer_listen: section.peer_listen,
             data_dir: section.data_dir,
+            is_data_dir_relative: section.is_data_dir_relative,
             zone: section.zone,
             fast_path: section.fast_path.unwrap_or(true),
         });

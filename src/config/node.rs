@@ -18,6 +18,8 @@ pub struct NodeConfig {
     /// The data directory. Variables are expanded only for the local node, because their values depend on the
     /// machine.
     pub data_dir: PathBuf,
+    /// Whether `data_dir` was resolved against the working directory.
+    pub is_data_dir_relative: bool,
     pub zone: Option<String>,
     /// If false, the node runs every group on openraft.
     pub fast_path: bool,

@@ -42,7 +42,7 @@ pub struct Overrides {
     peer_listen: Option<String>,
     /// node.data_dir
     #[arg(long, env = "ACCORD_DATA_DIR", value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
     /// node.zone
     #[arg(long, env = "ACCORD_ZONE", value_name = "NAME")]
     zone: Option<String>,

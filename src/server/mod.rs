@@ -358,7 +358,9 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
     let mut notifier = Notifier::from_environment();
     loop {
         let is = app.ready();
-        notifier.report(&is);
+        let has_started =
+            is.is_ok() || (app.phase() == Phase::Running && app.node.caught_up().is_ok());
+        notifier.report(&is, has_started);
         // The reason may include a progress count that changes on every poll, so rate-limit those lines.
         let is_transition = is.is_ok() || was.as_ref().is_none_or(Result::is_ok);
         if was.as_ref() != Some(&is) && (is_transition || logged_at.elapsed() >= LOG_INTERVAL) {
@@ -369,7 +371,7 @@ async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) 
                 Err(reason) => tracing::info!(%reason, "waiting"),
             }
         }
-        if is.is_ok() && std::mem::take(&mut has_supervisor) {
+        if has_started && std::mem::take(&mut has_supervisor) {
             // This short write never blocks on the pipe. The supervisor's exit is detected elsewhere.
             let _ = writeln!(io::stdout(), "{READY}");
         }

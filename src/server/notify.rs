@@ -41,16 +41,20 @@ impl Notifier {
         }
     }
 
-    /// Reports readiness, or the reason for its absence. Call this about once a second.
+    /// Reports readiness, or the reason for its absence. Call this about once a second. A drained node is never ready,
+    /// but `systemctl start` must return once it `has_started`.
     ///
     /// The watchdog is also reset while the node is not ready, because a restart does not bring its peers back.
-    pub fn report(&mut self, readiness: &Result<(), String>) {
+    pub fn report(&mut self, readiness: &Result<(), String>, has_started: bool) {
         if self.manager.is_none() {
             return;
         }
         let state = match readiness {
             Ok(()) => "READY=1\nSTATUS=Ready\n".to_owned(),
-            Err(reason) => format!("STATUS=Not ready: {}\n", reason.replace('\n', " ")),
+            Err(reason) => {
+                let started = if has_started { "READY=1\n" } else { "" };
+                format!("{started}STATUS=Not ready: {}\n", reason.replace('\n', " "))
+            }
         };
         if state != self.state && self.send(&state) {
             self.state = state;

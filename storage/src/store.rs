@@ -248,16 +248,15 @@ impl Store {
         found.inspect_err(|error| core.alarm.check(error))
     }
 
-    /// Returns the term of a group's entry at `index`, even if it is purged, without opening the group.
-    /// Returns `None` if there is no such entry.
+    /// Returns a group's entry at `index`, even if it is purged, without opening the group. Returns `None` if there
+    /// is no such entry.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
-    pub fn term_at(&self, id: GroupId, index: u64) -> Result<Option<u64>, Error> {
+    pub fn entry_at(&self, id: GroupId, index: u64) -> Result<Option<crate::Entry>, Error> {
         let core = self.core();
         if let Some(shared) = core.groups.memory(id) {
-            let entry = shared.history(index)?;
-            return Ok(entry.map(|entry| entry.log_id.term));
+            return shared.history(index);
         }
         let state = group::load_hard_state(core, id);
         let state = state.inspect_err(|error| core.alarm.check(error))?;
@@ -267,10 +266,8 @@ impl Store {
         let record = core
             .engine
             .get(Family::Log, &keys::entry(id, generation, index))?;
-        let term = record
-            .map(|record| records::entry_term(&record))
-            .transpose();
-        term.map_err(Error::Read)
+        let entry = record.map(|record| records::decode_entry(index, record.into()));
+        entry.transpose().map_err(Error::Read)
     }
 
     /// Returns a row of a group's [`Table::State`] without opening the group. Queued writes are not visible.

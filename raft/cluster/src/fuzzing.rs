@@ -36,6 +36,7 @@ use crate::moves;
 use crate::query;
 use crate::query::QueryRequest;
 use crate::retention::preview;
+use crate::recovery::survivors;
 use crate::status::StatusResponse;
 use crate::vitals::report::Report;
 
@@ -94,6 +95,12 @@ fn move_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
     });
 }
 
+fn survivors_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
+    assert_round_trip(body, survivors::wire::decode::<T>, |it| {
+        accord_transport::codec::encode(&it).into()
+    });
+}
+
 fn backup_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
     assert_round_trip(body, backup::wire::decode::<T>, |it| {
         backup::wire::encode(&it)
@@ -126,6 +133,9 @@ pub fn peer_body(bytes: &[u8]) {
         44 => assert_round_trip(body, heads::decode::<preview::Counts>, |it| {
             heads::encode(&it)
         }),
+        45 => survivors_body::<survivors::wire::Question>(body),
+        46 => survivors_body::<survivors::wire::Survey>(body),
+        47 => survivors_body::<survivors::wire::Offer>(body),
         _ => {}
     }
     match kind % 32 {

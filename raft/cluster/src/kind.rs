@@ -81,6 +81,10 @@ pub(crate) const BACKUP_READ: u8 = 40;
 pub(crate) const HEADS: u8 = 41;
 /// Counts the messages of several channels that have expired under a policy. Sent from feature level 11.
 pub(crate) const EXPIRY: u8 = 42;
+/// Asks the source of `accord recover` which copy of a group continues. Older versions refuse this and the next.
+pub(crate) const RECOVERY_SOURCE: u8 = 43;
+/// Requests the position of a rejoined node's old copy of a group.
+pub(crate) const RECOVERY_OFFER: u8 = 44;
 
 /// The timeout for a peer request made on behalf of a client.
 pub(crate) const CLIENT_DEADLINE: Duration = Duration::from_secs(5);

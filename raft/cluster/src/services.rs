@@ -14,6 +14,8 @@ use crate::groups::Groups;
 use crate::hibernation::Hibernation;
 use crate::moves::Moves;
 use crate::recovery::state::Recovery;
+use crate::recovery::survivors::choice::Choices;
+use crate::recovery::survivors::old_stores::OldStores;
 use crate::sequence::Sequences;
 use crate::witness::Witness;
 
@@ -26,6 +28,8 @@ pub(crate) struct Services {
     pub(crate) erasure: Arc<Erasure>,
     pub(crate) moves: Arc<Moves>,
     pub(crate) backup: Arc<Holder>,
+    pub(crate) choices: Choices,
+    pub(crate) old_stores: Arc<OldStores>,
 }
 
 impl Services {
@@ -43,6 +47,8 @@ impl Services {
             erasure: Erasure::new(&groups, &recovery, &witness),
             moves: Moves::new(&groups),
             backup: Holder::new(&groups, &recovery),
+            choices: Choices::new(&witness),
+            old_stores: OldStores::new(&witness),
             ctx,
             recovery,
             witness,

@@ -1,4 +1,4 @@
-//! Sets a group's voters without a quorum, for `accord recover` (docs/adr/0028).
+//! Sets a group's log and voters without a quorum, for `accord recover` (docs/adr/0028).
 
 use std::io;
 use std::sync::mpsc;
@@ -10,8 +10,52 @@ use crate::bootstrap::FIRST_ENTRY;
 use crate::membership::Membership;
 use crate::openraft::membership;
 
+/// The size of the pieces in which a replica is imported.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Copies a replica from an old store of `node` into an empty, closed one, and then forces `voters`, if given. Blocks
+/// until the fsync completes. The replica has a vote only once the import is complete, and an interrupted call can be
+/// repeated.
+///
+/// # Errors
+/// If either store fails.
+pub fn import_replica(
+    from: &storage::Group,
+    into: &storage::Group,
+    node: NodeId,
+    voters: Option<&[NodeId]>,
+) -> io::Result<()> {
+    let next = |id: Option<storage::LogId>| id.map_or(0, |id| id.index + 1);
+    let snapshot = from.snapshot().map_err(io::Error::other)?;
+    // These entries may be acknowledged too. Read them first, so that a damaged copy leaves the replica empty.
+    let first = next(snapshot.applied()).max(next(into.log_state().last));
+    let unapplied = from.entries(first..next(from.log_state().last).max(first), usize::MAX);
+    let unapplied = unapplied.map_err(io::Error::other)?;
+    if let Some(applied) = snapshot.applied().filter(|_| into.applied().is_none()) {
+        let mut install = into.install().map_err(io::Error::other)?;
+        for chunk in snapshot.chunks(storage::HeldData::default(), PIECE_BYTES) {
+            let chunk = chunk.map_err(io::Error::other)?;
+            write(|done| install.chunk(&chunk, done))?;
+        }
+        write(|done| install.finish(applied, None, done))?;
+    }
+    if !unapplied.is_empty() {
+        write(|done| into.append(unapplied, done))?;
+    }
+    if let Some(voters) = voters {
+        force_voters(into, node, voters)?;
+    }
+    let term = into.log_state().last.map_or(0, |last| last.term) + 1;
+    let vote = storage::Vote {
+        term,
+        node,
+        committed: false,
+    };
+    write(|done| into.save_vote(vote, done))
+}
+
 /// Appends a membership of these voters in a new term of `node`, unless it is the latest already. Blocks until the
-/// fsync completes. This is safe only if the replica is closed, and no other replica of the group has any data.
+/// fsync completes. This is safe only if the replica is closed, and no other replica of the group has a later entry.
 ///
 /// # Errors
 /// If the store fails.

@@ -46,6 +46,7 @@ pub use crate::core::FastAppend;
 pub use crate::core::FastVoteRequest;
 pub use crate::core::Leadership;
 pub use crate::forced::force_voters;
+pub use crate::forced::import_replica;
 pub use crate::leader_changes::LeaderChanges;
 pub use crate::membership::Membership;
 pub use crate::opening::ConsensusOptions;

@@ -86,7 +86,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
         true => String::new(),
         false => format!(
             " here, and on each other node `accord rejoin --config {config} --node N`, then `accord serve`. The \
-             cluster accepts writes once a majority is running"
+             cluster accepts writes once a majority is running. If other disks have survived, start their nodes first"
         ),
     };
     println!("\nDone. Next: `accord serve --config {config} --node {node}`{rejoins}.");
@@ -99,9 +99,10 @@ fn describe_consequences(others: &[u64]) -> String {
     }
     let listed: Vec<_> = others.iter().map(u64::to_string).collect();
     format!(
-        "If you continue, this copy becomes authoritative. Data that only the nodes {} hold is lost, and the \
-         cluster rejects each of them until you reset it with `accord rejoin`. Continue only if they cannot be \
-         restored: a majority that still has its data needs no recovery.",
+        "If you continue, this copy becomes authoritative. The cluster rejects the nodes {} until you reset \
+         each with `accord rejoin`. A node whose disk has survived then adds what this copy lacks, so rejoin and start \
+         all such nodes before you start this one. Any other data that only those nodes hold is lost. Continue only if \
+         too few of them can return: a majority that still has its data needs no recovery.",
         listed.join(", ")
     )
 }
@@ -214,7 +215,8 @@ fn describe_copy(inventory: &Inventory, node: u64, dir: &str) -> String {
             ""
         };
         text += &format!(
-            "\n{missing} channels have no replica on this node and will be empty: {}{more}. If a majority of all \
+            "\n{missing} channels have no replica on this node: {}{more}. Each waits until all its nodes have \
+             rejoined, and will be empty if none of their disks has survived. If a majority of all \
              nodes still has its data, use `accord recover --channels` instead, which keeps them.",
             names.join(", ")
         );

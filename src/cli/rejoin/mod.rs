@@ -168,7 +168,7 @@ fn consult(
             }
             println!(
                 "Cannot check whether node {silent} has this node's data. Keep the old directory until \
-                 /readyz returns 200."
+                 /readyz returns 200, and longer if the node's log names it."
             );
             Ok(())
         }
@@ -183,6 +183,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     if config.nodes.len() == 1 {
         return Err(RejoinError::NoneListed { node }.into());
     }
+    options.target.check_data_dir(&own)?;
     let probe = Probe::new(&config);
     data_owner::switch_to_owner(&own.data_dir)?;
     consult(options, &config, &own, &probe)?;
@@ -196,7 +197,8 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     match rejoined.old {
         OldData::Nothing => println!("There was no data in {dir}."),
         OldData::MovedTo(path) => println!(
-            "Moved the old data to {}. Remove it when you no longer need it.",
+            "Moved the old data to {}. Leave it there until the node is ready: if the cluster was recovered, the node \
+             takes from it what the others lack.",
             path.display()
         ),
         OldData::Deleted => println!("Deleted the old data in {dir}."),

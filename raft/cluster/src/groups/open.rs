@@ -36,6 +36,9 @@ impl Groups {
         group: &GroupHandle,
     ) -> Result<Arc<Replica>, ReadError> {
         let (ctx, id) = (&self.ctx, group.id);
+        if self.witness.is_unused_restore() {
+            return Err(ReadError::NoLeader);
+        }
         if let Some(before) = group.before() {
             before.ended().await;
         }

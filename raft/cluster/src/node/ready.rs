@@ -8,6 +8,7 @@ use super::Node;
 use super::health;
 use crate::api::NodeState;
 use crate::format;
+use crate::witness::Unrestored;
 
 /// The maximum number of unapplied directory entries on a ready node.
 const READY_LAG_MAX: u64 = 10_000;
@@ -28,6 +29,8 @@ pub enum NotReady {
         format::each_node(.0)
     )]
     Alone(Vec<NodeId>),
+    #[error("{}", describe_unrestored(.0))]
+    Restored(Unrestored),
     #[error("{up} of {nodes} nodes are up, which is no majority")]
     NoMajority { up: usize, nodes: usize },
     /// Too few peers can connect to this node.
@@ -52,6 +55,19 @@ impl Node {
     /// # Errors
     /// The first condition that fails.
     pub fn ready(&self) -> Result<(), NotReady> {
+        match self.ctx().members.state(self.id()) {
+            _ if self.ctx().is_draining() => Err(NotReady::Stopping),
+            Some(NodeState::Draining) => Err(NotReady::Draining),
+            Some(NodeState::Leaving) => Err(NotReady::Leaving),
+            _ => self.caught_up(),
+        }
+    }
+
+    /// Like [`Node::ready`], but also passes on a node that an operator has drained or is removing.
+    ///
+    /// # Errors
+    /// The first condition that fails.
+    pub fn caught_up(&self) -> Result<(), NotReady> {
         let (ctx, services) = (self.ctx(), self.services());
         if ctx.is_draining() {
             return Err(NotReady::Stopping);
@@ -60,17 +76,16 @@ impl Node {
         let membership = replica
             .map(|it| it.consensus.membership())
             .unwrap_or_default();
-        match ctx.members.state(self.id()) {
-            Some(NodeState::Draining) => return Err(NotReady::Draining),
-            Some(NodeState::Leaving) => return Err(NotReady::Leaving),
-            _ if ctx.members.has_joined() && !membership.voters().contains(&self.id()) => {
-                let peers = ctx.peers();
-                let is_alone = !peers.iter().any(Peer::is_up);
-                return Err(NotReady::Joining(
-                    peers.iter().filter(|_| is_alone).find_map(Peer::last_error),
-                ));
-            }
-            _ => {}
+        let is_leaving = ctx.members.state(self.id()) == Some(NodeState::Leaving);
+        if ctx.members.has_joined() && !is_leaving && !membership.voters().contains(&self.id()) {
+            let peers = ctx.peers();
+            let is_alone = !peers.iter().any(Peer::is_up);
+            return Err(NotReady::Joining(
+                peers.iter().filter(|_| is_alone).find_map(Peer::last_error),
+            ));
+        }
+        if let Some(missing) = services.witness.missing_for_restore() {
+            return Err(NotReady::Restored(missing));
         }
         let missing = services.witness.missing_for_bootstrap();
         if !missing.is_empty() {
@@ -106,4 +121,20 @@ impl Node {
             false => Err(NotReady::NoNodes),
         }
     }
+}
+
+fn describe_unrestored(missing: &Unrestored) -> String {
+    let waiting = format!(
+        "this node was restored, and a restored cluster starts only when all its nodes have connected: still waiting for {}",
+        format::each_node(&missing.nodes)
+    );
+    if missing.different.is_empty() {
+        return waiting;
+    }
+    format!(
+        "{waiting}. The data of {} is not from this restore. To finish the restore, stop each such node, empty its data \
+         directory and run the same `accord restore` for it. To keep their data instead, stop this node, empty its data \
+         directory and run `accord rejoin`",
+        format::each_node(&missing.different)
+    )
 }

@@ -57,7 +57,14 @@ impl Node {
         let disks = services.witness.disks().into_iter();
         let rejoined = disks.filter(|(_, disk)| disk.incarnation > 0);
         let rejoined: Vec<_> = rejoined.map(|(node, _)| node).collect();
-        Ok(plan::lost_channels(ctx, &services.recovery, &directory, &rejoined).await?)
+        Ok(plan::lost_channels(
+            ctx,
+            &services.recovery,
+            &services.choices,
+            &directory,
+            &rejoined,
+        )
+        .await?)
     }
 
     /// Returns how many messages the source of a lost channel has applied. Its log may hold more.

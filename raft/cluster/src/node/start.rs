@@ -112,7 +112,12 @@ fn begin(services: &Arc<Services>) {
         let opening = open_directory(Arc::clone(services));
         tokio::spawn(vital::task("directory", opening));
     } else {
-        let recovering = recovery::run::run(groups(), Arc::clone(recovery), witness());
+        let recovering = recovery::run::run(
+            groups(),
+            Arc::clone(recovery),
+            witness(),
+            Arc::clone(&services.old_stores),
+        );
         tokio::spawn(vital::task("recovery", recovering));
     }
     let introducing = introduce_nodes(Arc::clone(services));
@@ -176,6 +181,12 @@ fn check_same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartErr
 /// Opens the directory, and bootstraps it if all nodes are new.
 async fn open_directory(services: Arc<Services>) {
     let ctx = &services.ctx;
+    while services.witness.is_unused_restore() {
+        if ctx.is_stopping() {
+            return;
+        }
+        pause(POLL_INTERVAL).await;
+    }
     let directory = services.groups.directory();
     let replica = match directory.replica().await {
         Ok(replica) => replica,

@@ -45,6 +45,7 @@ mod replica;
 mod snapshot;
 mod status;
 mod submit;
+mod survivors;
 mod term;
 mod transfer_leader;
 mod vitals;
@@ -135,7 +136,9 @@ static HANDLERS: Handlers = Handlers::none()
     .with::<backup::Survey>()
     .with::<backup::Read>()
     .with::<heads::Heads>()
-    .with::<expiry::Expiry>();
+    .with::<expiry::Expiry>()
+    .with::<survivors::Source>()
+    .with::<survivors::Offer>();
 
 type Handler = fn(&Arc<Services>, NodeId, Bytes, Reply);
 
@@ -217,7 +220,17 @@ impl Service for PeerService {
     }
 
     fn refused_by(&self, node: NodeId, reason: Reason) {
-        if reason == Reason::Removed && !self.services.witness.may_predate_recovery(node) {
+        if self.services.witness.is_unused_restore() {
+            if matches!(
+                reason,
+                Reason::Removed
+                    | Reason::UnknownNode
+                    | Reason::OtherIdentity
+                    | Reason::OtherSettings
+            ) {
+                self.services.witness.record_different_data(node);
+            }
+        } else if reason == Reason::Removed && !self.services.witness.may_predate_recovery(node) {
             self.services.ctx.members.set_removed();
         } else if reason == Reason::OtherIdentity {
             let witness = Arc::clone(&self.services.witness);
@@ -229,11 +242,17 @@ impl Service for PeerService {
 
     fn admit(&self, node: NodeId, disk: Disk) -> Result<(), Rejection> {
         let ctx = &self.services.ctx;
+        // The introduction shows whether the peer belongs to this cluster, or to one that a restore replaces.
+        if self.services.witness.is_unused_restore() {
+            return Ok(());
+        }
         let name = disk_fact(node);
         let known = ctx.store.fact(&name).map_err(Rejection::of)?;
         let known = known.as_deref().map(Disk::decode).transpose()?;
         match disk.check_against(node, known)? {
             Admitted::Known => Ok(()),
+            // The witness records the disk once the introduction has shown that the node is a member.
+            Admitted::New if known.is_none() && ctx.members.state(node).is_none() => Ok(()),
             // A copy of a node that rejoins from another machine must not lock out the running node.
             Admitted::New if known.is_some() && ctx.is_up(node) => Err(format!(
                 "node {node} still runs at its configured address, with another disk"
@@ -284,6 +303,6 @@ mod tests {
         let kinds = (0..=255_u8).filter(|kind| HANDLERS.0[usize::from(*kind)].is_some());
         let mut numbers: Vec<_> = kinds.map(|kind| kind & !URGENT).collect();
         numbers.sort_unstable();
-        assert_eq!(numbers, (1..=42).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=44).collect::<Vec<_>>());
     }
 }

@@ -17,6 +17,7 @@ use crate::groups::holding;
 use crate::kind;
 use crate::recovery::promise::DISK_LOST;
 use crate::recovery::promise::NO_REPLICA;
+use crate::recovery::survivors::source::sole_source_of;
 use crate::services::Services;
 
 /// The rejection of a vote request by a replica that has not reached its admission index.
@@ -80,8 +81,10 @@ pub(super) async fn answer<R: ReplicaRequest>(
         group.touch();
     }
     group.mark_wanted();
-    // In recovery from quorum loss, a recovering replica may vote for the only node that still has the data.
-    let is_source = R::NEEDS_RECOVERED_STATE && services.witness.sole_source() == Some(from);
+    // In recovery from quorum loss, a recovering replica may vote for the node whose copy continues.
+    let is_source = R::NEEDS_RECOVERED_STATE
+        && group.is_recovering()
+        && Box::pin(sole_source_of(&services.witness, group.id)).await == Ok(Some(from));
     // The same holds for a channel under repair. The replica then also confirms reads for any leader,
     // because the repair's source need not be the leader. It is open once it has queried its peers.
     let is_repaired = || {

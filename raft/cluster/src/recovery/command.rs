@@ -8,6 +8,8 @@ use accord_storage::Store;
 use accord_transport::NodeId;
 
 use super::state::REJOIN_FACT;
+use super::survivors::old_stores::Inheritance;
+use crate::restore;
 
 /// The options of `accord rejoin`.
 #[derive(Clone, Debug)]
@@ -46,6 +48,7 @@ pub enum OldData {
 pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
     let incarnation = clock::now_ms();
     let dir = &options.data_dir;
+    let inheritance = Inheritance::read(dir, &options.cluster, options.node).unwrap_or_default();
     let old = storage::set_aside(
         dir,
         &options.cluster,
@@ -53,12 +56,21 @@ pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
         incarnation,
         options.delete,
     )?;
+    let moved = match &old {
+        storage::SetAsideOutcome::Moved(path) => Some(path.as_path()),
+        _ => None,
+    };
     let store = Store::open(storage::Options::new(dir, &options.cluster, options.node))?;
     let marked = store.set_fact(REJOIN_FACT, &incarnation.to_le_bytes());
+    let marked = marked.and_then(|()| inheritance.record(&store, moved));
     drop(store);
     marked.map_err(|error| storage::OpenError::Engine {
         dir: dir.clone(),
         detail: error.to_string(),
+    })?;
+    restore::remove_marker(dir).map_err(|source| storage::OpenError::Io {
+        path: dir.clone(),
+        source,
     })?;
     Ok(Rejoined {
         old: match old {

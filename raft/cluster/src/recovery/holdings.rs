@@ -42,6 +42,10 @@ pub fn holdings(
     if !storage::check_data_dir(dir, cluster, node)? {
         return Ok(None);
     }
+    if crate::restore::check_finished(dir).is_err() {
+        // The backup has all data of an unfinished restore.
+        return Ok(None);
+    }
     let store = Store::open(storage::Options::for_inspection(dir, cluster, node))?;
     witness::check_stored_level(&store)?;
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);

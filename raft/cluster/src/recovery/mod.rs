@@ -16,7 +16,7 @@
 //!
 //! `state` persists the progress, `promise` performs the first step, and `run` performs the other steps for
 //! all groups. `news` notifies the peers. `rules` holds the decisions, and `model` checks them. `plan` finds
-//! the channels that lost their majority.
+//! the channels that lost their majority. `survivors` chooses the copies that continue after `accord recover`.
 
 pub(crate) mod command;
 pub(crate) mod holdings;
@@ -29,3 +29,4 @@ pub(crate) mod recover;
 mod rules;
 pub(crate) mod run;
 pub(crate) mod state;
+pub(crate) mod survivors;

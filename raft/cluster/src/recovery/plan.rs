@@ -12,6 +12,7 @@ use accord_storage::LogId;
 use accord_transport::NodeId;
 
 use super::state::Recovery;
+use super::survivors::choice::Choices;
 use crate::api::Channel;
 use crate::api::ReadError;
 use crate::api::storage_error;
@@ -50,6 +51,7 @@ struct ReplicaState {
 pub(crate) async fn lost_channels(
     ctx: &Arc<Context>,
     recovery: &Arc<Recovery>,
+    choices: &Choices,
     directory: &Replica,
     rejoined: &[NodeId],
 ) -> Result<Vec<LostChannel>, ReadError> {
@@ -71,14 +73,25 @@ pub(crate) async fn lost_channels(
             }));
         }
         let replica_states = replica_states(ctx, recovery, &suspects).await?;
-        lost.extend(suspects.into_iter().filter_map(|channel| {
-            let source = source_of(replica_states.get(&GroupId(channel.group))?)?;
-            Some(LostChannel {
-                channel,
-                source: source.node,
-                has_copy: source.is_intact || source.last.is_some(),
-            })
-        }));
+        for channel in suspects {
+            let group = GroupId(channel.group);
+            let replicas = replica_states.get(&group).map_or(&[][..], Vec::as_slice);
+            let Some(source) = source_of(replicas) else {
+                continue;
+            };
+            // A repair must not compete with the old copy that a node is about to import after `accord recover`.
+            let chosen = choices.get(group).await.map_err(storage_error)?;
+            if !replicas
+                .iter()
+                .any(|it| Some(it.node) == chosen && !it.is_intact && it.last.is_none())
+            {
+                lost.push(LostChannel {
+                    channel,
+                    source: source.node,
+                    has_copy: source.is_intact || source.last.is_some(),
+                });
+            }
+        }
     }
     Ok(lost)
 }

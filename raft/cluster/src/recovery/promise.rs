@@ -14,6 +14,7 @@ use super::rules::Inquiry;
 use super::rules::NoTerm;
 use super::rules::Report;
 use super::state::Recovery;
+use super::survivors::source::sole_source_of;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::group::Group;
@@ -42,7 +43,12 @@ pub(crate) async fn promise(
     stored: &storage::Group,
 ) -> Result<(), ReadError> {
     let ctx = &group.ctx;
-    let others = others(witness, group);
+    let source = match sole_source_of(witness, group.id).await {
+        Ok(source) if source != Some(ctx.node()) => source,
+        // The recovery task logs why there is no choice, or imports this node's copy.
+        _ => return Err(ReadError::Recovering),
+    };
+    let others = others(group, source);
     let is_away = |node: &NodeId| !ctx.is_up(*node);
     let away: Vec<NodeId> = others.iter().copied().filter(is_away).collect();
     if !away.is_empty() {
@@ -155,9 +161,8 @@ fn log_blocked(recovery: &Recovery, group: &Group, why: &NoTerm) -> ReadError {
 }
 
 /// Returns the other replicas whose state matters. That is all of them, including those that a move adds, or only
-/// the source node after `accord recover`.
-pub(super) fn others(witness: &Witness, group: &Group) -> Vec<NodeId> {
-    let source = witness.sole_source();
+/// the group's `source` after `accord recover`.
+pub(super) fn others(group: &Group, source: Option<NodeId>) -> Vec<NodeId> {
     let mut others = group.holders().unwrap_or_default();
     others.retain(|node| *node != group.ctx.node() && source.is_none_or(|source| source == *node));
     others

@@ -1,7 +1,7 @@
 //! `accord recover`: makes one node's data authoritative after the other nodes are permanently lost.
 //!
 //! The command only starts a new era ([`crate::witness`]). Nodes of an earlier era are rejected. Nodes that
-//! rejoin with an empty disk copy all data from this node.
+//! rejoin copy each group from this node, or from a more advanced copy ([`super::survivors`]).
 
 use std::path::PathBuf;
 
@@ -25,6 +25,7 @@ use accord_transport::NodeId;
 use super::state::COMPLETE_FACT;
 use super::state::Recovery;
 use super::state::recovered_fact;
+use super::survivors::lineage;
 use crate::api::StartError;
 use crate::groups::holding;
 use crate::members;
@@ -50,7 +51,7 @@ pub struct Inventory {
     pub messages: u64,
     /// The timestamp of the newest message, in Unix milliseconds.
     pub newest_ms: Option<u64>,
-    /// The number of channels that only other nodes stored. They will be empty after the recovery.
+    /// The number of channels that only other nodes stored.
     pub missing: u64,
     /// The names of the first few missing channels.
     pub missing_names: Vec<String>,
@@ -139,6 +140,7 @@ impl Recoverable {
         // End any unfinished rejoin: this node no longer waits for its peers.
         let whole = self.store.set_fact(COMPLETE_FACT, &[1]);
         whole.map_err(unreadable)?;
+        lineage::record(&self.store).map_err(unreadable)?;
         witness::begin_era(&self.store, *node, &others, clock::now_ms()).map_err(unreadable)
     }
 }

@@ -11,6 +11,7 @@ use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
+use accord_transport::Rejection;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
@@ -21,6 +22,8 @@ use super::promise::INQUIRY_DEADLINE;
 use super::promise::others;
 use super::rules;
 use super::state::Recovery;
+use super::survivors::old_stores::OldStores;
+use super::survivors::source;
 use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
@@ -50,7 +53,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Recovers all groups. Returns early if the node stops or its store fails.
-pub(crate) async fn run(groups: Arc<Groups>, recovery: Arc<Recovery>, witness: Arc<Witness>) {
+pub(crate) async fn run(
+    groups: Arc<Groups>,
+    recovery: Arc<Recovery>,
+    witness: Arc<Witness>,
+    old_stores: Arc<OldStores>,
+) {
     tracing::warn!(
         incarnation = recovery.incarnation(),
         "this node has rejoined with an empty disk: it will not vote in a group until it has caught up"
@@ -61,6 +69,7 @@ pub(crate) async fn run(groups: Arc<Groups>, recovery: Arc<Recovery>, witness: A
         groups,
         recovery,
         witness,
+        old_stores,
     };
     match rejoin.recover_all().await {
         Ok(groups) => {
@@ -81,6 +90,7 @@ struct Rejoin {
     groups: Arc<Groups>,
     recovery: Arc<Recovery>,
     witness: Arc<Witness>,
+    old_stores: Arc<OldStores>,
 }
 
 impl Rejoin {
@@ -88,7 +98,11 @@ impl Rejoin {
         let directory = self.groups.directory();
         let recovers = directory.is_recovering();
         let replica = loop {
-            match self.catch_up(&directory).await {
+            let attempt = async {
+                let source = self.source_of(&directory).await?;
+                self.catch_up(&directory, source).await
+            };
+            match attempt.await {
                 // Retry indefinitely: no channel can recover before the directory.
                 Err(ReadError::Recovering) => {}
                 other => break other?,
@@ -99,6 +113,7 @@ impl Rejoin {
             self.persist(move |recovery| recovery.mark_directory_recovered(unaffected_from))
                 .await?;
             become_voter(&directory, &replica);
+            self.report_lost_writes(&directory).await;
         }
         let here = self.groups_to_recover(&replica).await?;
         let total = here.len();
@@ -138,6 +153,8 @@ impl Rejoin {
         }
         self.persist(Recovery::complete).await?;
         self.resume_participation();
+        let old_stores = Arc::clone(&self.old_stores);
+        drop(accord_runtime::blocking(move || old_stores.close()));
         Ok(total)
     }
 
@@ -190,14 +207,14 @@ impl Rejoin {
         group.load_record();
         group.reload_placement();
         let holders = group.holders().unwrap_or_default();
-        if self
-            .witness
-            .sole_source()
-            .is_some_and(|source| !holders.contains(&source))
-        {
-            // The group's data is lost, and all of its replicas start empty.
+        let source = self.source_of(group).await?;
+        if source.is_some_and(|source| !holders.contains(&source)) {
+            // No copy has survived, and all replicas start empty.
             self.persist(move |recovery| recovery.mark(id)).await?;
             group.set_recovered();
+            if let Some(replica) = group.open_replica() {
+                become_voter(group, &replica);
+            }
             return Ok(());
         }
         if let Some(source) = self.witness.repair_source(id) {
@@ -214,11 +231,87 @@ impl Rejoin {
                 return Ok(());
             }
         }
-        let replica = self.catch_up(group).await?;
+        let replica = self.catch_up(group, source).await?;
         self.persist(move |recovery| recovery.mark(id)).await?;
         become_voter(group, &replica);
+        self.report_lost_writes(group).await;
         tracing::debug!(group = group.id.0, "a group has recovered");
         Ok(())
+    }
+
+    /// Returns the only node whose state of the group matters after `accord recover`. If that is this node, imports
+    /// its old copy.
+    ///
+    /// # Errors
+    /// `Recovering` if the call must be retried.
+    async fn source_of(&self, group: &GroupHandle) -> Result<Option<NodeId>, ReadError> {
+        let sole = self.witness.sole_source();
+        if sole.is_none() && !self.old_stores.predate_recovery() {
+            return Ok(None);
+        }
+        let found = match source::chosen(&self.witness, group.id).await {
+            Ok(Some(node)) if node == self.ctx.node() => {
+                self.import(group).await.map(|()| Some(node))
+            }
+            chosen => chosen.map(|chosen| sole.map(|sole| chosen.unwrap_or(sole))),
+        };
+        if let Err(why) = &found {
+            if self.recovery.should_log() {
+                tracing::warn!(group = group.id.0, "a group cannot recover yet: {why}");
+            }
+            self.pause().await?;
+        }
+        found.map_err(|_| ReadError::Recovering)
+    }
+
+    async fn import(&self, group: &GroupHandle) -> Result<(), Rejection> {
+        if self.witness.repairs.are_incomplete() {
+            return Err("the records of channel repairs are still arriving".into());
+        }
+        // The other voters need this node.
+        self.resume_participation();
+        let _closed = group.lock_replica().await;
+        if self
+            .ctx
+            .store
+            .vote(group.id)
+            .map_err(Rejection::of)?
+            .is_some()
+        {
+            return Ok(());
+        }
+        let stored = self.ctx.store.group(group.id).map_err(Rejection::of)?;
+        let (old_stores, into) = (Arc::clone(&self.old_stores), stored.clone());
+        let voters = group.placement().map(|it| it.voters.clone());
+        let imported =
+            accord_runtime::blocking(move || old_stores.import(&into, voters.as_deref()));
+        let imported = imported.await.map_err(Rejection::of)?;
+        if let Err(error) = &imported
+            && stored.is_pristine()
+        {
+            tracing::error!(group = group.id.0, %error, "the recovery continues without this node's old copy of a group");
+            source::withdraw(&self.witness, group.id).await?;
+        }
+        stored.released().await;
+        imported
+    }
+
+    /// Warns if the recovery has continued a group without writes that this node's old store has.
+    async fn report_lost_writes(&self, group: &Group) {
+        let (old_stores, id) = (Arc::clone(&self.old_stores), group.id);
+        if old_stores.predate_recovery()
+            && let Ok(Some(dir)) =
+                accord_runtime::blocking(move || old_stores.with_lost_writes(id)).await
+        {
+            let name = match group.record() {
+                Some(channel) => format!("channel {}", uuid::Uuid::from_bytes(channel.id)),
+                None => "the directory".to_owned(),
+            };
+            tracing::warn!(
+                "the recovered cluster lacks writes to {name} that are in {}. Keep that folder if you need them",
+                dir.display()
+            );
+        }
     }
 
     /// Opens the replica, running the inquiry first if needed, and catches it up with a leader.
@@ -226,7 +319,11 @@ impl Rejoin {
     /// # Errors
     /// `Recovering` if the other replicas are not ready. The call can be retried, and keeps the saved vote
     /// and the fetched entries.
-    async fn catch_up(&self, group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
+    async fn catch_up(
+        &self,
+        group: &GroupHandle,
+        source: Option<NodeId>,
+    ) -> Result<Arc<Replica>, ReadError> {
         let replica = match group.open_replica_once().await {
             Ok(replica) => replica,
             Err(ReadError::Stopping) => return Err(ReadError::Stopping),
@@ -238,11 +335,15 @@ impl Rejoin {
                 return Err(ReadError::Recovering);
             }
         };
+        if source == Some(self.ctx.node()) {
+            // The group continues from this replica, so it has nothing to wait for.
+            become_voter(group, &replica);
+        }
         let mut confirmed = 0;
         let mut tries = 0;
         let mut within = CATCH_UP_MIN;
         if replica.consensus.leadership().confirmed().is_none() {
-            self.wake_leader(group).await;
+            self.wake_leader(group, source).await;
         }
         while confirmed < rules::CONFIRMATIONS {
             let caught_up = group.caught_up(Consistency::Linearizable);
@@ -265,7 +366,7 @@ impl Rejoin {
             if tries == TRIES_MAX {
                 return Err(ReadError::Recovering);
             }
-            self.wake_leader(group).await;
+            self.wake_leader(group, source).await;
             self.pause().await?;
         }
         Ok(replica)
@@ -273,8 +374,8 @@ impl Rejoin {
 
     /// Asks the leader to catch this replica up. A leader that is hibernating or on the fast path does so
     /// only on request.
-    async fn wake_leader(&self, group: &Group) {
-        let mut asked = others(&self.witness, group);
+    async fn wake_leader(&self, group: &Group, source: Option<NodeId>) {
+        let mut asked = others(group, source);
         asked.retain(|node| self.ctx.is_up(*node));
         if let Some(leader) = find_leader(group, &asked).await {
             asked = vec![leader];

@@ -54,8 +54,18 @@ pub(super) fn claim(options: &RestoreOptions) -> Result<(), RestoreError> {
 }
 
 pub(super) fn release(dir: &Path) -> Result<(), RestoreError> {
-    let released = fs::remove_file(dir.join(MARKER)).and_then(|()| File::open(dir)?.sync_all());
-    released.map_err(|error| failed(dir, error))
+    remove_marker(dir).map_err(|error| failed(dir, error))
+}
+
+/// Lets a node start in `dir`, whose store is complete or has been replaced.
+///
+/// # Errors
+/// If the directory cannot be written.
+pub(crate) fn remove_marker(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(dir.join(MARKER)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| File::open(dir)?.sync_all()),
+    }
 }
 
 fn failed(dir: &Path, error: io::Error) -> RestoreError {

@@ -40,6 +40,7 @@ use crate::members;
 use crate::witness;
 pub use data_dir::check_empty;
 pub(crate) use data_dir::check_finished;
+pub(crate) use data_dir::remove_marker;
 use writes::Writes;
 
 /// The highest feature level of a backup that this program can restore.
@@ -63,7 +64,7 @@ pub struct RestoreOptions {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    #[error("the data directory {} is not empty. A restore creates a new cluster, and overwrites nothing", .0.display())]
+    #[error("the data directory {} is not empty. A restore creates a new cluster, and overwrites nothing. To replace this data, stop the node and move the directory away first", .0.display())]
     NotEmpty(PathBuf),
     #[error(transparent)]
     Open(#[from] storage::OpenError),
@@ -232,7 +233,7 @@ impl Restore {
             self.options.replication(),
         )));
         // Its fsync covers all earlier writes.
-        witness::begin_restored_era(&self.store, moment_ms, identity)
+        witness::mark_restored(&self.store, moment_ms, identity)
             .map_err(|error| self.options.failed(error))?;
         data_dir::release(&self.options.data_dir)?;
         Ok(restored)

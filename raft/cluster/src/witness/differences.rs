@@ -1,9 +1,10 @@
-//! Finds and logs the channels whose histories have diverged (docs/adr/0027).
+//! Finds the groups whose histories have diverged (docs/adr/0027).
 //!
 //! Histories can diverge if a rolled-back disk is detected too late, after it has replicated with a node that
-//! could not detect the rollback. Entries that only one side has must not be overwritten before the operator
-//! has been warned.
+//! could not detect the rollback. Entries that only one side has must not be overwritten, and two histories
+//! must not be served, so a node that finds a difference stops.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,6 @@ use accord_machine::directory::moves;
 use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
-use accord_storage::LogId;
 use accord_storage::Store;
 use accord_transport::NodeId;
 use accord_transport::codec;
@@ -23,13 +23,14 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::INTRODUCTION_TIMEOUT;
+use super::Refusal;
 use super::Witness;
-use crate::api::Channel;
+use super::stamp::Stamp;
 use crate::context::Context;
 use crate::hibernation::positions;
 use crate::kind;
 
-/// The maximum number of channels per request. Their positions take at most 100 KiB.
+/// The maximum number of channels per request. Their stamps take at most 192 KiB.
 const PAGE_CHANNELS: usize = 4_096;
 const BYTES_MAX: usize = 256 << 10;
 /// The timeout for a request. The peer reads one log entry per channel.
@@ -41,45 +42,52 @@ const LISTED_MAX: usize = 50;
 /// A position in a group's log: group id, term and index.
 type Position = (u64, u64, u64);
 
-/// Compares this node's applied entries with those of its peers, and logs the diverged channels. A node that
-/// has just started opens no replica until this finishes.
+/// Compares this node's applied entries with those of its peers, and stops this node if any differ. A node that has
+/// just started opens no replica until this finishes.
 pub(super) async fn report(witness: Arc<Witness>, rolled_back: NodeId) {
     let ctx = &witness.ctx;
     let rows = UnopenedRows::new(ctx.store.clone(), DIRECTORY);
-    compare(ctx, &rows, rolled_back).await;
-    let gate = &witness.gate;
-    gate.send_modify(|gate| gate.is_comparing = false);
+    let diverged = compare(ctx, &rows, rolled_back).await;
+    if !diverged.is_empty() {
+        let why = describe(&rows, &diverged, rolled_back);
+        let witness = Arc::clone(&witness);
+        let stop = move || witness.stop_if_at_fault(Err(Refusal::SelfOutOfDate(why.into())));
+        // The result repeats the reason.
+        let _ = accord_runtime::blocking(stop).await;
+    }
+    witness.gate.send_modify(|gate| gate.is_comparing = false);
 }
 
-async fn compare(ctx: &Context, rows: &UnopenedRows, rolled_back: NodeId) {
-    let (mut count, mut names) = (0_u64, Vec::new());
+async fn compare(ctx: &Context, rows: &UnopenedRows, rolled_back: NodeId) -> BTreeSet<GroupId> {
+    let mut diverged = BTreeSet::new();
     for node in ctx.nodes() {
         if node == ctx.node() || node == rolled_back || !wait_for_link(ctx, node).await {
             continue;
         }
+        diverged.extend(differing(ctx, node, &[DIRECTORY]).await.unwrap_or_default());
         let mut from = 1;
-        while let Some((channels, next)) = channels_with(ctx, rows, node, from).await {
+        while let Some((groups, next)) = channels_with(ctx, rows, node, from).await {
             from = next;
-            for channel in differing(ctx, node, &channels).await {
-                count += 1;
-                if names.len() < LISTED_MAX {
-                    names.push(format!(
-                        "{:?} ({})",
-                        channel.name,
-                        uuid::Uuid::from_bytes(channel.id)
-                    ));
-                }
-            }
+            diverged.extend(differing(ctx, node, &groups).await.unwrap_or_default());
         }
     }
-    if count > 0 {
-        tracing::error!(
-            "the histories of {count} channels differ between this node and the others, which continued with the \
-             old copy of node {rolled_back}'s data: {}. Keep the data directories of all nodes, and use \
-             `accord recover` to choose the authoritative copy",
-            names.join(", ")
-        );
-    }
+    diverged
+}
+
+fn describe(rows: &UnopenedRows, diverged: &BTreeSet<GroupId>, rolled_back: NodeId) -> String {
+    let name = |group: &GroupId| match directory::channel_of_group(rows, group.0) {
+        Ok(Some(it)) => format!("{:?} ({})", it.name, uuid::Uuid::from_bytes(it.id)),
+        _ if *group == DIRECTORY => "the directory".to_owned(),
+        _ => format!("group {group}"),
+    };
+    let names: Vec<_> = diverged.iter().take(LISTED_MAX).map(name).collect();
+    format!(
+        "{} histories differ between this node and the others, because node {rolled_back} has run on two copies of its \
+         data: {}. Stop all nodes, keep their data directories, and run `accord recover` on the node whose history you \
+         want to keep",
+        diverged.len(),
+        names.join(", ")
+    )
 }
 
 /// Waits briefly for a link to the peer, since this node may have just started. Returns whether the link is
@@ -99,7 +107,7 @@ async fn channels_with(
     rows: &UnopenedRows,
     node: NodeId,
     from: u64,
-) -> Option<(Vec<Channel>, u64)> {
+) -> Option<(Vec<GroupId>, u64)> {
     let (rows, this_node) = (rows.clone(), ctx.node());
     let read_channel_page = move || read_channel_page(&rows, &[this_node, node], from);
     accord_runtime::blocking(read_channel_page)
@@ -113,84 +121,65 @@ fn read_channel_page(
     rows: &UnopenedRows,
     nodes: &[NodeId],
     from: u64,
-) -> Result<Option<(Vec<Channel>, u64)>, accord_machine::MachineError> {
+) -> Result<Option<(Vec<GroupId>, u64)>, accord_machine::MachineError> {
     let end = directory::next_group(rows)?;
     let mut channels = Vec::new();
     let mut group = from;
     while group < end && channels.len() < PAGE_CHANNELS {
         let found = moves::placed_channel(rows, group)?;
         let shared = found.filter(|(_, it)| nodes.iter().all(|node| it.voters.contains(node)));
-        channels.extend(shared.map(|(channel, _)| channel));
+        channels.extend(shared.map(|_| GroupId(group)));
         group += 1;
     }
     Ok((from < end).then_some((channels, group)))
 }
 
-/// Returns the channels in which `node` and this node have applied different entries. Logs that diverge never
-/// match again, so comparing the last index that both have applied is enough.
-async fn differing<'a>(ctx: &Context, node: NodeId, channels: &'a [Channel]) -> Vec<&'a Channel> {
-    let groups: Vec<GroupId> = channels
-        .iter()
-        .map(|channel| GroupId(channel.group))
-        .collect();
-    let Some(peer) = ctx.peer(node) else {
-        return Vec::new();
+/// Returns the groups in which `node` and this node have applied different entries, or `None` if it does not respond.
+/// Logs that diverge never match again, so comparing the last index that both have applied is enough.
+async fn differing(ctx: &Context, node: NodeId, groups: &[GroupId]) -> Option<Vec<GroupId>> {
+    let peer = ctx.peer(node)?;
+    let reported = positions::fetch(&peer, groups, DEADLINE).await.ok()?;
+    let common = groups.iter().zip(reported).filter_map(|(group, theirs)| {
+        let ours = ctx.store.position(*group).ok()?.applied?;
+        let index = ours.index.min(theirs.position.applied?.index);
+        let stamp = Stamp::read(&ctx.store, *group, index).ok()?;
+        let term = stamp
+            .map(|it| it.term)
+            .or((index == ours.index).then_some(ours.term))?;
+        Some(((group.0, term, index), stamp))
+    });
+    let (positions, ours): (Vec<Position>, Vec<_>) = common.unzip();
+    let question = Bytes::from(codec::encode(&positions));
+    let answer = peer.call(kind::DIFFERS, question, DEADLINE).await.ok()?;
+    let (terms_differ, stamps) = answer.split_at_checked(positions.len())?;
+    // Older versions send no stamps.
+    let theirs = codec::decode::<Vec<Option<Stamp>>, BYTES_MAX>(stamps).unwrap_or_default();
+    let differs = |at: &usize| {
+        let stamps = ours[*at].zip(theirs.get(*at).copied().flatten());
+        terms_differ[*at] != 0 || stamps.is_some_and(|(ours, theirs)| ours.conflicts_with(theirs))
     };
-    let Ok(reported) = positions::fetch(&peer, &groups, DEADLINE).await else {
-        return Vec::new();
-    };
-    let (mut found, mut asked, mut positions) = (Vec::new(), Vec::new(), Vec::new());
-    for (channel, theirs) in channels.iter().zip(reported) {
-        let theirs = theirs.position;
-        let group = GroupId(channel.group);
-        let ours = ctx
-            .store
-            .position(group)
-            .ok()
-            .and_then(|position| position.applied);
-        let (Some(ours), Some(theirs)) = (ours, theirs.applied) else {
-            continue;
-        };
-        if theirs.index > ours.index {
-            asked.push(channel);
-            positions.push((channel.group, ours.term, ours.index));
-        } else if has_conflicting_entry(&ctx.store, group, theirs).unwrap_or(false) {
-            found.push(channel);
-        }
-    }
-    if positions.is_empty() {
-        return found;
-    }
-    let question = Bytes::from(codec::encode::<Vec<Position>>(&positions));
-    if let Ok(answer) = peer.call(kind::DIFFERS, question, DEADLINE).await {
-        let answers = asked.into_iter().zip(answer);
-        found.extend(
-            answers
-                .filter(|(_, differs)| *differs != 0)
-                .map(|(channel, _)| channel),
-        );
-    }
-    found
+    Some(
+        (0..positions.len())
+            .filter(differs)
+            .map(|at| GroupId(positions[at].0))
+            .collect(),
+    )
 }
 
-/// Whether the local log has an entry with a different term at this index.
-fn has_conflicting_entry(store: &Store, group: GroupId, at: LogId) -> Result<bool, storage::Error> {
-    let held = store.term_at(group, at.index)?;
-    Ok(held.is_some_and(|held| held != at.term))
-}
-
-/// Handles a `DIFFERS` request. Returns one byte per position: 1 if the local log has a conflicting entry
-/// there, otherwise 0.
+/// Handles a `DIFFERS` request. Returns one byte per position, which is 1 if the local log has an entry of another
+/// term there, and then the stamps of those entries.
 ///
 /// # Errors
 /// If the request is malformed, or an entry cannot be read.
 pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferencesError> {
     let positions: Vec<Position> = codec::decode::<_, BYTES_MAX>(body)?;
-    let mut answer = Vec::with_capacity(positions.len());
+    let (mut answer, mut stamps) = (Vec::new(), Vec::new());
     for (group, term, index) in positions {
-        let differs = has_conflicting_entry(store, GroupId(group), LogId { term, index })?;
-        answer.push(u8::from(differs));
+        let stamp = Stamp::read(store, GroupId(group), index)?;
+        answer.push(u8::from(stamp.is_some_and(|it| it.term != term)));
+        stamps.push(stamp);
     }
+    answer.extend(codec::encode(&stamps));
     Ok(answer.into())
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Era {
 const RESTORED: u64 = 1 << 63;
 
 impl Era {
-    /// Returns the era of a cluster that was restored to a moment. Equal restores have an equal `identity`.
+    /// Returns the era of a restored cluster.
     pub(crate) fn of_restore(moment_ms: u64, identity: u64) -> Era {
         Era {
             since_ms: moment_ms,

@@ -40,6 +40,11 @@ pub(crate) struct HighWaterMark {
 }
 
 impl HighWaterMark {
+    /// Whether no single disk can have reached both marks.
+    pub(crate) fn conflicts_with(self, other: HighWaterMark) -> bool {
+        self.start == other.start && self.tag != other.tag
+    }
+
     pub(crate) fn is_same_start(self, other: HighWaterMark) -> bool {
         (self.start, self.tag) == (other.start, other.tag)
     }

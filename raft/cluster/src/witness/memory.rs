@@ -50,13 +50,22 @@ impl DiskRecord {
         disk != self.disk || self.marks().all(|mark| history.holds(mark))
     }
 
-    /// Merges a mark reported by another node.
+    /// Whether a reported mark proves that the node has run on two copies of its data.
+    pub(super) fn conflicts_with(&self, disk: Disk, reached: HighWaterMark) -> bool {
+        match disk == self.disk {
+            true => self.marks().any(|mark| mark.conflicts_with(reached)),
+            false => disk.incarnation == self.disk.incarnation,
+        }
+    }
+
+    /// Merges a mark reported by another node. A mark of a different disk with the same incarnation is kept too. The
+    /// recorded disk does not contain it, so the node must rejoin.
     pub(super) fn merge(&mut self, disk: Disk, reached: HighWaterMark) -> MergeResult {
         if disk.incarnation > self.disk.incarnation {
             *self = Self::new(disk, reached);
             return MergeResult::Start;
         }
-        if disk != self.disk {
+        if disk.incarnation < self.disk.incarnation {
             return MergeResult::Nothing;
         }
         let known = self
@@ -106,6 +115,19 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_is_refused_once_a_witness_reports_another_of_its_incarnation() {
+        let (ours, theirs) = (history(&[(1, 0)]), history(&[(2, 0)]));
+        let mut memory = DiskRecord::new(disk(1, 0), ours.reached(10).unwrap());
+        let reported = theirs.reached(5).unwrap();
+        assert!(!memory.conflicts_with(disk(1, 0), ours.reached(20).unwrap()));
+        assert!(!memory.conflicts_with(disk(2, 7), reported));
+        assert!(memory.conflicts_with(disk(1, 0), reported));
+        assert!(memory.conflicts_with(disk(2, 0), reported));
+        assert_eq!(memory.merge(disk(2, 0), reported), MergeResult::Start);
+        assert!(!memory.admits(disk(1, 0), &ours));
+    }
+
+    #[test]
     fn news_are_told_apart() {
         let history = history(&[(1, 0)]);
         let reached = |records| history.reached(records).unwrap();
@@ -113,7 +135,6 @@ mod tests {
         assert_eq!(memory.merge(disk(1, 0), reached(10)), MergeResult::Nothing);
         assert_eq!(memory.merge(disk(1, 0), reached(5)), MergeResult::Nothing);
         assert_eq!(memory.merge(disk(1, 0), reached(11)), MergeResult::Records);
-        assert_eq!(memory.merge(disk(9, 0), reached(99)), MergeResult::Nothing);
         assert_eq!(memory.merge(disk(2, 7), reached(1)), MergeResult::Start);
         assert_eq!(memory.merge(disk(1, 0), reached(99)), MergeResult::Nothing);
         assert_eq!(memory, DiskRecord::new(disk(2, 7), reached(1)));

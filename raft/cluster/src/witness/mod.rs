@@ -9,20 +9,25 @@
 //! - Two nodes exchange no request until each has validated the other's disk.
 //! - No replica opens until every reachable peer has validated this node's disk
 //!   ([`Witness::wait_for_introductions`]).
-//! - A cluster bootstraps only when all configured nodes have reported that they are new.
+//! - A cluster bootstraps only when all configured nodes have reported that they are new. A restored cluster
+//!   starts by the same rule (`restored`).
+//! - Witnesses that disagree about a disk refuse it, and compare their histories.
 //! - A node from another era gets no link, but its claim alone does not stop any node.
 //!
-//! `history`, `era` and `levels` are pure.
+//! `history`, `era`, `levels` and `restored` are pure.
 
 mod active_level;
 pub(crate) mod differences;
-mod era;
+pub(crate) mod era;
+mod first_start;
 mod history;
 mod levels;
 mod memory;
 mod repairs;
+mod restored;
 pub(crate) mod run;
 pub(crate) mod spread;
+pub(crate) mod stamp;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -56,12 +61,16 @@ pub(crate) use active_level::check_stored_level;
 pub use era::ChannelEra;
 use era::Era;
 use era::EraConflict;
+pub(crate) use first_start::mark_restored;
 use history::History;
 pub use levels::Levels;
 pub(crate) use levels::SUPPORTED_LEVELS;
 use memory::DiskRecord;
 use memory::MergeResult;
 use repairs::Repairs;
+use restored::RestoreState;
+use restored::Sightings;
+pub use restored::Unrestored;
 use wire::Introduction;
 use wire::ReportedMark;
 
@@ -69,6 +78,8 @@ use wire::ReportedMark;
 const HISTORY_FACT: &str = "starts";
 /// The era that this disk belongs to.
 const ERA_FACT: &str = "era";
+/// The [`RestoreState`] of a restored disk. It applies only in the era of the restore.
+const RESTORE_FACT: &str = "restored";
 /// The nodes that replaced their disk in this era.
 const REPLACED_FACT: &str = "nodes replaced in this era";
 /// The reason why this disk must never be used again.
@@ -138,6 +149,8 @@ pub(crate) struct Witness {
     /// Whether this store had no directory when it was opened, and neither joins nor rejoins a cluster.
     is_new: bool,
     era: Mutex<Era>,
+    restore: Mutex<Option<RestoreState>>,
+    sightings: Mutex<Sightings>,
     /// The era that each peer last claimed at its configured address.
     claims: Mutex<BTreeMap<NodeId, Era>>,
     /// A peer claims a later era than this node's.
@@ -194,7 +207,7 @@ impl Witness {
         for node in ctx.members.view().members.keys() {
             seen.extend(fact::<DiskRecord>(store, &seen_fact(*node))?.map(|found| (*node, found)));
         }
-        let era = fact(store, ERA_FACT)?.unwrap_or_default();
+        let era = stored_era(store)?;
         let witness = Witness {
             ctx: Arc::clone(ctx),
             recovery: Arc::clone(recovery),
@@ -212,6 +225,8 @@ impl Witness {
                 && recovery.is_complete()
                 && !ctx.members.has_joined(),
             era: Mutex::new(era),
+            restore: Mutex::new(fact(store, RESTORE_FACT)?.filter(|_| era.is_restore())),
+            sightings: Mutex::default(),
             claims: Mutex::default(),
             is_superseded: AtomicBool::new(false),
             repairs: Repairs::load(store, era)?,
@@ -227,6 +242,7 @@ impl Witness {
             is_out_of_date: AtomicBool::new(false),
         };
         witness.update_introduction_requirement();
+        witness.start_if_all_restored()?;
         Ok(Arc::new(witness))
     }
 
@@ -240,7 +256,7 @@ impl Witness {
         nodes.filter(|node| *node != self.node).collect()
     }
 
-    fn era(&self) -> Era {
+    pub(crate) fn era(&self) -> Era {
         *lock(&self.era)
     }
 
@@ -323,6 +339,8 @@ impl Witness {
         let store = &self.ctx.store;
         // Read this first: the count must not claim more than the state that is read below.
         let records = store.synced_sequence();
+        // The era changes first when a restored cluster starts, so read it second.
+        let restore = lock(&self.restore).clone();
         let introduction = Introduction {
             levels: levels::SUPPORTED_LEVELS,
             level: self.level(),
@@ -335,13 +353,8 @@ impl Witness {
             replaced: lock(&self.replaced).clone(),
         };
         let mut bytes = introduction.encode(&self.repairs.ids());
-        bytes.extend(
-            self.ctx
-                .members
-                .roster()
-                .iter()
-                .flat_map(|roster| codec::encode(&**roster)),
-        );
+        let roster = self.ctx.members.roster();
+        bytes.extend(wire::encode_trailer(roster.as_deref(), restore.as_ref()));
         Ok(bytes)
     }
 
@@ -363,18 +376,18 @@ impl Witness {
         node: NodeId,
         received: &[u8],
     ) -> Result<(), Rejection> {
-        let roster = wire::decode_roster(received);
+        let (roster, restore) = (
+            wire::decode_roster(received),
+            wire::decode_restore(received),
+        );
         let (received, repairs) = Introduction::decode(received).map_err(Rejection::of)?;
         let judged = {
             let _alone = lock(&self.validation_lock);
+            self.validate_restore(origin, node, &received, restore.as_ref())?;
             self.validate_peer(origin, node, &received, roster)
         };
-        if matches!(judged, Err(Refusal::OutOfDate(_)))
-            && !self.has_compared.swap(true, Ordering::AcqRel)
-        {
-            self.gate.send_modify(|gate| gate.is_comparing = true);
-            let reporting = differences::report(Arc::clone(self), node);
-            tokio::spawn(vital::task("differences", reporting));
+        if matches!(judged, Err(Refusal::OutOfDate(_))) {
+            self.compare_histories(node);
         }
         self.stop_if_at_fault(judged)?;
         self.repairs.set_held(node, repairs);
@@ -427,7 +440,7 @@ impl Witness {
     ///
     /// # Errors
     /// If the report is malformed, or shows that this node's disk was rolled back.
-    pub(crate) fn receive_report(&self, received: &[u8]) -> Result<(), Rejection> {
+    pub(crate) fn receive_report(self: &Arc<Self>, received: &[u8]) -> Result<(), Rejection> {
         let received = wire::decode_seen(received).map_err(Rejection::of)?;
         let judged = self.merge_marks(&received);
         self.stop_if_at_fault(judged)
@@ -446,7 +459,7 @@ impl Witness {
     }
 
     fn validate_peer(
-        &self,
+        self: &Arc<Self>,
         origin: Origin,
         node: NodeId,
         received: &Introduction,
@@ -483,8 +496,15 @@ impl Witness {
         let seen = DiskRecord::new(received.disk, reached);
         if !is_known {
             // Persist the mark before the peer can send any request on this link.
-            self.ctx
-                .store
+            let store = &self.ctx.store;
+            if store
+                .fact(&disk_fact(node))
+                .map_err(storage_refusal)?
+                .is_none()
+            {
+                store.set_fact_unsynced(&disk_fact(node), received.disk.encode());
+            }
+            store
                 .set_fact(&seen_fact(node), &codec::encode(&seen))
                 .map_err(storage_refusal)?;
         }
@@ -567,6 +587,7 @@ impl Witness {
                 .set_fact(ERA_FACT, &codec::encode(&received.era))
                 .map_err(storage_refusal)?;
             *lock(&self.era) = received.era;
+            self.forget_disks(node).map_err(storage_refusal)?;
             self.repairs.forget_all();
             self.ctx.members.forget();
             self.update_introduction_requirement();
@@ -597,13 +618,38 @@ impl Witness {
         }
     }
 
+    /// Forgets the disks of an abandoned era. Only the disk of `sender`, a node of the new era, stays admitted.
+    fn forget_disks(&self, sender: NodeId) -> Result<(), storage::Error> {
+        let seen = std::mem::take(&mut *lock(&self.seen));
+        for node in seen.into_keys() {
+            self.ctx.store.delete_fact(&seen_fact(node))?;
+            if node != sender {
+                self.ctx.store.delete_fact(&disk_fact(node))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the search for diverged histories, after two copies of a node's data have been in use.
+    fn compare_histories(self: &Arc<Self>, copied: NodeId) {
+        if !self.has_compared.swap(true, Ordering::AcqRel) {
+            self.gate.send_modify(|gate| gate.is_comparing = true);
+            let reporting = differences::report(Arc::clone(self), copied);
+            tokio::spawn(vital::task("differences", reporting));
+        }
+    }
+
     /// Merges reported high-water marks. Fails if this node's disk does not contain a mark reported for it.
-    fn merge_marks(&self, received: &[ReportedMark]) -> Result<(), Refusal> {
+    fn merge_marks(self: &Arc<Self>, received: &[ReportedMark]) -> Result<(), Refusal> {
         for reported in received {
             if reported.node == self.node {
                 let is_ours = reported.disk == self.disk;
                 if is_ours && !self.history.holds(reported.reached) {
                     let why = out_of_date(self.node, "its peers have seen a later state of it");
+                    return Err(Refusal::SelfOutOfDate(why));
+                }
+                if !is_ours && reported.disk.incarnation >= self.disk.incarnation {
+                    let why = out_of_date(self.node, "its peers know it with another disk");
                     return Err(Refusal::SelfOutOfDate(why));
                 }
                 continue;
@@ -615,6 +661,12 @@ impl Witness {
             let mut seen = lock(&self.seen);
             let known = seen.get_mut(&reported.node);
             let was_disk = known.as_ref().map(|known| known.disk);
+            if known
+                .as_ref()
+                .is_some_and(|it| it.conflicts_with(reported.disk, reported.reached))
+            {
+                self.compare_histories(reported.node);
+            }
             let news = match known {
                 Some(known) => known.merge(reported.disk, reported.reached),
                 None => {
@@ -636,7 +688,9 @@ impl Witness {
             let store = &self.ctx.store;
             store.set_fact_unsynced(&seen_fact(reported.node), memory);
             let is_unknown = || matches!(store.fact(&disk_fact(reported.node)), Ok(None));
-            if was_disk.map_or_else(is_unknown, |was| was != reported.disk) {
+            if was_disk.map_or_else(is_unknown, |was| {
+                was.incarnation < reported.disk.incarnation
+            }) {
                 // Reject the peer's other disks from now on, even though this node has not met this one.
                 store.set_fact_unsynced(&disk_fact(reported.node), reported.disk.encode());
             }
@@ -724,7 +778,7 @@ pub(crate) fn begin_era(
     }
     store.delete_fact(REPLACED_FACT)?;
     store.delete_fact(VERDICT_FACT)?;
-    let previous: Era = fact(store, ERA_FACT)?.unwrap_or_default();
+    let previous = stored_era(store)?;
     let era = Era {
         // Later than the previous era even if the clock went back.
         since_ms: since_ms.max(previous.since_ms + 1),
@@ -735,19 +789,16 @@ pub(crate) fn begin_era(
     store.set_fact(ERA_FACT, &codec::encode(&era))
 }
 
-/// Sets the era of a restored store. No other process may be using it.
+/// Returns the era that a store belongs to.
 ///
 /// # Errors
-/// If the store cannot be written.
-pub(crate) fn begin_restored_era(
-    store: &Store,
-    moment_ms: u64,
-    identity: u64,
-) -> Result<(), storage::Error> {
-    store.set_fact(
-        ERA_FACT,
-        &codec::encode(&Era::of_restore(moment_ms, identity)),
-    )
+/// If the store cannot be read.
+pub(crate) fn stored_era(store: &Store) -> Result<Era, storage::Error> {
+    let era: Era = fact(store, ERA_FACT)?.unwrap_or_default();
+    Ok(match fact(store, RESTORE_FACT)? {
+        Some(RestoreState::Started(founders)) if era.is_restore() => founders.era(),
+        _ => era,
+    })
 }
 
 fn storage_refusal(error: storage::Error) -> Refusal {
@@ -786,8 +837,8 @@ fn of_earlier_era(node: NodeId) -> Rejection {
 
 fn restored_differently(one: NodeId, other: NodeId) -> Rejection {
     Rejection::of(format_args!(
-        "nodes {one} and {other} were not restored from the same backup, to the same time, with the same nodes in \
-         their files. Empty the data directory of the node that differs and run `accord rejoin` for it, or \
+        "nodes {one} and {other} were not restored from the same backup, or did not start together after \
+         their restore. Empty the data directory of the node that differs and run `accord rejoin` for it, or \
          restore all nodes again"
     ))
 }
@@ -816,7 +867,14 @@ fn seen_fact(node: NodeId) -> String {
     format!("seen of node {node}")
 }
 
-fn fact<T: bincode::Decode<()>>(store: &Store, name: &str) -> Result<Option<T>, storage::Error> {
+/// Reads and decodes a fact.
+///
+/// # Errors
+/// If it is unreadable.
+pub(crate) fn fact<T: bincode::Decode<()>>(
+    store: &Store,
+    name: &str,
+) -> Result<Option<T>, storage::Error> {
     let Some(bytes) = store.fact(name)? else {
         return Ok(None);
     };

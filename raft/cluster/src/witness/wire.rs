@@ -13,6 +13,7 @@ use super::history::HighWaterMark;
 use super::history::History;
 use super::levels::Levels;
 use super::repairs::RepairId;
+use super::restored::RestoreState;
 
 /// The decoding limit, large enough for the longest history and the marks of the largest possible cluster.
 const BYTES_MAX: usize = 256 << 10;
@@ -66,6 +67,21 @@ pub(super) fn decode_roster(bytes: &[u8]) -> Option<Roster> {
     let decoded =
         codec::decode_extensible::<(Introduction, Vec<RepairId>, Roster), BYTES_MAX>(bytes);
     decoded.ok().map(|(.., roster)| roster)
+}
+
+/// Decodes the state that follows the roster, if the sender's disk was restored.
+pub(super) fn decode_restore(bytes: &[u8]) -> Option<RestoreState> {
+    type All = (Introduction, Vec<RepairId>, Roster, RestoreState);
+    let decoded = codec::decode_extensible::<All, BYTES_MAX>(bytes);
+    decoded.ok().map(|(.., restore)| restore)
+}
+
+/// Encodes the optional fields after the repair ids. Receivers ignore the empty roster that stands for a missing one.
+pub(super) fn encode_trailer(roster: Option<&Roster>, restore: Option<&RestoreState>) -> Vec<u8> {
+    match restore {
+        Some(restore) => codec::encode(&(roster.unwrap_or(&Roster::default()), restore)),
+        None => roster.map(codec::encode).unwrap_or_default(),
+    }
 }
 
 pub(super) fn encode_seen(seen: &[ReportedMark]) -> Vec<u8> {
@@ -143,6 +159,7 @@ mod tests {
         #[test]
         fn any_bytes_end_well(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = Introduction::decode(&bytes);
+            let _ = decode_restore(&bytes);
             if let Ok(seen) = decode_seen(&bytes) {
                 prop_assert_eq!(decode_seen(&encode_seen(&seen)).unwrap(), seen);
             }

@@ -71,6 +71,7 @@ pub fn run(options: &Options) -> Result<(), Error> {
             .collect(),
         replication: config.replication,
     };
+    options.node.check_data_dir(&own).map_err(Error::Input)?;
     restore::check_empty(&settings.data_dir)?;
     let history = History::read_existing(&options.source)?;
     let selection = match options.at {

@@ -91,6 +91,7 @@ impl Report {
         let section: Vec<_> = self.section.lines().map(printable).collect();
         format!(
             "Added node {id}. Copy a member's cluster.toml to its machine, and append:\n\n{}\n\n\
+             This data_dir is relative to the node's working directory. For a service, change it to an absolute path.\n\
              If the cluster uses TLS, `accord cert new --node {id}` issues its certificate. Then start it:\n\n  \
              {command}\n\n\
              When it is active, `accord cluster rebalance` moves existing replicas to it.",

@@ -1,0 +1,72 @@
+//! The bodies of `RECOVERY_SOURCE` and `RECOVERY_OFFER`.
+
+use accord_transport::NodeId;
+use accord_transport::codec;
+use accord_transport::codec::Malformed;
+use bincode::Decode;
+use bincode::Encode;
+
+use crate::witness::era::Era;
+use crate::witness::stamp::Stamp;
+
+/// The decoding limit. Every body has a small, fixed number of fields.
+const BYTES_MAX: usize = 1 << 10;
+
+/// Asks the recovery's source which copy of a group continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Question {
+    pub(crate) group: u64,
+    /// The sender was chosen, but cannot read its copy and has imported nothing.
+    pub(crate) withdraws: bool,
+}
+
+/// The node whose old copy continues, or `None` if the source's own does.
+pub(crate) type Chosen = Option<NodeId>;
+
+/// Asks a node for its old copy of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Survey {
+    pub(crate) group: u64,
+    pub(crate) subject: Subject,
+    /// The source's replica, which a copy must continue.
+    pub(crate) basis: Option<Basis>,
+}
+
+/// The meaning of a group id, which can differ between the directories of two eras.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Subject {
+    /// The nodes rejoin by the source's roster, so a directory with another one cannot continue.
+    Directory {
+        roster_revision: u64,
+    },
+    Channel([u8; 16]),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Basis {
+    pub(crate) era: Era,
+    pub(crate) applied: Option<Stamp>,
+    pub(crate) last: Option<Stamp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Offer {
+    Nothing,
+    Copy(Rank),
+    /// The group may already have run in this era, so no old copy can be used.
+    TooLate,
+}
+
+/// The end of a copy's log. The greatest is the most advanced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct Rank {
+    pub(crate) era: Era,
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+/// # Errors
+/// If the body is malformed.
+pub(crate) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
+    codec::decode::<_, BYTES_MAX>(bytes)
+}
