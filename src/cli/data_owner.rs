@@ -52,13 +52,20 @@ pub fn switch_to_owner(dir: &Path) -> Result<(), OwnerError> {
             false => Ok(()),
         };
     }
-    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(owner.gid()));
-    set_thread_groups(&[group])
-        .and_then(|()| set_thread_res_gid(group, group, group))
-        .and_then(|()| set_thread_res_uid(user, user, user))
-        .map_err(|error| OwnerError::Switch {
-            dir,
-            uid,
-            source: error.into(),
-        })
+    switch_to(uid, owner.gid()).map_err(|error| OwnerError::Switch {
+        dir,
+        uid,
+        source: error.into(),
+    })
+}
+
+/// Permanently switches the calling thread to this user and group.
+///
+/// # Errors
+/// Fails unless the thread runs as root.
+pub fn switch_to(uid: u32, gid: u32) -> rustix::io::Result<()> {
+    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(gid));
+    set_thread_groups(&[group])?;
+    set_thread_res_gid(group, group, group)?;
+    set_thread_res_uid(user, user, user)
 }

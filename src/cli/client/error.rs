@@ -30,9 +30,12 @@ pub enum Error {
     /// Another change has undone the one that the command waits for.
     #[error("stopped waiting, because {0}")]
     Overtaken(String),
-    /// A backup is damaged, or cannot be written or restored.
+    /// A backup cannot be read, written or restored.
     #[error("{0}")]
     Backup(String),
+    /// A file of a backup is damaged or missing. `file` is its name in the target.
+    #[error("{text}")]
+    Damaged { file: String, text: String },
     #[error("interrupted")]
     Interrupted,
     /// The reader closed the pipe, as `head` does.
@@ -70,6 +73,14 @@ impl Error {
 
     pub fn context(self, context: impl Into<String>) -> Error {
         Error::Context(context.into(), Box::new(self))
+    }
+
+    pub fn damaged_file(&self) -> Option<&str> {
+        match self {
+            Error::Damaged { file, .. } => Some(file),
+            Error::Context(_, cause) => cause.damaged_file(),
+            _ => None,
+        }
     }
 
     pub fn status(&self) -> Option<u16> {
@@ -114,6 +125,7 @@ impl Error {
             | Error::Protocol(_)
             | Error::Overtaken(_)
             | Error::Backup(_)
+            | Error::Damaged { .. }
             | Error::Interrupted => 1,
             Error::Input(_) => 2,
             Error::Unreachable(_) | Error::Unavailable(_) => 3,

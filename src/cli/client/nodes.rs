@@ -1,6 +1,7 @@
 //! Chooses the node for each request, and handles retries and failover.
 //!
 //! Invariant: the token goes only to the URLs that the user gave, never to an address from a response.
+//! The one exception needs a flag: `backup create --remember-nodes`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -48,6 +49,21 @@ pub struct ConnectionOptions {
     /// How long to retry a failing request
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     timeout: Duration,
+}
+
+impl ConnectionOptions {
+    /// Appends nodes by their `host:port`. They use TLS if any given URL does.
+    pub fn add_fallbacks(&mut self, addresses: &[String]) {
+        let has_tls = self.urls.iter().any(|url| url.tls);
+        let scheme = if has_tls { "https" } else { "http" };
+        for address in addresses {
+            match parse_url(&format!("{scheme}://{address}")) {
+                Ok(url) if self.urls.contains(&url) => {}
+                Ok(url) => self.urls.push(url),
+                Err(_) => note(&format!("ignoring the invalid address {address:?}")),
+            }
+        }
+    }
 }
 
 pub struct Nodes {

@@ -3,10 +3,12 @@
 mod creating;
 mod damage;
 mod features;
+mod gaps;
 mod interruptions;
 mod restoring;
 #[cfg(feature = "s3")]
 mod s3;
+mod timer;
 
 use std::path::Path;
 use std::process::Output;

@@ -347,7 +347,7 @@ impl Restore {
             .map_err(|error| self.options.failed(error))
     }
 
-    fn directory_rows(&self) -> GroupRows {
+    pub fn directory_rows(&self) -> GroupRows {
         GroupRows::new(self.directory.clone())
     }
 }

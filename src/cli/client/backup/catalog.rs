@@ -20,6 +20,13 @@ pub struct Record {
     pub offset: u32,
 }
 
+impl Record {
+    /// Whether the segment lacks entries since the previous backup.
+    pub fn has_gap(&self) -> bool {
+        !self.header.has_entries && !self.header.is_deleted
+    }
+}
+
 pub fn write(target: &Target, manifest: &Manifest, records: &[Record]) -> Result<Stored, Error> {
     let mut content = Vec::with_capacity(records.len() * RECORD_BYTES);
     for record in records {

@@ -16,6 +16,8 @@ use uuid::Uuid;
 
 use super::catalog;
 use super::catalog::Record;
+use super::damage;
+use super::discovery::Discovery;
 use super::history::History;
 use super::manifest::FORMAT;
 use super::manifest::Manifest;
@@ -52,6 +54,8 @@ pub struct Options {
     /// Store everything, so that the backup depends on no earlier one
     #[arg(long)]
     full: bool,
+    #[command(flatten)]
+    pub discovery: Discovery,
 }
 
 #[derive(Serialize)]
@@ -72,6 +76,8 @@ struct Previous {
     positions: BTreeMap<u64, Position>,
     /// The groups whose deletion is recorded.
     deleted: BTreeSet<u64>,
+    /// The files whose existence would mark one of these backups as damaged.
+    markers: BTreeSet<String>,
     is_due_for_full: bool,
 }
 
@@ -91,6 +97,11 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     let begun = begin(nodes).await?;
     check_same_cluster(&history, &begun)?;
     let previous = match previous(&history, &begun) {
+        Err(error) if error.damaged_file().is_some() => {
+            damage::record(target, &error);
+            note(&format!("this backup is full, because {error}"));
+            None
+        }
         Err(error) if !options.full => {
             return Err(error.context("cannot continue the backups (--full starts anew)"));
         }
@@ -109,6 +120,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         ..Manifest::default()
     };
     target.create_folder(&manifest.folder())?;
+    options.discovery.remember(nodes).await;
     let mut run = Run {
         nodes,
         previous,
@@ -121,6 +133,9 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     stored.map_err(|error| abandon(target, manifest, false, error))?;
     let committed = manifest.commit(target);
     committed.map_err(|error| abandon(target, manifest, target.has_late_writes(), error))?;
+    // If other backups have overtaken this one, a prune may have deleted its files just before the commit.
+    let present = manifest.check_sizes(target);
+    present.inspect_err(|error| damage::record(target, error))?;
     let summary = run.summary();
     let finish = FinishRequest {
         began: summary.began,
@@ -158,10 +173,14 @@ fn previous(history: &History<'_>, begun: &Begun) -> Result<Option<Previous>, Er
     if history.newest() == 0 || history.get(history.newest())?.era != begun.era {
         return Ok(None);
     }
-    let chain = history.chain(history.newest())?;
+    let chain = history.sound_chain(history.newest())?;
     let mut previous = Previous {
         is_due_for_full: chain.len() > INCREMENTS_MAX
             || begun.timestamp.saturating_sub(chain[0].began) > CHAIN_AGE_MS_MAX,
+        markers: chain
+            .iter()
+            .map(|it| damage::marker(&it.folder()))
+            .collect(),
         ..Previous::default()
     };
     for manifest in chain {
@@ -217,14 +236,20 @@ impl Run<'_> {
             ));
         }
         (manifest.ended, manifest.feature_level) = (ended.timestamp, ended.feature_level);
-        let is_continuous = |record: &Record| record.header.has_entries || record.header.is_deleted;
-        manifest.continuous = self.previous.is_some() && self.records.iter().all(is_continuous);
+        manifest.continuous = self.previous.is_some() && !self.records.iter().any(Record::has_gap);
         manifest.catalog = catalog::write(target, manifest, &self.records)?;
         // The number is free again if other backups have overtaken this one, and were pruned.
         let is_later = |name: &String| Manifest::number_of(name) >= Some(manifest.number);
-        if target.list()?.iter().any(is_later) {
+        let names = target.list()?;
+        if names.iter().any(is_later) {
             return Err(Error::Backup(format!(
                 "another backup into {target} has finished first"
+            )));
+        }
+        let needed = self.previous.as_ref().filter(|_| !manifest.full);
+        if needed.is_some_and(|it| names.iter().any(|name| it.markers.contains(name))) {
+            return Err(Error::Backup(format!(
+                "an earlier backup in {target} was found damaged meanwhile. Run the command again for a full backup"
             )));
         }
         Ok(())
@@ -353,7 +378,7 @@ impl Summary {
             counted(self.channels, "channel")
         );
         if self.backup > 1 && !self.continuous {
-            text += "\nThe time since the previous backup cannot be restored, because the cluster no longer has all its entries.";
+            text += "\nNot everything can be restored to the time since the previous backup. `accord backup list` has the details.";
         }
         text
     }

@@ -1,8 +1,10 @@
 //! The backups in a target, their dependencies, and the times to which they can restore.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use super::damage;
 use super::manifest::Manifest;
 use super::target::Target;
 use crate::cli::client::error::Error;
@@ -11,27 +13,29 @@ pub struct History<'a> {
     pub target: &'a Target,
     /// Each manifest by its number, or the reason why it cannot be read. A damaged one fails only the backups that
     /// need it.
-    manifests: BTreeMap<u64, Result<Manifest, String>>,
+    manifests: BTreeMap<u64, Result<Manifest, Error>>,
     folders: Vec<(u64, String)>,
+    /// The folders in which an earlier command has found damage.
+    pub marked: BTreeSet<String>,
 }
 
 impl<'a> History<'a> {
     pub fn read(target: &'a Target) -> Result<History<'a>, Error> {
         let names = target.list()?;
         let numbers = names.iter().filter_map(|name| Manifest::number_of(name));
-        let read = |number| {
-            (
-                number,
-                Manifest::read(target, number).map_err(|error| error.to_string()),
-            )
+        let read = |number| match Manifest::read(target, number) {
+            Err(Error::Damaged { .. }) if damage::is_pruned(target, number) => None,
+            manifest => Some((number, manifest)),
         };
+        let marked = names.iter().filter_map(|name| damage::marked_folder(name));
         let folders = names
             .iter()
             .filter_map(|name| Some((Manifest::number_of_folder(name)?, name.clone())));
         Ok(History {
             target,
-            manifests: numbers.map(read).collect(),
+            manifests: numbers.filter_map(read).collect(),
             folders: folders.collect(),
+            marked: marked.map(str::to_owned).collect(),
         })
     }
 
@@ -58,9 +62,12 @@ impl<'a> History<'a> {
 
     pub fn get(&self, number: u64) -> Result<&Manifest, Error> {
         match self.manifests.get(&number) {
-            Some(manifest) => manifest
-                .as_ref()
-                .map_err(|error| Error::Backup(error.clone())),
+            Some(Ok(manifest)) => Ok(manifest),
+            Some(Err(Error::Damaged { file, text })) => Err(Error::Damaged {
+                file: file.clone(),
+                text: text.clone(),
+            }),
+            Some(Err(error)) => Err(Error::Backup(error.to_string())),
             None => Err(self.target.missing(&Manifest::name(number))),
         }
     }
@@ -82,23 +89,37 @@ impl<'a> History<'a> {
         Ok(chain)
     }
 
-    /// Returns the times to which a restore is exact, oldest first.
+    /// Like [`History::chain`], but also fails if one of the backups is marked as damaged.
+    pub fn sound_chain(&self, number: u64) -> Result<Vec<&Manifest>, Error> {
+        let chain = self.chain(number)?;
+        match chain
+            .iter()
+            .map(|it| it.folder())
+            .find(|it| self.marked.contains(it))
+        {
+            Some(folder) => Err(self
+                .target
+                .damaged(&folder, "`accord backup verify` names the files")),
+            None => Ok(chain),
+        }
+    }
+
+    /// Lists the pairs of consecutive backups that have the same era and no known damage.
+    pub fn steps(&self) -> impl Iterator<Item = (&Manifest, &Manifest)> {
+        let sound = |number| self.sound_chain(number).ok()?.pop();
+        self.numbers()
+            .filter_map(move |number| sound(number.checked_sub(1)?).zip(sound(number)))
+            .filter(|(previous, next)| previous.era == next.era)
+    }
+
+    /// Returns the times that all channels can reach, oldest first.
     pub fn intervals(&self) -> Vec<RangeInclusive<u64>> {
         let mut intervals: Vec<RangeInclusive<u64>> = Vec::new();
-        let mut extends = false;
-        for number in self.numbers() {
-            let previous = self
-                .get(number.saturating_sub(1))
-                .ok()
-                .filter(|it| self.chain(it.number).is_ok());
-            let pair = previous.zip(self.get(number).ok().filter(|it| it.continuous));
-            if let Some((previous, next)) = pair {
-                let start = intervals
-                    .pop_if(|_| extends)
-                    .map_or(previous.ended, |it| *it.start());
-                intervals.push(start..=next.began);
-            }
-            extends = pair.is_some();
+        let mut last = None;
+        for (previous, next) in self.steps().filter(|(_, next)| next.continuous) {
+            let extended = intervals.pop_if(|_| last == Some(previous.number));
+            intervals.push(extended.map_or(previous.ended, |it| *it.start())..=next.began);
+            last = Some(next.number);
         }
         intervals.retain(|interval| !interval.is_empty());
         intervals
@@ -150,12 +171,15 @@ mod tests {
                 target: &target,
                 manifests: (1..=3).map(manifest).collect(),
                 folders: Vec::new(),
+                marked: BTreeSet::new(),
             };
             for time_ms in history.intervals().into_iter().flatten() {
                 let selection = Selection::at(&history, time_ms);
                 let selection = selection.unwrap_or_else(|error| panic!("history {code}: {error}"));
                 assert!(selection.last_whole().ended <= time_ms);
                 assert!(selection.manifests().last().unwrap().began >= time_ms);
+                let (_, later) = selection.cut.unwrap();
+                assert!(later.iter().all(|it| it.continuous));
                 selected += 1;
             }
         }

@@ -3,6 +3,8 @@
 use serde::Serialize;
 
 use super::history::History;
+use super::partial;
+use super::partial::Partial;
 use super::size_text;
 use super::target::Target;
 use super::time_text;
@@ -16,6 +18,7 @@ use crate::cli::client::output::table;
 struct Listing<'a> {
     backups: Vec<Backup<'a>>,
     restorable: Vec<Interval>,
+    partly_restorable: Vec<Partial>,
 }
 
 #[derive(Serialize)]
@@ -38,7 +41,10 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
     let history = History::read_existing(target)?;
     let (mut backups, mut unusable) = (Vec::new(), 0);
     for number in history.numbers() {
-        match history.chain(number).and_then(|_| history.get(number)) {
+        match history
+            .sound_chain(number)
+            .and_then(|_| history.get(number))
+        {
             Ok(manifest) => backups.push(Backup {
                 backup: number,
                 cluster: &manifest.cluster,
@@ -57,6 +63,7 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
     let listing = Listing {
         backups,
         restorable: intervals.map(|(from, to)| Interval { from, to }).collect(),
+        partly_restorable: partial::find(&history),
     };
     output.print(&listing, || listing.to_text())?;
     match unusable {
@@ -93,6 +100,9 @@ impl Listing<'_> {
                 time_text(*from),
                 time_text(*to)
             );
+        }
+        for partial in &self.partly_restorable {
+            text += &format!("\n{}", partial.to_text());
         }
         text
     }

@@ -35,7 +35,7 @@ pub struct Manifest {
     pub ended: u64,
     /// Whether a restore needs no earlier backup.
     pub full: bool,
-    /// Whether it has every entry since the previous backup, so that the time between them can be restored.
+    /// Whether it has every entry since the previous backup, so that all channels can reach the time between them.
     pub continuous: bool,
     /// The number of groups ever created.
     pub groups: u64,

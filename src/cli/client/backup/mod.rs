@@ -4,12 +4,18 @@
 //! - A backup exists once its manifest does. The manifest is written last, and never replaces another.
 //! - No file changes after it was written.
 //! - Every byte is checked against a checksum before it is used, and every error names its file.
+//! - No increment builds on a backup that is known to be damaged.
 
 pub mod catalog;
 mod create;
+pub mod damage;
+mod directory;
+mod discovery;
+pub mod gaps;
 pub mod history;
 mod list;
 mod manifest;
+mod partial;
 pub mod parts;
 mod prune;
 pub mod restore;
@@ -35,13 +41,12 @@ pub enum Command {
     List(Offline),
     /// Read every file of every backup, and check it.
     Verify(Offline),
-    /// Delete the backups that the newest ones do not need.
+    /// Verify the newest backups, and delete those that they do not need.
     Prune {
         #[command(flatten)]
         offline: Offline,
-        /// The number of newest backups to keep
-        #[arg(long, value_name = "COUNT")]
-        keep: std::num::NonZeroUsize,
+        #[command(flatten)]
+        options: prune::Options,
     },
 }
 
@@ -61,11 +66,15 @@ pub fn run(command: Command) -> Result<(), Error> {
         is_json: offline.json,
     };
     match command {
-        Command::Create(arguments) => arguments.execute(create::run),
+        Command::Create(mut arguments) => {
+            let addresses = arguments.own.discovery.addresses();
+            arguments.common.connection.add_fallbacks(&addresses);
+            arguments.execute(create::run)
+        }
         Command::List(offline) => list::run(&offline.target, output(&offline)),
         Command::Verify(offline) => verify::run(&offline.target, output(&offline)),
-        Command::Prune { offline, keep } => {
-            prune::run(&offline.target, keep.get(), output(&offline))
+        Command::Prune { offline, options } => {
+            prune::run(&offline.target, &options, output(&offline))
         }
     }
 }

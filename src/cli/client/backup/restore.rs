@@ -1,5 +1,8 @@
 //! `accord restore`: builds one node's store from the backups in a target.
 
+use std::panic::resume_unwind;
+use std::thread;
+
 use accord_raft::machine::Channel;
 use accord_raft::restore;
 use accord_raft::restore::LEVEL_MAX;
@@ -9,6 +12,9 @@ use accord_raft::restore::RestoreOptions;
 use accord_raft::restore::Restored;
 
 use super::catalog;
+use super::damage;
+use super::gaps::Gaps;
+use super::gaps::Needed;
 use super::history::History;
 use super::manifest::Manifest;
 use super::parts::Reader;
@@ -41,6 +47,9 @@ pub struct Options {
     /// Restore the state at this time, such as 2026-05-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
+    /// Accept the nearest earlier state of the channels that cannot reach that time
+    #[arg(long, requires = "at", conflicts_with = "backup")]
+    nearest_earlier: bool,
     /// Restore this backup [default: the newest]
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     backup: Option<u64>,
@@ -56,6 +65,13 @@ impl From<RestoreError> for Error {
 }
 
 pub fn run(options: &Options) -> Result<(), Error> {
+    // Only the restoring thread gives up root's rights, so this one can still record damage.
+    let restored = thread::scope(|scope| scope.spawn(|| restore_node(options)).join());
+    let restored = restored.unwrap_or_else(|panic| resume_unwind(panic));
+    restored.inspect_err(|error| damage::record_and_advise(&options.source, error))
+}
+
+fn restore_node(options: &Options) -> Result<(), Error> {
     let (config, own) = options
         .node
         .load()
@@ -92,6 +108,20 @@ pub fn run(options: &Options) -> Result<(), Error> {
             Manifest::name(*number)
         ));
     }
+    // The owner of the data directory may not be allowed to read the backup.
+    let target = history.target.keeping_rights();
+    // This precedes any temporary store, because all stores of a process share their background threads.
+    let switched = data_owner::switch_to_owner(&settings.data_dir);
+    switched.map_err(|error| Error::Backup(error.to_string()))?;
+    let gaps = Gaps {
+        history: &history,
+        target: &target,
+        selection: &selection,
+        outline: &outline,
+        temporary: &std::env::temp_dir(),
+        is_accepted: options.nearest_earlier,
+    };
+    gaps.check(Needed::Cluster)?;
     // A closed output must not look like a finished restore.
     let print = |text: &str| {
         OUTPUT
@@ -102,12 +132,11 @@ pub fn run(options: &Options) -> Result<(), Error> {
     if !options.yes {
         confirm().map_err(|error| Error::Backup(error.to_string()))?;
     }
-    // The owner of the data directory may not be allowed to read the backup.
-    let target = history.target.keeping_rights();
-    let switched = data_owner::switch_to_owner(&settings.data_dir);
-    switched.map_err(|error| Error::Backup(error.to_string()))?;
     let restored = load(settings, &selection, &outline, &target)?;
     let same = match selection.cut {
+        Some((time_ms, _)) if options.nearest_earlier => {
+            format!("--at {} --nearest-earlier", time_text(time_ms))
+        }
         Some((time_ms, _)) => format!("--at {}", time_text(time_ms)),
         None => format!("--backup {}", selection.last_whole().number),
     };
@@ -140,7 +169,11 @@ fn load(
     )?;
     warn_of_deleted(&restore, outline)?;
     let cut = selection.cut.as_ref().map(|(time_ms, _)| *time_ms);
-    let source = format!("{} {cut:?}", selection.last_whole().id);
+    let mut source = format!("{} {cut:?}", selection.last_whole().id);
+    // Copies of a target can continue with different gaps. Nodes that restore from them must refuse each other.
+    if !outline.gaps.is_empty() {
+        source += &format!(" {:?}", outline.gaps);
+    }
     Ok(restore.finish(&source, selection.time_ms())?)
 }
 

@@ -27,6 +27,8 @@ pub struct Outline {
     bases: BTreeMap<u64, u64>,
     /// The groups that a backup after the time of the restore found deleted.
     pub deleted_later: BTreeSet<u64>,
+    /// The groups that cannot reach the time of the restore, each with the last backup before its gap.
+    pub gaps: BTreeMap<u64, u64>,
     pub segments: u64,
 }
 
@@ -39,22 +41,33 @@ impl<'a> Selection<'a> {
     }
 
     /// Starts from the last backup before `time_ms`. If the cluster's clock was set back, the backups pass that time
-    /// more than once, and the newest pass that can be restored is used.
+    /// more than once, and the newest pass that can be restored is used. One without gaps is preferred.
     pub fn at(history: &'a History<'_>, time_ms: u64) -> Result<Selection<'a>, Error> {
         let is_last_before = |number: &u64| {
             let is_next_before = |next: &Manifest| next.ended <= time_ms && next.began < time_ms;
             history.get(*number).is_ok_and(|it| it.ended <= time_ms)
                 && !history.get(number + 1).is_ok_and(is_next_before)
         };
-        for last_whole in history.numbers().rev().filter(is_last_before) {
-            if let Some(later) = leading_up_to(history, last_whole, time_ms)? {
-                return Ok(Selection {
-                    chain: history.chain(last_whole)?,
-                    cut: Some((time_ms, later)),
-                });
+        for allows_gaps in [false, true] {
+            for last_whole in history.numbers().rev().filter(is_last_before) {
+                if let Some(later) = leading_up_to(history, last_whole, time_ms, allows_gaps)? {
+                    return Ok(Selection {
+                        chain: history.chain(last_whole)?,
+                        cut: Some((time_ms, later)),
+                    });
+                }
             }
         }
-        Err(not_restorable(history, time_ms))
+        Err(Error::Input(format!(
+            "no backup can restore {}. The nearest: {}. `accord backup list` shows all",
+            time_text(time_ms),
+            nearest(history, time_ms)
+        )))
+    }
+
+    /// Returns the newest backup that the restore reads.
+    pub fn last(&self) -> &'a Manifest {
+        self.manifests().last().unwrap_or(self.last_whole())
     }
 
     /// Returns the newest backup that is restored whole.
@@ -80,15 +93,18 @@ impl<'a> Selection<'a> {
         let mut outline = Outline::default();
         for manifest in self.manifests() {
             let is_whole = manifest.number <= self.last_whole().number;
-            for header in catalog::read(target, manifest)?
-                .into_iter()
-                .map(|record| record.header)
-            {
+            for record in catalog::read(target, manifest)? {
+                let header = record.header;
                 outline.segments += 1;
                 if is_whole && header.has_base {
                     outline.bases.insert(header.group, manifest.number);
                 } else if !is_whole && header.is_deleted {
                     outline.deleted_later.insert(header.group);
+                } else if !is_whole && record.has_gap() {
+                    outline
+                        .gaps
+                        .entry(header.group)
+                        .or_insert(manifest.number - 1);
                 }
             }
         }
@@ -97,6 +113,13 @@ impl<'a> Selection<'a> {
 
     /// Returns the part of a segment that the restore needs: each group gets its last base, and the entries after it.
     pub fn load(&self, outline: &Outline, manifest: &Manifest, header: &Header) -> Option<Load> {
+        if outline
+            .gaps
+            .get(&header.group)
+            .is_some_and(|last| manifest.number > *last)
+        {
+            return None;
+        }
         let until_ms = self
             .cut
             .as_ref()
@@ -113,16 +136,17 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Returns the backups after `last_whole` that hold every entry up to `time_ms`, or `None` if some are missing.
+/// Returns the backups after `last_whole` that lead up to `time_ms` within its era, or `None` if there are none.
 fn leading_up_to<'a>(
     history: &'a History<'_>,
     last_whole: u64,
     time_ms: u64,
+    allows_gaps: bool,
 ) -> Result<Option<Vec<&'a Manifest>>, Error> {
     let mut later = Vec::new();
     for number in (last_whole..history.newest()).map(|number| number + 1) {
         let manifest = history.get(number)?;
-        if !manifest.continuous {
+        if manifest.era != history.get(last_whole)?.era || !(manifest.continuous || allows_gaps) {
             break;
         }
         later.push(manifest);
@@ -133,8 +157,8 @@ fn leading_up_to<'a>(
     Ok(None)
 }
 
-/// Names the nearest times on both sides that can be restored.
-fn not_restorable(history: &History<'_>, time_ms: u64) -> Error {
+/// Names the nearest times on both sides that all channels can reach.
+pub fn nearest(history: &History<'_>, time_ms: u64) -> String {
     let intervals = history.intervals().into_iter();
     let ends = intervals.flat_map(|it| [*it.start(), *it.end()]);
     let mut choices: Vec<(u64, u64, String)> = ends
@@ -142,7 +166,7 @@ fn not_restorable(history: &History<'_>, time_ms: u64) -> Error {
         .collect();
     for backup in history
         .numbers()
-        .filter_map(|number| history.get(number).ok())
+        .filter_map(|number| history.sound_chain(number).ok()?.pop())
     {
         let text = format!(
             "--backup {} (from {})",
@@ -164,9 +188,5 @@ fn not_restorable(history: &History<'_>, time_ms: u64) -> Error {
         .chain(after)
         .map(|it| it.2.as_str())
         .collect();
-    Error::Input(format!(
-        "no backup can restore {}. The nearest: {}. `accord backup list` shows all",
-        time_text(time_ms),
-        nearest.join(", or ")
-    ))
+    nearest.join(", or ")
 }

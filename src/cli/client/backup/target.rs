@@ -1,6 +1,7 @@
 //! The place that holds a cluster's backups: a folder, or a prefix in an S3 bucket. Files are written once and whole.
 
 mod folder;
+mod owner;
 #[cfg(feature = "s3")]
 mod s3;
 
@@ -13,6 +14,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use clap::builder::TypedValueParser;
+use rustix::io::Errno;
 
 use crate::cli::client::error::Error;
 use crate::config::path;
@@ -72,6 +74,14 @@ impl Target {
         };
         bytes.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => self.missing(name),
+            // File systems report bad sectors and their own failed checksums in these ways.
+            _ if matches!(
+                Errno::from_io_error(&error),
+                Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)
+            ) =>
+            {
+                self.damaged(name, error)
+            }
             _ => self.failed("read", name, &error),
         })
     }
@@ -124,15 +134,30 @@ impl Target {
     }
 
     pub fn damaged(&self, name: &str, cause: impl fmt::Display) -> Error {
-        Error::Backup(format!("{} is damaged: {cause}", self.locate(name)))
+        Error::Damaged {
+            file: name.to_owned(),
+            text: format!("{} is damaged: {cause}", self.locate(name)),
+        }
     }
 
     pub fn missing(&self, name: &str) -> Error {
-        Error::Backup(format!("{} is missing", self.locate(name)))
+        Error::Damaged {
+            file: name.to_owned(),
+            text: format!("{} is missing", self.locate(name)),
+        }
     }
 
     fn failed(&self, verb: &str, name: &str, error: &io::Error) -> Error {
-        Error::Backup(format!("cannot {verb} {}: {error}", self.locate(name)))
+        let advice = match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                ". The user who takes the backups must own the target and all its files (chown -R)"
+            }
+            _ => "",
+        };
+        Error::Backup(format!(
+            "cannot {verb} {}: {error}{advice}",
+            self.locate(name)
+        ))
     }
 
     fn locate(&self, name: &str) -> String {

@@ -1,4 +1,4 @@
-//! `accord backup verify`: checks every file of every backup, and reports all damage.
+//! `accord backup verify`: checks every file of every backup, and reports and records all damage.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::catalog;
 use super::catalog::Record;
+use super::damage;
 use super::history::History;
 use super::manifest::Manifest;
 use super::parts;
@@ -37,27 +38,17 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
         .filter_map(|number| history.chain(number).err())
         .for_each(&mut fail);
 
-    let total = manifests.iter().map(|it| it.parts.len() as u64).sum();
-    let (mut progress, mut done) = (Progress::of("verified", total, "files"), 0);
-    for manifest in &manifests {
-        let mut by_part: BTreeMap<usize, Vec<Record>> = BTreeMap::new();
-        for record in catalog::read(target, manifest)
-            .map_err(&mut fail)
-            .unwrap_or_default()
-        {
-            by_part
-                .entry(record.part as usize)
-                .or_default()
-                .push(record);
-        }
-        for part in 0..manifest.parts.len() {
-            let records = by_part.remove(&part).unwrap_or_default();
-            check_part(target, manifest, part, &records).unwrap_or_else(&mut fail);
-            done += 1;
-            progress.update(done);
+    let intact = check_files(target, &manifests, &mut fail);
+    // The files were repaired, as from a copy of the target.
+    for folder in intact
+        .iter()
+        .map(|it| it.folder())
+        .filter(|it| history.marked.contains(it))
+    {
+        if let Err(error) = target.delete(&damage::marker(&folder)) {
+            note(&error.to_string());
         }
     }
-    drop(progress);
     for (number, folder) in history.unfinished() {
         let name = Manifest::name(*number);
         match *number < history.newest() && !history.numbers().any(|stored| stored == *number) {
@@ -78,8 +69,8 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
         )));
     }
     let (backups, bytes) = (
-        manifests.len() as u64,
-        manifests.iter().map(|it| it.bytes()).sum(),
+        intact.len() as u64,
+        intact.iter().map(|it| it.bytes()).sum(),
     );
     output.print(&json!({ "backups": backups, "bytes": bytes }), || {
         format!(
@@ -88,6 +79,43 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
             size_text(bytes)
         )
     })
+}
+
+/// Reads all files of these backups, records any damage, and returns the intact backups. Passes each error to `fail`,
+/// unless the backup has been pruned meanwhile.
+pub fn check_files<'a>(
+    target: &Target,
+    manifests: &[&'a Manifest],
+    mut fail: impl FnMut(Error),
+) -> Vec<&'a Manifest> {
+    let total = manifests.iter().map(|it| it.parts.len() as u64).sum();
+    let (mut progress, mut done) = (Progress::of("verified", total, "files"), 0);
+    let mut intact = Vec::new();
+    for manifest in manifests {
+        let (mut errors, mut by_part) = (Vec::new(), BTreeMap::<usize, Vec<Record>>::new());
+        let records = catalog::read(target, manifest).map_err(|error| errors.push(error));
+        for record in records.unwrap_or_default() {
+            by_part
+                .entry(record.part as usize)
+                .or_default()
+                .push(record);
+        }
+        for part in 0..manifest.parts.len() {
+            let records = by_part.remove(&part).unwrap_or_default();
+            errors.extend(check_part(target, manifest, part, &records).err());
+            done += 1;
+            progress.update(done);
+        }
+        if errors.is_empty() {
+            intact.push(*manifest);
+        } else if !damage::is_pruned(target, manifest.number) {
+            if let Some(error) = errors.iter().find(|it| it.damaged_file().is_some()) {
+                damage::record(target, error);
+            }
+            errors.into_iter().for_each(&mut fail);
+        }
+    }
+    intact
 }
 
 /// Checks that a part consists of frames, and that each record points to its header.

@@ -1,12 +1,16 @@
 //! Exports from a backup. It restores the directory to resolve the names, and then only the selected channels.
 
 use accord_raft::machine::Channel;
+use accord_raft::machine::DIRECTORY;
 use accord_raft::restore::Restore;
 use accord_raft::restore::RestoreOptions;
 
 use super::Options;
 use super::Scope;
 use super::scratch::Scratch;
+use crate::cli::client::backup::damage;
+use crate::cli::client::backup::gaps::Gaps;
+use crate::cli::client::backup::gaps::Needed;
 use crate::cli::client::backup::history::History;
 use crate::cli::client::backup::restore::check_level;
 use crate::cli::client::backup::restore::load_segments;
@@ -26,19 +30,27 @@ pub struct Source {
     /// Export the state at this time, such as 2026-05-31T12:00:00Z
     #[arg(long, value_name = "TIME", requires = "from", value_parser = parse_time)]
     at: Option<u64>,
+    /// Accept the nearest earlier state of the channels that cannot reach that time
+    #[arg(long, requires = "at", conflicts_with = "backup")]
+    nearest_earlier: bool,
     /// Export from this backup [default: the newest]
     #[arg(long, value_name = "NUMBER", requires = "from", conflicts_with = "at")]
     backup: Option<u64>,
 }
 
 struct Loader<'a> {
-    target: &'a Target,
+    history: &'a History<'a>,
+    accepts_earlier: bool,
     selection: Selection<'a>,
     outline: Outline,
     scratch: &'a Scratch,
 }
 
 pub fn export(target: &Target, options: &Options) -> Result<(), Error> {
+    restore_and_write(target, options).inspect_err(|error| damage::record_and_advise(target, error))
+}
+
+fn restore_and_write(target: &Target, options: &Options) -> Result<(), Error> {
     let history = History::read_existing(target)?;
     let selection = match (options.backup.at, options.backup.backup) {
         (Some(time_ms), _) => Selection::at(&history, time_ms)?,
@@ -47,7 +59,8 @@ pub fn export(target: &Target, options: &Options) -> Result<(), Error> {
     selection.manifests().try_for_each(check_level)?;
     let (scratch, time) = (Scratch::new()?, time_text(selection.time_ms()));
     let loader = Loader {
-        target,
+        history: &history,
+        accepts_earlier: options.backup.nearest_earlier,
         outline: selection.outline(target)?,
         selection,
         scratch: &scratch,
@@ -57,9 +70,15 @@ pub fn export(target: &Target, options: &Options) -> Result<(), Error> {
         .build()?;
     let nodes = scratch.serve(|settings| loader.restore(settings, None))?;
     let scope = runtime.block_on(options.resolve(&nodes));
+    let listed_at = match loader.outline.gaps.get(&DIRECTORY.0) {
+        Some(number) => {
+            format!("backup {number}, which has the last list of channels before {time}")
+        }
+        None => time.clone(),
+    };
     let scope = scope.map_err(|error| match error {
         Error::NotFound(_) => Error::NotFound(format!(
-            "{target} has no \"{}\" as of {time}; --at or --backup selects another time",
+            "{target} has no \"{}\" as of {listed_at}; --at or --backup selects another time",
             [Some(&options.server), options.channel.as_ref()]
                 .into_iter()
                 .flatten()
@@ -77,13 +96,27 @@ pub fn export(target: &Target, options: &Options) -> Result<(), Error> {
 impl Loader<'_> {
     /// Restores the directory, and the channels in `scope`. All other channels stay empty.
     fn restore(&self, settings: RestoreOptions, scope: Option<Scope>) -> Result<(), Error> {
-        let mut restore = Restore::begin(settings)?;
         let is_wanted = |channel: &Channel| scope.is_some_and(|scope| scope.contains(channel));
+        if let Some(scope) = scope {
+            let gaps = Gaps {
+                history: self.history,
+                target: self.history.target,
+                selection: &self.selection,
+                outline: &self.outline,
+                temporary: &settings.data_dir.with_file_name(""),
+                is_accepted: self.accepts_earlier,
+            };
+            gaps.check(match scope.channel {
+                Some(id) => Needed::Channel(id.into_bytes()),
+                None => Needed::Server(scope.server.into_bytes()),
+            })?;
+        }
+        let mut restore = Restore::begin(settings)?;
         load_segments(
             &mut restore,
             &self.selection,
             &self.outline,
-            self.target,
+            self.history.target,
             "read",
             is_wanted,
             || self.scratch.check_interrupted(),

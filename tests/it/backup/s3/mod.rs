@@ -16,7 +16,7 @@ use super::unused_cluster;
 use crate::client_commands::{accord, assert_ends, finish, spawn, stdout};
 use crate::support::{own_cluster, run};
 use crate::writer::read_whole;
-use relay::{Condition, Relay};
+use relay::{Condition, Relay, Rule};
 use server::{KEY, OPEN, PRIVATE, SECRET, Server};
 
 #[derive(Clone)]
@@ -90,6 +90,7 @@ fn backups_work_in_a_real_s3_server() {
         tokio::join!(
             Box::pin(every_command_works_over_tls(&server, &cluster)),
             Box::pin(damage_is_named(&server, &cluster)),
+            Box::pin(the_demands_of_a_store_are_met(&server, &cluster)),
             Box::pin(errors_name_their_cause(&server, &cluster)),
             Box::pin(one_of_two_runs_wins(&server, &cluster, Condition::Checked)),
             Box::pin(one_of_two_runs_wins(&server, &cluster, Condition::Ignored)),
@@ -133,12 +134,15 @@ async fn damage_is_named(server: &Server, cluster: &Cluster) {
     let part = keys.iter().find(|key| key.ends_with("000000.lz4")).unwrap();
     for (method, cause) in [("PUT", "is damaged"), ("DELETE", "is missing")] {
         server.send(method, part, "").await;
-        for line in ["verify", "create", "prune --keep 1"] {
-            let error = format!("s3://{OPEN}/{part} {cause}");
-            assert_ends(&target.run(line).await, 1, &error);
-        }
+        let error = format!("s3://{OPEN}/{part} {cause}");
+        assert_ends(&target.run("verify").await, 1, &error);
+        assert_ends(
+            &target.run("prune --keep 1").await,
+            1,
+            "nothing was deleted",
+        );
     }
-    target.json("create --full").await;
+    assert_eq!(target.json("create").await["full"], true);
     target.json("prune --keep 1").await;
     // The manifest, the catalog, a part and the notes.
     assert_eq!(server.keys("damage").await.len(), 4);
@@ -211,6 +215,33 @@ async fn relayed<'a>(
     let location = format!("{OPEN}/{name}-{condition:?}");
     let target = Target::new(cluster, relay.address, &location);
     (relay, target)
+}
+
+async fn the_demands_of_a_store_are_met(server: &Server, cluster: &Cluster) {
+    const BAD: &str = "400 Bad Request";
+    let rules: [(&str, Rule); 4] = [
+        ("locked", |_, head| {
+            let lacks_checksum = head.starts_with("PUT ") && !head.contains("x-amz-checksum-");
+            lacks_checksum.then_some((BAD, "InvalidRequest"))
+        }),
+        ("old", |_, head| {
+            head.contains("x-amz-checksum-")
+                .then_some((BAD, "InvalidArgument"))
+        }),
+        ("stalling", |count, _| {
+            (count % 4 == 1).then_some((BAD, "RequestTimeout"))
+        }),
+        ("busy", |count, _| {
+            (count % 4 == 2).then_some(("409 Conflict", "OperationAborted"))
+        }),
+    ];
+    let checks = rules.map(async |(name, rule)| {
+        let relay = Relay::with_rule(server.http, Condition::Checked, rule).await;
+        let target = Target::new(cluster, relay.address, &format!("{OPEN}/{name}"));
+        target.json("create").await;
+        assert_eq!(target.json("verify").await["backups"], 1);
+    });
+    join_all(checks).await;
 }
 
 async fn one_of_two_runs_wins(server: &Server, cluster: &Cluster, condition: Condition) {

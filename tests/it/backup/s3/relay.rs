@@ -16,6 +16,9 @@ pub enum Condition {
     Rejected,
 }
 
+/// Returns the status and the error code with which to refuse a request, given its number and its head.
+pub type Rule = fn(usize, &str) -> Option<(&'static str, &'static str)>;
+
 /// The response to the client, instead of the server's.
 type Verdict = Option<&'static str>;
 type Trap = Arc<Mutex<Option<oneshot::Sender<Held>>>>;
@@ -41,12 +44,25 @@ impl Held {
 
 impl Relay {
     pub async fn start(server: SocketAddr, condition: Condition) -> Relay {
+        Relay::with_rule(server, condition, |_, _| None).await
+    }
+
+    pub async fn with_rule(server: SocketAddr, condition: Condition, rule: Rule) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, trap) = (listener.local_addr().unwrap(), Trap::default());
         let shared = Arc::clone(&trap);
         tokio::spawn(async move {
+            let mut count = 0;
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(exchange(client, server, condition, Arc::clone(&shared)));
+                tokio::spawn(exchange(
+                    client,
+                    server,
+                    condition,
+                    Arc::clone(&shared),
+                    rule,
+                    count,
+                ));
+                count += 1;
             }
         });
         Relay { address, trap }
@@ -66,6 +82,8 @@ async fn exchange(
     server: SocketAddr,
     condition: Condition,
     trap: Trap,
+    rule: Rule,
+    count: usize,
 ) -> io::Result<()> {
     let mut client = BufReader::new(client);
     let (mut head, mut body, mut is_conditional) = (String::new(), Vec::new(), false);
@@ -83,6 +101,12 @@ async fn exchange(
         head += &line;
     }
     client.read_exact(&mut body).await?;
+    if let Some((status, code)) = rule(count, &head) {
+        let response = format!(
+            "HTTP/1.1 {status}\r\nconnection: close\r\n\r\n<Error><Code>{code}</Code></Error>"
+        );
+        return client.write_all(response.as_bytes()).await;
+    }
     let empty =
         |status| format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
     if is_conditional && condition == Condition::Rejected {

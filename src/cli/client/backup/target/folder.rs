@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
-use std::fs::DirBuilder;
 use std::fs::File;
 use std::io;
 use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::path::PathBuf;
 
 use rustix::fs::CWD;
+use rustix::fs::Mode;
+use rustix::fs::OFlags;
 use rustix::fs::RenameFlags;
 use rustix::io::Errno;
 
 use super::STAGED;
 use super::Store;
+use super::owner;
 
 pub struct Folder(pub PathBuf);
 
@@ -43,20 +43,16 @@ impl Store for Folder {
     }
 
     fn create_folder(&self, name: &str) -> io::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(self.0.join(name))?;
+        create_folders(&Path::new(".").join(&self.0).join(name))?;
         // The parent of an existing target may be unreadable.
         sync(&self.0).inspect(|()| drop(sync(&self.0.join(".."))))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(self.0.join(name))?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let create =
+            |target: &File| rustix::fs::openat(target, name, flags, Mode::RUSR | Mode::WUSR);
+        let mut file = File::from(owner::create_in(&self.0, create)?);
         file.write_all(bytes)?;
         file.sync_all()
     }
@@ -94,6 +90,24 @@ impl fmt::Display for Folder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.display().fmt(formatter)
     }
+}
+
+/// Creates a folder and its missing ancestors.
+fn create_folders(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.exists()).collect();
+    for (parent, name) in missing
+        .iter()
+        .rev()
+        .filter_map(|it| it.parent().zip(it.file_name()))
+    {
+        owner::create_in(parent, |parent| {
+            match rustix::fs::mkdirat(parent, name, Mode::RWXU) {
+                Err(Errno::EXIST) => Ok(()),
+                created => created,
+            }
+        })?;
+    }
+    Ok(())
 }
 
 /// Lists a folder. One that does not exist is empty.

@@ -43,7 +43,7 @@ pub fn run(bucket: &Bucket, folder: &str, name: &str, bytes: &[u8]) -> io::Resul
             break;
         }
         // A retry fails its condition if an earlier attempt has succeeded, so the content decides.
-        let written = bucket.put(name, bytes, mode.clone());
+        let written = bucket.put(name, bytes, &mode);
         let outcome = match (written, bucket.read(name)) {
             (_, Ok(stored)) if stored != bytes => Err(ErrorKind::AlreadyExists.into()),
             (Ok(()), _) | (_, Ok(_)) => Ok(()),
@@ -62,7 +62,7 @@ pub fn run(bucket: &Bucket, folder: &str, name: &str, bytes: &[u8]) -> io::Resul
 /// Returns the mode in which the manifest can safely be written.
 fn take_claim(bucket: &Bucket, claim: &str, name: &str) -> io::Result<PutMode> {
     bucket.write(claim, claim.as_bytes())?;
-    let mode = match bucket.put(claim, claim.as_bytes(), PutMode::Create) {
+    let mode = match bucket.put(claim, claim.as_bytes(), &PutMode::Create) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(PutMode::Create),
         Err(error) if error.kind() == ErrorKind::Unsupported => PutMode::Overwrite,
         Err(error) => return Err(error),

@@ -11,7 +11,23 @@ use super::settings::Settings;
 /// `object_store` keeps the status and the body of a response only in the text after this.
 const RESPONSE_PREFIX: &str = "Server returned non-2xx status code: ";
 const CAUSE_CHARS_MAX: usize = 300;
+/// The errors that a retry can cure although their status says otherwise. `object_store` goes by the status alone.
+const TRANSIENT_CODES: [&str; 12] = [
+    "BadDigest",
+    "ConditionalRequestConflict",
+    "IncompleteBody",
+    "OperationAborted",
+    "PriorRequestNotComplete",
+    "RequestThrottled",
+    "RequestTimeout",
+    "RequestTimeoutException",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+    "XAmzContentSHA256Mismatch",
+];
 
+/// The kind is `Interrupted` if the caller should retry, and `InvalidInput` for any other status 400.
 pub fn describe(error: &object_store::Error, settings: &Settings) -> io::Error {
     let chain = || std::iter::successors(Some(error as &dyn Error), |&error| error.source());
     let root = chain().last().map(ToString::to_string).unwrap_or_default();
@@ -27,7 +43,10 @@ pub fn describe(error: &object_store::Error, settings: &Settings) -> io::Error {
     // The other elements of the body can repeat the request, with its session token.
     let (status, body) = response.split_once(": ").unwrap_or((response, ""));
     let code = element(body, "Code").unwrap_or(status);
+    let is_final_status = matches!(status.get(..3), Some("400" | "403" | "409"));
     let kind = match error {
+        _ if is_final_status && TRANSIENT_CODES.contains(&code) => ErrorKind::Interrupted,
+        _ if status.starts_with("400") => ErrorKind::InvalidInput,
         _ if status.starts_with("501") => ErrorKind::Unsupported,
         object_store::Error::NotFound { .. } if code != "NoSuchBucket" => ErrorKind::NotFound,
         object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
@@ -49,6 +68,8 @@ fn advice(cause: &str) -> &'static str {
         "SignatureDoesNotMatch" => " (check AWS_SECRET_ACCESS_KEY)",
         "ExpiredToken" | "InvalidToken" => " (check AWS_SESSION_TOKEN)",
         "AuthorizationHeaderMalformed" => " (check AWS_REGION)",
+        "RequestTimeTooSkewed" => " (check this machine's clock)",
+        "InvalidObjectState" => " (a lifecycle rule has archived the object)",
         "NoSuchBucket" => " (create the bucket first)",
         _ if cause.contains("certificate") => " (AWS_CA_BUNDLE adds a certificate authority)",
         _ if cause.contains("corrupt message") => " (the endpoint may use plain http)",

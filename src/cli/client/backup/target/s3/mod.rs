@@ -13,8 +13,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 use std::thread;
+use std::time::Instant;
 
 use futures_util::StreamExt as _;
 use futures_util::TryStreamExt as _;
@@ -23,16 +26,22 @@ use object_store::ObjectMeta;
 use object_store::ObjectStore as _;
 use object_store::ObjectStoreExt as _;
 use object_store::PutMode;
+use object_store::PutPayload;
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
 use tokio::runtime;
 
 use super::Store;
+use settings::RETRY;
 use settings::Settings;
 
 pub struct Bucket {
     settings: Settings,
-    client: Arc<AmazonS3>,
+    plain: Arc<AmazonS3>,
+    checksumming: Arc<AmazonS3>,
+    /// Whether uploads have a checksum header. A bucket with Object Lock demands it, and some stores reject it. So a
+    /// store other than AWS gets it only after refusing an upload without it.
+    sends_checksums: AtomicBool,
     /// Runs the requests on another thread, because the caller may be inside a runtime itself.
     runtime: runtime::Handle,
 }
@@ -41,23 +50,37 @@ impl Bucket {
     /// Reads the settings from the environment. `location` is `BUCKET/PREFIX`. Sends no request.
     pub fn open(location: &str) -> Result<Bucket, String> {
         let settings = Settings::read(location, |name| std::env::var(name).ok())?;
-        let client = Arc::new(settings.client()?);
+        let [plain, checksumming] = settings.clients()?.map(Arc::new);
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         let handle = runtime.handle().clone();
         thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
         Ok(Bucket {
+            sends_checksums: AtomicBool::new(settings.is_aws()),
             settings,
-            client,
+            plain,
+            checksumming,
             runtime: handle,
         })
     }
 
-    fn put(&self, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<()> {
-        let payload = bytes.to_vec().into();
-        self.request(name, |client, path| async move {
-            client.put_opts(&path, payload, mode.into()).await.map(drop)
-        })
+    fn put(&self, name: &str, bytes: &[u8], mode: &PutMode) -> io::Result<()> {
+        let payload = PutPayload::from(bytes.to_vec());
+        let upload = || {
+            self.request(name, |client, path| {
+                let (payload, options) = (payload.clone(), mode.clone().into());
+                async move { client.put_opts(&path, payload, options).await.map(drop) }
+            })
+        };
+        match upload() {
+            Err(error)
+                if error.kind() == io::ErrorKind::InvalidInput
+                    && !self.sends_checksums.swap(true, Ordering::Relaxed) =>
+            {
+                upload()
+            }
+            uploaded => uploaded,
+        }
     }
 
     /// Lists all objects below a folder, by their names in the target. `""` is the whole target.
@@ -72,7 +95,31 @@ impl Bucket {
         Ok(named.collect())
     }
 
+    /// Sends a request, and retries the transient errors that `object_store` does not.
     fn request<T: Send + 'static, F>(
+        &self,
+        name: &str,
+        start: impl Fn(Arc<AmazonS3>, Path) -> F,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let (began, mut delay) = (Instant::now(), RETRY.backoff.init_backoff);
+        for _ in 0..RETRY.max_retries {
+            match self.attempt(name, &start) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::Interrupted
+                        && began.elapsed() < RETRY.retry_timeout => {}
+                result => return result,
+            }
+            #[expect(clippy::disallowed_methods, reason = "a store sends no events")]
+            thread::sleep(delay);
+            delay = (delay * 2).min(RETRY.backoff.max_backoff);
+        }
+        self.attempt(name, start)
+    }
+
+    fn attempt<T: Send + 'static, F>(
         &self,
         name: &str,
         start: impl FnOnce(Arc<AmazonS3>, Path) -> F,
@@ -82,7 +129,11 @@ impl Bucket {
     {
         let parts = name.split_terminator('/').map(Into::into);
         let path = self.settings.prefix.parts().chain(parts).collect();
-        let request = Box::pin(start(Arc::clone(&self.client), path));
+        let client = match self.sends_checksums.load(Ordering::Relaxed) {
+            true => &self.checksumming,
+            false => &self.plain,
+        };
+        let request = Box::pin(start(Arc::clone(client), path));
         let (sender, response) = mpsc::sync_channel(1);
         self.runtime
             .spawn(async move { drop(sender.send(request.await)) });
@@ -119,7 +170,7 @@ impl Store for Bucket {
 
     /// Needs no condition, because only one run writes into a backup's folder. So every failed attempt can be retried.
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.put(name, bytes, PutMode::Overwrite)
+        self.put(name, bytes, &PutMode::Overwrite)
     }
 
     fn commit(&self, folder: &str, name: &str, bytes: &[u8]) -> io::Result<()> {

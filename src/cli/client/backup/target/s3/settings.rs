@@ -12,6 +12,7 @@ use object_store::RetryConfig;
 use object_store::aws::AmazonS3;
 use object_store::aws::AmazonS3Builder;
 use object_store::aws::AmazonS3ConfigKey as Key;
+use object_store::aws::Checksum;
 use object_store::client::HttpClient;
 use object_store::client::HttpConnector;
 use object_store::path::Path;
@@ -25,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for a part of 8 MiB at 70 KB/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Each delay is random, and at most twice the previous one. No retry starts after `retry_timeout`.
-const RETRY: RetryConfig = RetryConfig {
+pub const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(400),
         max_backoff: Duration::from_secs(5),
@@ -109,7 +110,8 @@ impl Settings {
         })
     }
 
-    pub fn client(&self) -> Result<AmazonS3, String> {
+    /// Returns a client whose uploads have no checksum header, and one whose uploads have it.
+    pub fn clients(&self) -> Result<[AmazonS3; 2], String> {
         let authorities = self.ca_file.as_deref().map(tls::certificates).transpose();
         let authorities = authorities.map_err(|error| format!("AWS_CA_BUNDLE: {error}"))?;
         let tls = outbound::tls_config(authorities.unwrap_or_default());
@@ -130,8 +132,19 @@ impl Settings {
         for (key, value) in self.credentials.iter().chain(&endpoint) {
             builder = builder.with_config(*key, value);
         }
-        let client = builder.build();
-        client.map_err(|error| self.redact(error.to_string()))
+        let build = |builder: AmazonS3Builder| {
+            builder
+                .build()
+                .map_err(|error| self.redact(error.to_string()))
+        };
+        Ok([
+            build(builder.clone())?,
+            build(builder.with_checksum_algorithm(Checksum::SHA256))?,
+        ])
+    }
+
+    pub fn is_aws(&self) -> bool {
+        self.endpoint.is_none()
     }
 
     /// Names the server, for errors.
