@@ -224,6 +224,11 @@ jepsen: setup ## Run fault tests on real clusters: make jepsen SEED=7 NEMESIS=ki
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" run $(if $(SEED),--seed $(SEED)) \
 		--nemesis $(NEMESIS) --time $(TIME) --nodes $(NODES) --network $(NETWORK) $(ARGS)
 
+.PHONY: jepsen-operator
+jepsen-operator: setup ## Back up, restore and recover real clusters, with mistakes: make jepsen-operator SEED=7 TIME=30m
+	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
+	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" operator $(if $(SEED),--seed $(SEED)) --time $(TIME) $(ARGS)
+
 .PHONY: test-upgrade
 test-upgrade: setup ## Upgrade from an earlier commit, roll back and finalize, under load; not part of CI
 	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen

@@ -22,6 +22,7 @@ mod cluster;
 pub mod flood;
 pub mod history;
 pub mod nemesis;
+pub mod operator;
 pub mod report;
 mod rng;
 pub mod run;

@@ -12,6 +12,7 @@ use accord_jepsen::checker;
 use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, execute, new_seed, rate};
 use accord_jepsen::history::jsonl;
 use accord_jepsen::nemesis::FaultKind;
+use accord_jepsen::operator::{self, Procedure};
 use accord_jepsen::report;
 use accord_jepsen::run::reshape::{NODES_AFTER_SCRIPT, Reshape};
 use accord_jepsen::run::settings::{
@@ -99,6 +100,23 @@ enum Command {
         /// How long the load runs between two steps
         #[arg(long, default_value = "3s", value_parser = names::duration)]
         dwell: Duration,
+    },
+    /// Backs up, restores, recovers and changes a cluster with mistakes, and follows the printed advice
+    Operator {
+        /// The first episode's seed; chosen if it is not given
+        #[arg(long)]
+        seed: Option<u64>,
+        /// How long in all; the last episode ends after it
+        #[arg(long, default_value = "60s", value_parser = names::duration)]
+        time: Duration,
+        /// The rounds of each episode, with commas between them [default: all, in a random order]
+        #[arg(long = "procedure", value_delimiter = ',')]
+        procedures: Vec<Procedure>,
+        /// Where to keep the files of a failed episode
+        #[arg(long, default_value = "jepsen-out")]
+        out: PathBuf,
+        #[command(flatten)]
+        binary: Binary,
     },
     /// Check a history that was kept
     Check {
@@ -235,6 +253,25 @@ async fn perform(command: Command) -> Result<Verdict, String> {
                 ..options.settings(Nemesis::These(Vec::new()), Duration::ZERO, 1)?
             })
             .await
+        }
+        Command::Operator {
+            seed,
+            time,
+            procedures,
+            out,
+            binary,
+        } => {
+            let settings = operator::Settings {
+                seed: seed.unwrap_or_else(new_seed),
+                time,
+                procedures,
+                binary: Some(binary.found()?),
+                out,
+            };
+            let ended = Box::pin(operator::run(&settings, SAY)).await;
+            let verdict = ended.map_err(|error| error.to_string())?;
+            SAY(&format!("operator {}: {verdict}", settings.seed));
+            Ok(verdict)
         }
         Command::Check { file, out } => check(&file, out.as_deref()),
         Command::Faults { binary, network } => faults(binary.found()?, network).await,

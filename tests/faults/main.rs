@@ -14,6 +14,7 @@ mod clocks;
 mod doze;
 mod failed_store;
 mod minority;
+mod operator;
 mod overload;
 mod placement;
 #[cfg(feature = "planted-bugs")]
