@@ -83,6 +83,7 @@ name = "example"
 ${nodes.join("")}
 [auth]
 hmac_secret_file = "\${ACCORD_CONFIG_DIR}/token.secret"
+reserve_names = true
 allowed_origins = ["loopback"]
 allowed_hosts = ["loopback"]
 

@@ -26,6 +26,24 @@ const MEMBER_RIGHTS: [Right; 2] = [Right::Read, Right::Write];
 
 pub type NameParser = fn(&str) -> Result<Username, NameError>;
 
+/// The users whose scheduled messages and agent jobs a request covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Authors<'a> {
+    All,
+    Only(&'a Username),
+    Nobody,
+}
+
+impl Authors<'_> {
+    pub fn include(self, author: &str) -> bool {
+        match self {
+            Authors::All => true,
+            Authors::Only(name) => name.as_str() == author,
+            Authors::Nobody => false,
+        }
+    }
+}
+
 impl Access {
     /// Returns the visibility of a scope's channel, or `None` if this node does not know the channel. Any other
     /// scope is public.
@@ -259,6 +277,44 @@ impl Caller {
             || has(Right::Impersonate)
     }
 
+    /// Returns whose scheduled messages and jobs the caller may see and cancel. `?username=` selects one user.
+    pub fn authors(&self, access: &Access, scope: Scope) -> Result<Authors<'_>, Refusal> {
+        let acts_for_others = self.can_act_for_others(access, scope);
+        Ok(match (&self.acting_as, self.name()) {
+            (None, _) if acts_for_others => Authors::All,
+            (Some(named), _) if acts_for_others => Authors::Only(named),
+            (Some(named), Some(_)) => {
+                self.check_name(access, named, scope)?;
+                Authors::Only(named)
+            }
+            (None, Some(own)) => Authors::Only(own),
+            (_, None) => Authors::Nobody,
+        })
+    }
+
+    /// Checks that the caller may cancel a scheduled message or a job of `author`.
+    pub async fn require_author(
+        &self,
+        access: &Access,
+        author: &str,
+        scope: Scope,
+    ) -> Result<(), Refusal> {
+        match (
+            self.authors(access, scope)?.include(author),
+            &self.acting_as,
+        ) {
+            (true, _) => Ok(()),
+            (false, Some(_)) => Err(Refusal::OtherAuthor),
+            (false, None) => self.require(access, Right::Manage, scope).await,
+        }
+    }
+
+    /// Whether the caller has `impersonate` in `scope`, even if the channel does not admit it.
+    pub fn may_impersonate(&self, access: &Access, scope: Scope) -> bool {
+        self.inherited_rights(access, scope)
+            .is_ok_and(|rights| rights.allow(Right::Impersonate))
+    }
+
     /// Rejects an anonymous caller, unless `anonymous_manage` applies to it. Edits and deletions need this,
     /// because an anonymous caller can claim any author's name.
     pub fn require_identified(&self, access: &Access) -> Result<(), Refusal> {
@@ -285,15 +341,20 @@ impl Caller {
         has(Right::Create) || writers_create && self.user().is_some() && has(Right::Write)
     }
 
-    /// Whether the caller is a user who may write in `scope` only because of a grant in the directory.
-    pub fn writes_by_grant(&self, access: &Access, scope: Scope) -> bool {
+    /// Whether the caller may write in `scope` only because `author` has a grant in the directory.
+    pub fn writes_by_grant(&self, access: &Access, author: &Username, scope: Scope) -> bool {
         let visibility = access
             .visibility(scope)
             .ok()
             .flatten()
             .unwrap_or(Visibility::Public);
         let without_rules = effective_rights(&self.grants, &[], scope, visibility);
-        self.user().is_some() && !without_rules.is_ok_and(|rights| rights.allow(Right::Write))
+        let grantee = match &self.identity {
+            Identity::User(user) => Some(user),
+            Identity::Key(_) => self.acting_as.as_ref(),
+            Identity::Anonymous => None,
+        };
+        grantee == Some(author) && !without_rules.is_ok_and(|rights| rights.allow(Right::Write))
     }
 
     /// A caller with a token does not get this power, although it could omit the token. An application that
@@ -307,11 +368,9 @@ impl Caller {
 
     /// Returns the user whose memberships the caller borrows in `scope`, if it names one and may act for others.
     pub(super) fn borrowed_name(&self, access: &Access, scope: Scope) -> Option<&Username> {
-        self.acting_as.as_ref().filter(|_| {
-            let inherited = self.inherited_rights(access, scope);
-            self.is_anonymous_manager(access)
-                || inherited.is_ok_and(|it| it.allow(Right::Impersonate))
-        })
+        self.acting_as
+            .as_ref()
+            .filter(|_| self.is_anonymous_manager(access) || self.may_impersonate(access, scope))
     }
 
     pub(super) fn rules(&self, access: &Access, scope: Scope) -> Result<Vec<Rule>, ReadError> {

@@ -105,6 +105,7 @@ impl Caller {
         if claims.user.is_long() && access.node.require_level(MEMBERS_LEVEL).await.is_err() {
             return Err(TokenError::Username.into());
         }
+        access.reserved_names.check(claims.user.as_str())?;
         self.identity = Identity::User(claims.user.clone());
         self.display_name = claims
             .display_name
@@ -175,10 +176,6 @@ impl Caller {
             let stored = access.node.set_display_name(&operation);
             let _ = Box::pin(tokio::time::timeout(PUBLISH_TIMEOUT, stored)).await;
         }
-    }
-
-    pub fn is(&self, username: &str) -> bool {
-        self.name().is_some_and(|own| own.as_str() == username)
     }
 
     /// Charges `act` to the caller's rate limits, and fails if one is exceeded.

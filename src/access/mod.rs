@@ -13,6 +13,7 @@ mod changes;
 mod contact;
 pub mod credential;
 pub mod listing;
+mod names;
 pub mod origin;
 mod permit;
 pub mod rates;
@@ -30,11 +31,13 @@ use crate::config::error::ConfigError;
 use crate::config::error::invalid;
 use crate::config::rights::Right;
 use audit::Audit;
+pub use authorize::Authors;
 pub use authorize::NameParser;
 pub use caller::Caller;
 pub use caller::Identity;
 use changes::RuleChanges;
 use contact::Contact;
+pub use names::ReservedNames;
 pub use permit::Permit;
 use rates::ConnectionGuard;
 use rates::LimitKey;
@@ -53,6 +56,7 @@ pub struct Access {
     pub config: AccessConfig,
     pub keyring: Keyring,
     pub audit: Audit,
+    pub reserved_names: ReservedNames,
     rates: Option<Rates>,
     changes: RuleChanges,
     contact: Contact,
@@ -76,6 +80,8 @@ pub enum Refusal {
     Token(TokenError),
     UnknownKey,
     MissingRight(Right, Scope),
+    /// The caller acts for one user, and the target belongs to another.
+    OtherAuthor,
     Banned,
     /// The channel does not exist, or does not admit the caller.
     Hidden,
@@ -125,10 +131,16 @@ impl AccessFiles {
 }
 
 impl Access {
-    pub fn new(config: AccessConfig, files: AccessFiles, node: Node) -> Access {
+    pub fn new(
+        config: AccessConfig,
+        reserved_names: ReservedNames,
+        files: AccessFiles,
+        node: Node,
+    ) -> Access {
         Access {
             keyring: files.keyring,
             audit: files.audit,
+            reserved_names,
             rates: config.rates.clone().map(Rates::new),
             changes: RuleChanges::new(),
             contact: Contact::new(),

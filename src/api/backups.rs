@@ -8,7 +8,6 @@ use accord_raft::backup::GROUPS_MAX;
 use accord_raft::backup::Request;
 use accord_raft::machine::directory::RecordBackup;
 use axum::body::Body;
-use axum::extract::RawQuery;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header;
@@ -19,7 +18,6 @@ use futures_util::stream;
 use super::extract::Json;
 use super::json_of;
 use crate::ops::app::App;
-use crate::parse::query::Query;
 use crate::protocol::backup::Begun;
 use crate::protocol::backup::FinishRequest;
 use crate::protocol::backup::Group;
@@ -73,14 +71,7 @@ pub async fn finish(
     record(&app, RecordBackup::Finish(request.began)).await
 }
 
-pub async fn resume(
-    State(app): State<Arc<App>>,
-    RawQuery(query): RawQuery,
-) -> Result<StatusCode, Problem> {
-    // The other changes of a cluster take this parameter, so it must not be ignored.
-    if Query::parse(query.as_deref())?.flag("dry_run", false)? {
-        return Err(Problem::bad_request("A resume has no dry run."));
-    }
+pub async fn resume(State(app): State<Arc<App>>) -> Result<StatusCode, Problem> {
     record(&app, RecordBackup::Resume).await
 }
 

@@ -153,24 +153,31 @@ pub async fn update(
     State(app): State<Arc<App>>,
     ids: ChannelIds,
     headers: HeaderMap,
-    Json(fields): Json<Fields>,
+    Json(mut fields): Json<Fields>,
 ) -> Result<Response, Problem> {
+    // A direct conversation cannot be renamed, but a client may send back the name that it read.
+    if let Some(direct) = find(&app, ids).await?.direct {
+        fields.omit_name(&direct.title());
+    }
     let object = Object::Channel(ids.server.into_bytes(), ids.channel.into_bytes());
     ops::objects::update(&app, object, fields, extract::idempotency_key(&headers)?).await?;
     respond(&app, ids).await
 }
 
 async fn respond(app: &App, ids: ChannelIds) -> Result<Response, Problem> {
+    Ok(json_of(&find(app, ids).await?.view()))
+}
+
+async fn find(app: &App, ids: ChannelIds) -> Result<Described, Problem> {
     let described = async {
         let listed = app
             .node
             .listed_channel((ids.server.into_bytes(), ids.channel.into_bytes()))?;
         describe(app, listed.ok_or(ReadError::NotFound)?).await
     };
-    let described = described
+    described
         .await
-        .map_err(|error| Problem::of_read(error, Subject::Channel))?;
-    Ok(json_of(&described.view()))
+        .map_err(|error| Problem::of_read(error, Subject::Channel))
 }
 
 async fn describe(app: &App, listed: Listed) -> Result<Described, ReadError> {

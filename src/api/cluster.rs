@@ -199,6 +199,7 @@ pub async fn overview(
         problems: [
             status.problems,
             Vec::from_iter(app.access.keyring.problem()),
+            app.access.reserved_names.problems(),
             app.tls.problems(),
         ]
         .concat(),
@@ -245,13 +246,7 @@ struct UpgradeResponse {
 }
 
 /// Finalizes an upgrade. Afterwards no node can roll back to the previous version.
-pub async fn finalize_upgrade(
-    State(app): State<Arc<App>>,
-    RawQuery(query): RawQuery,
-) -> Result<Response, Problem> {
-    if Query::parse(query.as_deref()).is_ok_and(|it| it.flag("dry_run", false).unwrap_or(true)) {
-        return Err(Problem::bad_request("An upgrade has no dry run."));
-    }
+pub async fn finalize_upgrade(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     let feature_level = app.node.raise_feature_level().await?;
     Ok(json_of(&UpgradeResponse { feature_level }))
 }

@@ -7,15 +7,23 @@ use std::time::Duration;
 
 use accord_raft::machine::Pos;
 use axum::body::Body;
+use axum::body::HttpBody as _;
 use axum::extract::FromRequest;
 use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::http::header;
+use axum::http::request::Parts;
 use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
+use super::restrictions;
 use crate::ops::app::App;
+use crate::parse::is_object;
 use crate::parse::object;
+use crate::parse::query::Query;
+use crate::parse::restriction::Place;
+use crate::parse::unused::Unused;
+use crate::parse::unused::WithUnused;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::resume::Resume;
@@ -98,30 +106,76 @@ pub enum BodyError {
     Malformed(String),
 }
 
-/// Extracts a JSON object from the request body. Unknown fields are ignored.
+/// Extracts a JSON object from the body of a write. [`restrictions`] handles the fields that `T` does not declare.
 #[derive(Debug)]
 pub struct Json<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequest<Arc<App>> for Json<T> {
+impl<T: DeserializeOwned + Send> FromRequest<Arc<App>> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Problem> {
-        let bytes_max = app.limits.request_bytes_max;
-        let is_json = is_json(request.headers());
-        let is_encoded = is_encoded(request.headers());
+        let (mut head, body) = request.into_parts();
         // Read the body even if the headers are invalid. Otherwise a client that is still sending would see
         // a connection reset instead of the response.
-        let body = tokio::time::timeout(BODY_TIMEOUT, read(request.into_body(), bytes_max));
-        let bytes = body.await.map_err(|_| BodyError::TooSlow)?;
-        if is_encoded {
-            return Err(BodyError::Encoded.into());
-        }
-        if !is_json {
-            return Err(BodyError::NotJsonType.into());
-        }
-        let value = object(&bytes?).map_err(BodyError::Malformed)?;
+        let bytes = match read_body(app, body).await {
+            Err(BodyError::TooSlow) => Err(BodyError::TooSlow),
+            _ if is_encoded(&head.headers) => Err(BodyError::Encoded),
+            _ if !is_json(&head.headers) => Err(BodyError::NotJsonType),
+            read => read,
+        };
+        let WithUnused::<T>(value, unused) = object(&bytes?).map_err(BodyError::Malformed)?;
+        restrictions::check(app, &mut head, unused).await?;
         Ok(Json(value))
     }
+}
+
+/// Like [`Json`], for a write that needs no body. It accepts any content type.
+#[derive(Debug)]
+pub struct OptionalJson<T>(pub T);
+
+impl<T: DeserializeOwned + Default + Send> FromRequest<Arc<App>> for OptionalJson<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Problem> {
+        let (mut head, body) = request.into_parts();
+        optional_json(app, &mut head, body).await.map(OptionalJson)
+    }
+}
+
+pub(super) async fn optional_json<T: DeserializeOwned + Default>(
+    app: &App,
+    head: &mut Parts,
+    body: Body,
+) -> Result<T, Problem> {
+    if body.is_end_stream() {
+        return Ok(T::default());
+    }
+    let bytes = read_body(app, body).await?;
+    if !bytes.is_empty() && is_encoded(&head.headers) {
+        return Err(BodyError::Encoded.into());
+    }
+    let WithUnused::<T>(value, unused) = match is_object(&bytes) {
+        true => object(&bytes).map_err(BodyError::Malformed)?,
+        false => WithUnused(T::default(), form_fields(&bytes)),
+    };
+    restrictions::check(app, head, unused).await?;
+    Ok(value)
+}
+
+/// Reads a body as a form, which is what `curl -d dry_run=true` sends.
+fn form_fields(bytes: &[u8]) -> Unused {
+    let form = Query::parse(std::str::from_utf8(bytes).ok()).unwrap_or_default();
+    let mut unused = Unused::default();
+    for (name, text) in form.pairs().filter(|(_, text)| !text.is_empty()) {
+        unused.add(Place::Field, name, text);
+    }
+    unused
+}
+
+/// Reads a whole body, within the limits of size and time.
+pub async fn read_body(app: &App, body: Body) -> Result<Vec<u8>, BodyError> {
+    let bytes = tokio::time::timeout(BODY_TIMEOUT, read(body, app.limits.request_bytes_max));
+    bytes.await.map_err(|_| BodyError::TooSlow)?
 }
 
 fn is_json(headers: &HeaderMap) -> bool {

@@ -16,12 +16,15 @@ use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 
 use super::extract::Json;
+use super::extract::OptionalJson;
 use super::json_of;
 use super::link_next;
 use super::paging;
 use super::paging::ITEMS_MAX;
 use crate::access::Caller;
 use crate::access::rights::Scope;
+use crate::config::rights::Right;
+use crate::config::rights::Rights;
 use crate::json::write_json;
 use crate::ops::app::App;
 use crate::ops::me::Me;
@@ -39,6 +42,11 @@ pub struct Mark {
     seq: u64,
 }
 
+#[derive(Debug, Default, Deserialize)]
+pub struct NewMember {
+    allow: Option<Vec<Right>>,
+}
+
 pub async fn list(
     State(app): State<Arc<App>>,
     Extension(scope): Extension<Scope>,
@@ -53,10 +61,13 @@ pub async fn add(
     Extension(caller): Extension<Caller>,
     ids: ChannelIds,
     User(user): User,
+    OptionalJson(NewMember { allow }): OptionalJson<NewMember>,
 ) -> Result<StatusCode, Problem> {
     members::require_available(&app, &caller).await?;
     let members = Members::of(&app, ids.server, ids.channel).await?;
-    members.add(&caller, &user).await?;
+    members
+        .add(&caller, &user, allow.map(Rights::from_iter))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -52,7 +52,7 @@ const ACCORD_SEQ: HeaderName = HeaderName::from_static("accord-seq");
 /// The request body of a post.
 #[derive(Debug, Deserialize)]
 pub struct Post {
-    /// The author. Optional if the caller's credential has a name.
+    /// The author. The default is the `username` parameter, or else the caller's name.
     username: Option<String>,
     /// Optional if the message has data or is streamed.
     message: Option<String>,
@@ -130,7 +130,11 @@ pub async fn post(
     let text = text.ok_or_else(|| {
         Problem::bad_request("The JSON object is invalid: missing field `message`.")
     })?;
-    let username = ops::post::author(&app, &caller, scope, post.username).await?;
+    let named = match post.username {
+        None => query.text("username")?.map(str::to_owned),
+        named => named,
+    };
+    let username = ops::post::author(&app, &caller, scope, named).await?;
     ops::post::charge(&app, &caller)?;
     let mut expected = Heads::parse(&headers)?;
     let is_weak = expected.as_ref().is_some_and(Heads::is_none);

@@ -22,6 +22,7 @@ pub mod paging;
 pub mod presence;
 mod process_metrics;
 pub mod reads;
+pub mod restrictions;
 pub mod rules;
 pub mod scheduled;
 pub mod servers;

@@ -16,6 +16,8 @@ use axum::http::HeaderValue;
 use axum::http::StatusCode;
 use axum::http::header;
 use axum::response::Response;
+use percent_encoding::NON_ALPHANUMERIC;
+use percent_encoding::utf8_percent_encode;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use uuid::Uuid;
@@ -107,7 +109,13 @@ pub async fn list(
             Consistency::Linearizable => "",
             Consistency::Stale => "&consistency=stale",
         };
-        let query = format!("cursor={deliver_at_ms}.{id}&limit={limit}{consistency}");
+        let mut query = format!("cursor={deliver_at_ms}.{id}&limit={limit}{consistency}");
+        if let Some(user) = &caller.acting_as {
+            query += &format!(
+                "&username={}",
+                utf8_percent_encode(user.as_str(), NON_ALPHANUMERIC)
+            );
+        }
         link_next(&mut response, &path(ids), &query);
     }
     Ok(response)

@@ -10,7 +10,7 @@ use axum::response::Response;
 
 use super::extract::{self, Json};
 use super::reads::Reading;
-use super::{add_position, json};
+use super::{add_position, json, restrictions};
 use crate::access::Caller;
 use crate::access::rights::Scope;
 use crate::json::{write_text, write_values};
@@ -57,6 +57,9 @@ pub async fn transact(
     let named = fields.username().or(query.text("username")?);
     let username = post::optional_author(&app, &caller, scope, named).await?;
     post::charge(&app, &caller)?;
+    for name in fields.ignored() {
+        restrictions::report_ignored(&name);
+    }
     let request = fields.into_request().map_err(Problem::bad_request)?;
     let key = extract::idempotency_key(&headers)?;
     let channel = ops::channel(&app, ids.server, ids.channel).await?;

@@ -51,6 +51,8 @@ pub struct Auth {
     pub authenticated: Level,
     /// Gives the right `create` to every user who may write in a whole server.
     pub writers_create: bool,
+    /// Refuses a token whose user is named like an API key or an agent.
+    pub reserve_names: bool,
     pub issuer: Option<Accepted>,
     pub audience: Option<Accepted>,
     pub audience_claim: String,
@@ -138,6 +140,7 @@ impl Default for Auth {
             anonymous_manage: false,
             authenticated: Level::None,
             writers_create: false,
+            reserve_names: false,
             issuer: None,
             audience: None,
             audience_claim: "aud".to_owned(),

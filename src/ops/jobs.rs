@@ -9,9 +9,9 @@ use axum::http::StatusCode;
 use uuid::Uuid;
 
 use super::app::App;
+use crate::access::Authors;
 use crate::access::Caller;
 use crate::access::rights::Scope;
-use crate::config::rights::Right;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
@@ -28,12 +28,11 @@ pub async fn cancel(
     channel: &Arc<Channel>,
     job: Uuid,
 ) -> Result<(), Problem> {
-    if !caller.can_act_for_others(&app.access, scope) {
+    if caller.authors(&app.access, scope)? != Authors::All {
         let found = app.node.job(channel, job, Consistency::Linearizable).await;
         let found = found.map_err(|error| Problem::of_read(error, Subject::Channel))?;
-        if !caller.is(&found.ok_or_else(unknown)?.username) {
-            caller.require(&app.access, Right::Manage, scope).await?;
-        }
+        let author = found.ok_or_else(unknown)?.username;
+        caller.require_author(&app.access, &author, scope).await?;
     }
     let cancelled = app.node.cancel_job(channel, job).await;
     cancelled.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))

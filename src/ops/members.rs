@@ -22,6 +22,7 @@ use crate::access::Caller;
 use crate::access::Refusal;
 use crate::access::rights::Scope;
 use crate::config::rights::Right;
+use crate::config::rights::Rights;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
@@ -59,8 +60,24 @@ impl<'a> Members<'a> {
     }
 
     /// Adds a member. Anyone may join a public channel, or return to a direct conversation.
-    pub async fn add(&self, caller: &Caller, user: &Username) -> Result<(), Problem> {
-        let is_member = self.is_member(user)?;
+    ///
+    /// `allow` must equal the member's current rights, which then stay, or the rights that joining results in.
+    pub async fn add(
+        &self,
+        caller: &Caller,
+        user: &Username,
+        allow: Option<Rights>,
+    ) -> Result<(), Problem> {
+        if allow.is_some() {
+            self.app.access.catch_up().await.map_err(read_failed)?;
+        }
+        let mut may_gain_rights = self.visibility == Visibility::Private;
+        let relation = self
+            .app
+            .node
+            .relation(user, (self.channel.server, self.channel.id));
+        let relation = relation.map_err(read_failed)?;
+        let (is_member, mut rights) = (relation.member.is_some(), Rights(relation.rights));
         if self.visibility == Visibility::Direct {
             if !is_member || !self.is_self(caller, user).await {
                 return Err(fixed_users());
@@ -69,9 +86,22 @@ impl<'a> Members<'a> {
             match (self.is_self(caller, user).await, self.visibility) {
                 (true, Visibility::Public) => {}
                 // Joining again would add the right to write.
-                (true, _) if is_member => return Ok(()),
+                (true, _) if is_member => may_gain_rights = false,
                 _ => return Err(self.needs_manage()),
             }
+        }
+        let gains_rights = may_gain_rights && !(is_member && allow == Some(rights));
+        if gains_rights {
+            rights = rights | Rights::from_iter([Right::Read, Right::Write]);
+        }
+        if allow.is_some_and(|allow| allow != rights || allow == Rights::default()) {
+            return Err(Problem::bad_request(
+                "Adding a member cannot apply the field \"allow\"; nothing was written. Use PUT …/grants/USER, \
+                 which also adds the member.",
+            ));
+        }
+        if self.visibility == Visibility::Private && !gains_rights {
+            return Ok(());
         }
         let head = self.head().await?;
         self.change(user, Change::Join { head }).await
@@ -192,14 +222,6 @@ impl<'a> Members<'a> {
             .map_err(read_failed)?;
         let head = heads.get(&self.channel.group).ok_or(ReadError::NoLeader);
         Ok(head.map_err(read_failed)?.seq)
-    }
-
-    fn is_member(&self, user: &Username) -> Result<bool, Problem> {
-        let relation = self
-            .app
-            .node
-            .relation(user, (self.channel.server, self.channel.id));
-        Ok(relation.map_err(read_failed)?.member.is_some())
     }
 
     /// Whether the caller is `user`, or may act for that user.

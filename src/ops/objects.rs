@@ -42,6 +42,13 @@ pub struct Fields {
     retention: Option<Option<serde_json::Value>>,
 }
 
+impl Fields {
+    /// Removes the name from the update if it equals `current`.
+    pub fn omit_name(&mut self, current: &str) {
+        self.name.take_if(|name| name.as_deref() == Some(current));
+    }
+}
+
 pub async fn update(
     app: &App,
     object: Object,

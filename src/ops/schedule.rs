@@ -1,5 +1,5 @@
 //! Schedules messages, lists them and cancels them. Until delivery, only its author and callers who act for
-//! all users can see a scheduled message.
+//! all users can see a scheduled message. A caller that names one user sees only that user's.
 
 use std::sync::Arc;
 
@@ -19,11 +19,10 @@ use uuid::Uuid;
 
 use super::app::App;
 use super::post;
+use crate::access::Authors;
 use crate::access::Caller;
-use crate::access::Identity;
 use crate::access::Refusal;
 use crate::access::rights::Scope;
-use crate::config::rights::Right;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
@@ -77,8 +76,9 @@ impl Schedule<'_> {
             ));
         }
         let repeat = RetryAdvice::of_key(draft.key.as_ref());
-        let needs_grant = self.caller.is(draft.username.as_str())
-            && self.caller.writes_by_grant(&self.app.access, self.scope);
+        let needs_grant =
+            self.caller
+                .writes_by_grant(&self.app.access, &draft.username, self.scope);
         let scheduled = self
             .app
             .node
@@ -94,14 +94,14 @@ impl Schedule<'_> {
         after: Option<ScheduledCursor>,
         limit: usize,
     ) -> Result<Page, Problem> {
-        let page = match self.sees_all() {
-            true => {
+        let page = match self.authors()? {
+            Authors::All => {
                 self.app
                     .node
                     .scheduled(&self.channel, consistency, after, limit)
                     .await
             }
-            false => self.list_own(consistency, after, limit).await,
+            authors => self.list_of(authors, consistency, after, limit).await,
         };
         page.map_err(read_failed)
     }
@@ -109,7 +109,7 @@ impl Schedule<'_> {
     /// Returns a message, if the caller may see it.
     pub async fn get(&self, id: Uuid, consistency: Consistency) -> Result<Scheduled, Problem> {
         let message = self.find(id, consistency).await?;
-        match self.caller.is(&message.username) || self.sees_all() {
+        match self.authors()?.include(&message.username) {
             true => Ok(message),
             false => Err(unknown()),
         }
@@ -117,13 +117,10 @@ impl Schedule<'_> {
 
     /// Cancels a message. Another user's message needs the right `manage`.
     pub async fn cancel(&self, id: Uuid) -> Result<(), Problem> {
-        if !self.sees_all()
-            && !self
-                .caller
-                .is(&self.find(id, Consistency::Linearizable).await?.username)
-        {
+        if self.authors()? != Authors::All {
+            let author = self.find(id, Consistency::Linearizable).await?.username;
             self.caller
-                .require(&self.app.access, Right::Manage, self.scope)
+                .require_author(&self.app.access, &author, self.scope)
                 .await?;
         }
         let operation = Unschedule {
@@ -133,8 +130,8 @@ impl Schedule<'_> {
         cancelled.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))
     }
 
-    fn sees_all(&self) -> bool {
-        self.caller.can_act_for_others(&self.app.access, self.scope)
+    fn authors(&self) -> Result<Authors<'_>, Refusal> {
+        self.caller.authors(&self.app.access, self.scope)
     }
 
     async fn find(&self, id: Uuid, consistency: Consistency) -> Result<Scheduled, Problem> {
@@ -148,12 +145,15 @@ impl Schedule<'_> {
 
     /// Applies the per-user quota, which is active together with the rate limits.
     async fn check_quota(&self) -> Result<(), Problem> {
-        let is_limited = self.app.access.config.rates.is_some()
-            && matches!(self.caller.identity, Identity::User(_));
-        if !is_limited || self.sees_all() {
+        let access = &self.app.access;
+        let is_limited =
+            || access.config.rates.is_some() && !self.caller.can_act_for_others(access, self.scope);
+        let Some(user) = self.caller.user().filter(|_| is_limited()) else {
             return Ok(());
-        }
-        let own = self.list_own(Consistency::Stale, None, PER_USER_MAX).await;
+        };
+        let own = self
+            .list_of(Authors::Only(user), Consistency::Stale, None, PER_USER_MAX)
+            .await;
         if own.map_err(read_failed)?.0.len() < PER_USER_MAX {
             return Ok(());
         }
@@ -163,8 +163,9 @@ impl Schedule<'_> {
         Err(Problem::new(TOO_MANY_SCHEDULED, detail))
     }
 
-    async fn list_own(
+    async fn list_of(
         &self,
+        authors: Authors<'_>,
         consistency: Consistency,
         mut after: Option<ScheduledCursor>,
         limit: usize,
@@ -178,7 +179,7 @@ impl Schedule<'_> {
                 .await?;
             own.extend(
                 page.into_iter()
-                    .filter(|message| self.caller.is(&message.username)),
+                    .filter(|message| authors.include(&message.username)),
             );
             if own.len() > limit {
                 own.truncate(limit);

@@ -3,7 +3,9 @@
 pub mod data;
 pub mod fields;
 pub mod query;
+pub mod restriction;
 pub mod transaction;
+pub mod unused;
 
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
@@ -14,6 +16,12 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 pub fn parse_id(text: &str) -> Option<Uuid> {
     let hyphenated = text.len() == uuid::fmt::Hyphenated::LENGTH;
     hyphenated.then(|| Uuid::try_parse(text).ok()).flatten()
+}
+
+/// Whether the bytes begin like a JSON object.
+pub fn is_object(bytes: &[u8]) -> bool {
+    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+    bytes.trim_ascii_start().starts_with(b"{")
 }
 
 /// Parses a JSON object. The error is a message for the client that gives the problem and its position.

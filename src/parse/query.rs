@@ -57,6 +57,17 @@ impl Query {
         })
     }
 
+    /// Returns the names in a query string without decoding them, and so without allocating.
+    pub fn encoded_names(raw: &str) -> impl Iterator<Item = &str> {
+        raw.split('&').filter_map(|pair| pair.split('=').next())
+    }
+
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.pairs
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     /// Returns an optional parameter. Fails if it is repeated.
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {
         let mut values = self.pairs.iter().filter(|(known, _)| known == name);

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::fields::{PostExtras, optional_data};
+use super::unused::WithUnused;
 use crate::parse::data::parse_value;
 use crate::parse::parse_id;
 
@@ -18,8 +19,8 @@ pub struct TransactionFields {
     set: Option<BTreeMap<String, Box<RawValue>>>,
     add: Option<BTreeMap<String, i64>>,
     delete: Option<BTreeSet<String>>,
-    message: Option<MessageFields>,
-    /// Only REST uses this, as another place for the `username` parameter.
+    message: Option<WithUnused<MessageFields>>,
+    /// Another place for the `username` parameter. A frame may only repeat the name of its socket.
     username: Option<String>,
 }
 
@@ -53,8 +54,17 @@ pub struct AttachedMessage {
 impl TransactionFields {
     /// Returns the user that the body names.
     pub fn username(&self) -> Option<&str> {
-        let of_message = self.message.as_ref().and_then(|it| it.username.as_deref());
+        let of_message = self
+            .message
+            .as_ref()
+            .and_then(|it| it.0.username.as_deref());
         of_message.or(self.username.as_deref())
+    }
+
+    /// Returns the paths of the unknown fields inside `message`.
+    pub fn ignored(&self) -> impl Iterator<Item = String> {
+        let names = self.message.iter().flat_map(|it| it.1.ignored.iter());
+        names.map(|name| format!("message.{name}"))
     }
 
     /// Like [`TransactionFields::parse`], but also rejects a request that contains nothing.
@@ -71,6 +81,14 @@ impl TransactionFields {
 
     /// Validates the fields. The error is a message for the client, and contains no key or value.
     pub fn parse(self) -> Result<TransactionRequest, String> {
+        if self.username.is_some() && self.username.as_deref() != self.username() {
+            return Err(
+                r#"The fields "username" and "message.username" name different users."#.to_owned(),
+            );
+        }
+        if let Some(WithUnused(_, unused)) = &self.message {
+            unused.require_neutral()?;
+        }
         let mut transaction = Transaction::default();
         for (key, version) in self.r#if.into_iter().flatten() {
             let version = version.as_deref().map(str::parse::<Pos>).transpose();
@@ -94,7 +112,7 @@ impl TransactionFields {
             .map_err(|error| format!("The transaction is invalid: {error}."))?;
         Ok(TransactionRequest {
             transaction,
-            message: self.message.map(MessageFields::parse).transpose()?,
+            message: self.message.map(|it| it.0.parse()).transpose()?,
         })
     }
 }

@@ -501,6 +501,10 @@ impl From<Refusal> for Problem {
                 Kind::UNAVAILABLE,
                 "This node cannot verify the token until it has the identity provider's current keys. Try again with the same token.",
             ),
+            Refusal::Token(TokenError::ReservedName) => Problem::new(
+                Kind::INVALID_TOKEN,
+                "The token's user name is reserved for an API key or an agent (auth.reserve_names).",
+            ),
             Refusal::Token(error) => Problem {
                 token_error: Some(error),
                 ..Problem::new(
@@ -508,6 +512,10 @@ impl From<Refusal> for Problem {
                     "The token is not valid. Get a new one.",
                 )
             },
+            Refusal::OtherAuthor => Problem::new(
+                Kind::FORBIDDEN,
+                "This does not belong to the user in the parameter \"username\"; nothing was written.",
+            ),
             Refusal::UnknownKey => Problem::new(Kind::INVALID_TOKEN, "The API key is not known."),
             Refusal::MissingRight(right, scope) => {
                 let place = match scope {

@@ -19,7 +19,9 @@ use crate::parse::fields::SignalFields;
 use crate::parse::fields::optional_data;
 use crate::parse::object;
 use crate::parse::parse_id;
+use crate::parse::restriction::{Misplaced, Place, Restriction};
 use crate::parse::transaction::{TransactionFields, TransactionRequest};
+use crate::parse::unused::{Unused, WithUnused};
 
 /// The maximum length of an era, which a pending join keeps in memory. Valid eras are much shorter.
 const ERA_BYTES_MAX: usize = 128;
@@ -47,6 +49,8 @@ pub enum Request {
         resume: Box<Resume>,
     },
     Leave,
+    /// A write that names a user or an era. The socket must compare them with its own.
+    Conditional(Box<Request>, Vec<Misplaced>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +67,7 @@ impl Request {
                 Some(OwnLimit::Append)
             }
             Request::Signal(_) => Some(OwnLimit::Signal),
+            Request::Conditional(request, _) => request.own_limit(),
             _ => None,
         }
     }
@@ -74,6 +79,10 @@ impl Request {
             } => message.len() + extras.as_ref().map_or(0, |extras| extras.text_bytes()),
             Request::Transact(request) => request.text_bytes(),
             Request::Signal(data) => data.len(),
+            Request::Conditional(request, conditions) => {
+                let values = conditions.iter().filter_map(|it| it.value.as_str());
+                request.text_bytes() + values.map(str::len).sum::<usize>()
+            }
             Request::Change(change) => change.action.text_bytes(),
             Request::Typing
             | Request::Ping
@@ -135,6 +144,8 @@ struct ClientFrame {
     streaming: Option<IgnoredAny>,
     timestamp: Option<IgnoredAny>,
     follows: Option<IgnoredAny>,
+    /// Declared so that the first pass does not copy the conditions of a `transact`.
+    r#if: Option<IgnoredAny>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -162,13 +173,13 @@ struct OnlyNonce {
     nonce: Option<String>,
 }
 
-/// Parses a frame of the `accord.v1` subprotocol. Unknown fields are ignored.
+/// Parses a frame of the `accord.v1` subprotocol. Unknown fields are ignored, unless they restrict a write.
 pub fn parse(text: &str) -> Parsed {
-    match object::<ClientFrame>(text.as_bytes()) {
-        Ok(mut frame) => Parsed {
+    match object::<WithUnused<ClientFrame, true>>(text.as_bytes()) {
+        Ok(WithUnused(mut frame, unused)) => Parsed {
             nonce: frame.nonce.take(),
             channel: None,
-            request: request(frame, text),
+            request: restricted_request(frame, unused, text),
         },
         Err(reason) => Parsed {
             // Recover the nonce if possible, so that the client can match the error to its frame.
@@ -254,6 +265,42 @@ fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
             wants_state,
         }),
     })
+}
+
+/// Like [`request`], but refuses a write with a restriction that its type of frame does not apply.
+fn restricted_request(
+    frame: ClientFrame,
+    mut unused: Unused,
+    text: &str,
+) -> Result<Request, FrameError> {
+    for (name, is_misplaced) in [
+        ("follows", frame.follows.is_some() && frame.r#type != "send"),
+        ("if", frame.r#if.is_some() && frame.r#type != "transact"),
+    ] {
+        if is_misplaced {
+            unused.add(Place::Field, name, "");
+        }
+    }
+    if let Some(author) = frame
+        .message
+        .as_ref()
+        .and_then(|it| it["username"].as_str())
+    {
+        unused.add(Place::Field, "username", author);
+    }
+    let (request, mut conditions) = (request(frame, text)?, unused.restrictions);
+    conditions.retain(|given| !given.is_neutral());
+    if conditions.is_empty() || matches!(request, Request::Ping | Request::Auth { .. }) {
+        return Ok(request);
+    }
+    let is_comparable = |given: &Misplaced| {
+        matches!(given.restriction, Restriction::Username | Restriction::Era)
+            && given.value.is_string()
+    };
+    match conditions.iter().find(|given| !is_comparable(given)) {
+        Some(given) => Err(FrameError::Malformed(given.refusal())),
+        None => Ok(Request::Conditional(Box::new(request), conditions)),
+    }
 }
 
 fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {

@@ -19,8 +19,7 @@ use crate::access::origin::Origin;
 use crate::ops::app::App;
 use crate::protocol::problem::Problem;
 
-const EXPOSED: &str =
-    "Accord-Era, Accord-Pos, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
+const EXPOSED: &str = "Accord-Era, Accord-Ignored, Accord-Pos, Accord-Seq, ETag, Link, Location, Retry-After, WWW-Authenticate";
 
 pub async fn add_browser_headers(
     State(app): State<Arc<App>>,

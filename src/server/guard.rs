@@ -2,13 +2,14 @@
 //! the audit log.
 //!
 //! Invariant: an unauthorized caller cannot learn whether a server or a private channel exists, and its request
-//! body is never buffered.
+//! body is never buffered, unless it has `impersonate` and the body may name a member.
 
 use std::sync::Arc;
 
 use accord_raft::Visibility;
 use accord_raft::names::Username;
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::extract::State;
 use axum::http::Method;
@@ -18,6 +19,7 @@ use axum::middleware::Next;
 use axum::response::IntoResponse as _;
 use axum::response::Response;
 
+use super::body_author;
 use super::browsers;
 use crate::access::Caller;
 use crate::access::Identity;
@@ -28,6 +30,9 @@ use crate::access::origin::Origin;
 use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::api::extract;
+use crate::api::restrictions;
+use crate::api::restrictions::Inputs;
+use crate::api::restrictions::Takes;
 use crate::config::rights::Right;
 use crate::net::Remote;
 use crate::ops::app::App;
@@ -86,7 +91,7 @@ impl Need {
 }
 
 pub async fn guard(
-    State((app, need)): State<(Arc<App>, Need)>,
+    State((app, need, inputs)): State<(Arc<App>, Need, Inputs)>,
     Extension(Remote(remote)): Extension<Remote>,
     request: Request,
     next: Next,
@@ -103,7 +108,7 @@ pub async fn guard(
     let upgrade = (need == Need::Socket)
         .then(|| Upgrade::of(&request).ok())
         .flatten();
-    let (mut head, body) = request.into_parts();
+    let (mut head, mut body) = request.into_parts();
     let (method, uri) = (head.method.clone(), head.uri.clone());
     let address = config
         .proxies
@@ -111,7 +116,7 @@ pub async fn guard(
         .map_or(remote, |proxies| proxies.client(remote, &head.headers));
     let mut caller = Caller::anonymous(&app.access, address);
     let mut admitted = match is_host_allowed {
-        true => admit(&app, need, &mut caller, &mut head).await,
+        true => admit(&app, need, inputs, &mut caller, &mut head, &mut body).await,
         false => Err(Refusal::Host.into()),
     };
     if matches!(need, Need::Append | Need::Signal) {
@@ -123,14 +128,17 @@ pub async fn guard(
     let deletes = method == Method::DELETE && !uri.path().contains("/reactions/");
     let administers = admitted.is_ok() && (manages || deletes || need == Need::Member);
     let respond = async move {
-        let mut response = match admitted {
+        let (mut response, caller) = match admitted {
             Ok(_counted) => {
                 head.extensions.insert(caller.clone());
-                next.run(Request::from_parts(head, body)).await
+                match !method.is_safe() || need == Need::Socket {
+                    true => restrictions::run(&app, inputs, caller, head, body, next).await,
+                    false => (next.run(Request::from_parts(head, body)).await, caller),
+                }
             }
             Err(problem) => {
                 extract::discard(body).await;
-                problem.into_response()
+                (problem.into_response(), caller)
             }
         };
         if caller.name().is_some() {
@@ -176,8 +184,10 @@ fn charge_denial(app: &App, caller: &Caller, problem: Problem) -> Problem {
 async fn admit(
     app: &App,
     need: Need,
+    inputs: Inputs,
     caller: &mut Caller,
     head: &mut Parts,
+    body: &mut Body,
 ) -> Result<(), Problem> {
     let takes_cookie = match browsers::origin(app, &head.headers) {
         Origin::Foreign => return Err(Refusal::Origin.into()),
@@ -212,10 +222,25 @@ async fn admit(
         Err(problem) if matches!(need, Need::List | Need::Create) && caller.user().is_none() => {
             return Err(problem);
         }
-        named => named.unwrap_or_default(),
+        named => named,
     };
-    caller.acting_as = named.filter(|name| caller.user() != Some(name));
-    authorize(app, need, caller, head, scope).await?;
+    let valid = named.as_ref().ok().and_then(Option::as_ref);
+    caller.acting_as = valid.filter(|name| caller.user() != Some(name)).cloned();
+    if let Err(problem) = authorize(app, need, caller, head, scope).await {
+        let may_name_member = problem.is_unknown_channel()
+            && inputs.has(Takes::Author)
+            && valid.is_none()
+            && caller.may_impersonate(&app.access, scope);
+        if !may_name_member {
+            return Err(problem);
+        }
+        let author = Box::pin(body_author::find(app, caller, body)).await?;
+        caller.acting_as = Some(author.ok_or(problem)?);
+        authorize(app, need, caller, head, scope).await?;
+    }
+    if inputs.has(Takes::User) {
+        named?;
+    }
     caller.publish_display_name(&app.access).await;
     Ok(())
 }

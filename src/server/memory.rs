@@ -44,7 +44,7 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
         // The response size is not known yet, so only wait until the budget is not exhausted.
         true if is_read => hold(&app.responses, 0).await,
         true => return next.run(request).await,
-        false => hold(app.node.commands(), body_bytes(&app, &request)).await,
+        false => hold(app.node.commands(), body_bytes(&app, request.body())).await,
     };
     let Some(_memory) = memory else {
         extract::discard(request.into_body()).await;
@@ -64,6 +64,15 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
     }
 }
 
+/// Reserves memory for a body that is read before [`reserve_memory`] runs.
+pub fn reserve_body<'a>(
+    app: &'a App,
+    body: &Body,
+) -> impl Future<Output = Result<Reservation, Problem>> + use<'a> {
+    let memory = hold(app.node.commands(), body_bytes(app, body));
+    async { memory.await.ok_or_else(overloaded) }
+}
+
 /// Reserves `bytes`. Returns `None` on timeout.
 async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Reservation> {
     let hold = budget.try_hold(bytes);
@@ -75,17 +84,21 @@ async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Reservation> {
 }
 
 /// Returns an upper bound on the number of body bytes that the handler will read.
-fn body_bytes(app: &App, request: &Request) -> usize {
-    let bytes = request.body().size_hint().exact();
+fn body_bytes(app: &App, body: &Body) -> usize {
+    let bytes = body.size_hint().exact();
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
     let bytes_max = app.limits.request_bytes_max;
     bytes.map_or(bytes_max, |bytes| bytes.min(bytes_max))
 }
 
 fn refusal() -> Response {
+    overloaded().into_response()
+}
+
+fn overloaded() -> Problem {
     let detail = "This node has no memory left for the request, because too many are in flight. Nothing was \
                   changed. Retry soon, preferably on another node.";
-    Problem::new(Kind::OVERLOADED, detail).into_response()
+    Problem::new(Kind::OVERLOADED, detail)
 }
 
 /// Attaches a memory reservation to the response until the client has read it. Returns `None` if the budget

@@ -11,6 +11,7 @@
 //! A second signal exits the process immediately. SIGHUP never stops a node: it reopens the log file and
 //! reloads the certificates.
 
+mod body_author;
 mod browsers;
 pub mod check;
 mod guard;
@@ -45,6 +46,7 @@ use tokio::time::Instant;
 
 use crate::access::Access;
 use crate::access::AccessFiles;
+use crate::access::ReservedNames;
 use crate::access::origin::Siblings;
 use crate::agents::AgentError;
 use crate::agents::Agents;
@@ -205,7 +207,12 @@ pub async fn serve(
     let siblings = Siblings::new(config.tls.scheme(), config.web.page.then(|| node.roster()));
     let app = Arc::new(App {
         node: node.clone(),
-        access: Access::new(config.access.clone(), access_files, node.clone()),
+        access: Access::new(
+            config.access.clone(),
+            ReservedNames::new(&config),
+            access_files,
+            node.clone(),
+        ),
         tls,
         hub,
         history: History {

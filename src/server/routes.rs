@@ -1,5 +1,5 @@
-//! All routes, each with the authorization that it requires. Routes are added only here, so every route has a
-//! guard.
+//! All routes, each with the authorization that it requires and the inputs that it applies. Routes are added only
+//! here, so every route has a guard, and every write refuses the restrictions that it does not list.
 
 use std::sync::Arc;
 
@@ -27,6 +27,10 @@ use crate::api::metrics;
 use crate::api::objects;
 use crate::api::presence;
 use crate::api::reads;
+use crate::api::restrictions;
+use crate::api::restrictions::Inputs;
+use crate::api::restrictions::Takes;
+use crate::api::restrictions::Takes::{Author, DryRun, Era, IfMatch, Json, User};
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::servers;
@@ -36,99 +40,99 @@ use crate::ops::app::App;
 use crate::socket;
 
 /// Returns all routes. Keep each on one line: `tests/it/access` parses this file and tries every route with
-/// every right.
+/// every right and every restriction.
 #[rustfmt::skip]
 pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
     Routes(app, Router::new())
-        .add(Method::GET, "/api", Need::Nothing, crate::api::root)
-        .add(Method::GET, "/", Need::Nothing, web::page)
-        .add(Method::GET, "/docs", Need::Nothing, web::docs)
-        .add(Method::GET, "/web/{*file}", Need::Nothing, web::asset)
-        .add(Method::GET, "/openapi.json", Need::Nothing, web::openapi)
-        .add(Method::GET, "/accord.js", Need::Nothing, web::client)
-        .add(Method::GET, "/accord.d.ts", Need::Nothing, web::client_types)
-        .add(Method::GET, "/api/web", Need::Nothing, web::site::show)
-        .add(Method::GET, "/livez", Need::Nothing, health::live)
-        .add(Method::GET, "/readyz", Need::Nothing, health::ready)
-        .add(Method::GET, "/metrics", Need::Monitor, metrics::show)
-        .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview)
-        .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel)
-        .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::finalize_upgrade)
-        .add(Method::POST, "/api/cluster/erase", Need::Administer, cluster::erase)
-        .add(Method::POST, "/api/cluster/nodes", Need::Administer, membership::add)
-        .add(Method::DELETE, "/api/cluster/nodes/{node}", Need::Administer, membership::remove)
-        .add(Method::PUT, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::drain)
-        .add(Method::DELETE, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::undrain)
-        .add(Method::PUT, "/api/cluster/replication", Need::Administer, membership::set_replication)
-        .add(Method::POST, "/api/cluster/rebalance", Need::Administer, membership::rebalance)
-        .add(Method::GET, "/api/cluster/moves", Need::Operate, membership::moves)
-        .add(Method::POST, "/api/cluster/backups/begin", Need::Administer, backups::begin)
-        .add(Method::POST, "/api/cluster/backups/read", Need::Administer, backups::read)
-        .add(Method::POST, "/api/cluster/backups/finish", Need::Administer, backups::finish)
-        .add(Method::POST, "/api/cluster/resume", Need::Administer, backups::resume)
-        .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many)
-        .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill)
-        .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start)
-        .add(Method::POST, "/api/dev/nodes", Need::Administer, web::dev_nodes::add)
-        .add(Method::DELETE, "/api/dev/nodes/{node}", Need::Administer, web::dev_nodes::remove)
-        .add(Method::GET, "/api/agents", Need::List, agents::list)
-        .add(Method::GET, "/api/me/channels", Need::List, members::my_channels)
-        .add(Method::GET, "/api/servers", Need::List, servers::list)
-        .add(Method::POST, "/api/servers", Need::Operate, servers::create)
-        .add(Method::GET, "/api/servers/{server}", Need::List, servers::show)
-        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update)
-        .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete)
-        .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list)
-        .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create)
-        .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}", Need::Read, channels::show)
-        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}", Need::Delete, objects::delete)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/members", Need::Read, members::list)
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::add)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::remove)
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/read", Need::Read, members::mark_read)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages", Need::Read, messages::list)
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Read, reads::message)
-        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::edit)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::delete)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/replies", Need::Read, reads::replies)
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::react)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::unreact)
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append)
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/stop", Need::Write, changes::stop)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/search", Need::Read, reads::search)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/state", Need::Read, state::show)
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/state", Need::Write, state::transact)
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/signal", Need::Signal, state::signal)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs", Need::Read, jobs::list)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Read, jobs::show)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Write, jobs::cancel)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled", Need::Read, scheduled::list)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Read, scheduled::show)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Write, scheduled::cancel)
-        .add(Method::GET, "/api/grants", Need::Manage, rules::grants)
-        .add(Method::PUT, "/api/grants/{user}", Need::Manage, rules::grant)
-        .add(Method::DELETE, "/api/grants/{user}", Need::Manage, rules::revoke)
-        .add(Method::GET, "/api/bans", Need::Manage, rules::bans)
-        .add(Method::PUT, "/api/bans/{user}", Need::Manage, rules::ban)
-        .add(Method::DELETE, "/api/bans/{user}", Need::Manage, rules::lift_ban)
-        .add(Method::GET, "/api/servers/{server}/grants", Need::Manage, rules::grants)
-        .add(Method::PUT, "/api/servers/{server}/grants/{user}", Need::Manage, rules::grant)
-        .add(Method::DELETE, "/api/servers/{server}/grants/{user}", Need::Manage, rules::revoke)
-        .add(Method::GET, "/api/servers/{server}/bans", Need::Manage, rules::bans)
-        .add(Method::PUT, "/api/servers/{server}/bans/{user}", Need::Manage, rules::ban)
-        .add(Method::DELETE, "/api/servers/{server}/bans/{user}", Need::Manage, rules::lift_ban)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/grants", Need::Manage, rules::grants)
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::grant)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::revoke)
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/bans", Need::Manage, rules::bans)
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban)
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::lift_ban)
+        .add(Method::GET, "/api", Need::Nothing, crate::api::root, &[])
+        .add(Method::GET, "/", Need::Nothing, web::page, &[])
+        .add(Method::GET, "/docs", Need::Nothing, web::docs, &[])
+        .add(Method::GET, "/web/{*file}", Need::Nothing, web::asset, &[])
+        .add(Method::GET, "/openapi.json", Need::Nothing, web::openapi, &[])
+        .add(Method::GET, "/accord.js", Need::Nothing, web::client, &[])
+        .add(Method::GET, "/accord.d.ts", Need::Nothing, web::client_types, &[])
+        .add(Method::GET, "/api/web", Need::Nothing, web::site::show, &[])
+        .add(Method::GET, "/livez", Need::Nothing, health::live, &[])
+        .add(Method::GET, "/readyz", Need::Nothing, health::ready, &[])
+        .add(Method::GET, "/metrics", Need::Monitor, metrics::show, &[])
+        .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview, &[])
+        .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel, &[])
+        .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::finalize_upgrade, &[])
+        .add(Method::POST, "/api/cluster/erase", Need::Administer, cluster::erase, &[])
+        .add(Method::POST, "/api/cluster/nodes", Need::Administer, membership::add, &[Json, DryRun])
+        .add(Method::DELETE, "/api/cluster/nodes/{node}", Need::Administer, membership::remove, &[DryRun])
+        .add(Method::PUT, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::drain, &[DryRun])
+        .add(Method::DELETE, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::undrain, &[DryRun])
+        .add(Method::PUT, "/api/cluster/replication", Need::Administer, membership::set_replication, &[Json, DryRun])
+        .add(Method::POST, "/api/cluster/rebalance", Need::Administer, membership::rebalance, &[DryRun])
+        .add(Method::GET, "/api/cluster/moves", Need::Operate, membership::moves, &[])
+        .add(Method::POST, "/api/cluster/backups/begin", Need::Administer, backups::begin, &[])
+        .add(Method::POST, "/api/cluster/backups/read", Need::Administer, backups::read, &[Json])
+        .add(Method::POST, "/api/cluster/backups/finish", Need::Administer, backups::finish, &[Json])
+        .add(Method::POST, "/api/cluster/resume", Need::Administer, backups::resume, &[])
+        .add(Method::GET, "/api/connect", Need::Socket, socket::connect_many, &[User])
+        .add(Method::POST, "/api/dev/nodes/{node}/kill", Need::Operate, web::dev::kill, &[])
+        .add(Method::POST, "/api/dev/nodes/{node}/start", Need::Operate, web::dev::start, &[])
+        .add(Method::POST, "/api/dev/nodes", Need::Administer, web::dev_nodes::add, &[])
+        .add(Method::DELETE, "/api/dev/nodes/{node}", Need::Administer, web::dev_nodes::remove, &[])
+        .add(Method::GET, "/api/agents", Need::List, agents::list, &[])
+        .add(Method::GET, "/api/me/channels", Need::List, members::my_channels, &[])
+        .add(Method::GET, "/api/servers", Need::List, servers::list, &[])
+        .add(Method::POST, "/api/servers", Need::Operate, servers::create, &[Json])
+        .add(Method::GET, "/api/servers/{server}", Need::List, servers::show, &[])
+        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
+        .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list, &[])
+        .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create, &[Json, User])
+        .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct, &[Json, User])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}", Need::Read, channels::show, &[])
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}", Need::Delete, objects::delete, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/members", Need::Read, members::list, &[])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::add, &[Json, User])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::remove, &[User])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/read", Need::Read, members::mark_read, &[Json, User])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages", Need::Read, messages::list, &[])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post, &[Json, Author, Era, IfMatch])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Read, reads::message, &[])
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::edit, &[Json, User, Era])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::delete, &[User, Era])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/replies", Need::Read, reads::replies, &[])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::react, &[User, Era])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::unreact, &[User, Era])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append, &[Json, User, Era])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/stop", Need::Write, changes::stop, &[User, Era])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/search", Need::Read, reads::search, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/state", Need::Read, state::show, &[])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/state", Need::Write, state::transact, &[Json, Author, Era])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/signal", Need::Signal, state::signal, &[Json, Author])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect, &[User, Era])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs", Need::Read, jobs::list, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Read, jobs::show, &[])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Write, jobs::cancel, &[User])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled", Need::Read, scheduled::list, &[User])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Read, scheduled::show, &[User])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Write, scheduled::cancel, &[User])
+        .add(Method::GET, "/api/grants", Need::Manage, rules::grants, &[])
+        .add(Method::PUT, "/api/grants/{user}", Need::Manage, rules::grant, &[Json])
+        .add(Method::DELETE, "/api/grants/{user}", Need::Manage, rules::revoke, &[])
+        .add(Method::GET, "/api/bans", Need::Manage, rules::bans, &[])
+        .add(Method::PUT, "/api/bans/{user}", Need::Manage, rules::ban, &[])
+        .add(Method::DELETE, "/api/bans/{user}", Need::Manage, rules::lift_ban, &[])
+        .add(Method::GET, "/api/servers/{server}/grants", Need::Manage, rules::grants, &[])
+        .add(Method::PUT, "/api/servers/{server}/grants/{user}", Need::Manage, rules::grant, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/grants/{user}", Need::Manage, rules::revoke, &[])
+        .add(Method::GET, "/api/servers/{server}/bans", Need::Manage, rules::bans, &[])
+        .add(Method::PUT, "/api/servers/{server}/bans/{user}", Need::Manage, rules::ban, &[])
+        .add(Method::DELETE, "/api/servers/{server}/bans/{user}", Need::Manage, rules::lift_ban, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/grants", Need::Manage, rules::grants, &[])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::grant, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::revoke, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/bans", Need::Manage, rules::bans, &[])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban, &[User])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::lift_ban, &[User])
         .1
 }
 
@@ -141,15 +145,23 @@ impl Routes<'_> {
         path: &str,
         need: Need,
         handler: impl Handler<T, Arc<App>>,
+        takes: &'static [Takes],
     ) -> Self {
         let Routes(app, router) = self;
         let mut route = on(method, handler);
+        let inputs = Inputs::new(path, takes);
+        if method != Method::GET && !inputs.has(Json) {
+            route = route.route_layer(from_fn_with_state(
+                app.clone(),
+                restrictions::check_unread_body,
+            ));
+        }
         // Exempt `/api/cluster` and the paths outside the API, because operators need them on a node that is
         // out of memory.
         if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
             route = route.route_layer(from_fn_with_state(app.clone(), memory::reserve_memory));
         }
-        let guard = from_fn_with_state((app.clone(), need), guard::guard);
+        let guard = from_fn_with_state((app.clone(), need, inputs), guard::guard);
         Routes(app, router.route(path, route.route_layer(guard)))
     }
 }

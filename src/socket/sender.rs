@@ -32,12 +32,15 @@ use crate::ops::{signal, state};
 use crate::parse::fields::Action;
 use crate::parse::fields::ChangeRequest;
 use crate::parse::fields::PostExtras;
+use crate::parse::restriction::Restriction;
 use crate::parse::transaction::TransactionRequest;
+use crate::protocol::era;
 use crate::protocol::frames;
 use crate::protocol::frames::SentChange;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::request::OwnLimit;
+use crate::protocol::request::Request;
 
 /// The maximum number of typing events per second that one socket can broadcast.
 const TYPING_PER_SECOND_MAX: u32 = 10;
@@ -126,6 +129,25 @@ impl Sender {
         {
             self.count_idle_frame();
         }
+    }
+
+    /// Returns the write inside a [`Request::Conditional`], if it names this socket's user and the current era.
+    pub fn check_conditions(
+        &self,
+        channel: &Channel,
+        request: Request,
+    ) -> Result<Request, Problem> {
+        let Request::Conditional(request, conditions) = request else {
+            return Ok(request);
+        };
+        for given in conditions {
+            if given.restriction == Restriction::Era {
+                era::check(&self.app.node, channel, given.value.as_str())?;
+            } else if given.value != self.username.as_str() {
+                return Err(Problem::bad_request(given.refusal()));
+            }
+        }
+        Ok(*request)
     }
 
     /// Checks, validates and submits a message, and moves its nonce to `unacked`.

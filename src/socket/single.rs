@@ -246,6 +246,9 @@ impl Channels for Single {
             channel: &self.channel,
             may_write: sender.permit.may_write(),
         };
+        let request = request
+            .map_err(Problem::from)
+            .and_then(|request| sender.check_conditions(&self.channel, request));
         let own_limit = request.as_ref().ok().and_then(Request::own_limit);
         let taken = match request {
             Ok(request) if self.is_outdated(&sender.app, &request) => Err(Gap::EraChanged.into()),
@@ -269,7 +272,7 @@ impl Channels for Single {
             Ok(Request::Signal(data)) => sender.signal(target, &data),
             Ok(Request::Typing) => sender.typing(target),
             Ok(_) => Err(FrameError::UnknownType.into()),
-            Err(error) => Err(error.into()),
+            Err(problem) => Err(problem),
         };
         if let Err(problem) = taken {
             sender.count_rejection(own_limit, &problem);

@@ -64,6 +64,8 @@ pub enum TokenError {
     UnverifiedEmail,
     #[error("the token's auth.username_claim is missing, empty, too long or not a string")]
     Username,
+    #[error("the token's user is named like an API key or an agent, and auth.reserve_names is set")]
+    ReservedName,
     #[error(
         "the token's accord claim, or its auth.rights_claim, is not a list of {{server, channel, allow}}"
     )]

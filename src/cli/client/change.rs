@@ -68,7 +68,8 @@ struct Edit {
 }
 
 pub async fn edit(nodes: &Nodes, output: Output, options: EditOptions) -> Result<(), Error> {
-    let path = options.target.path(nodes).await? + &author_query(options.author.name()?.as_deref());
+    let user = options.author.name()?;
+    let path = options.target.path(nodes, "", user).await?;
     let mut edit = Edit {
         message: options.message,
         data: options.data,
@@ -84,18 +85,14 @@ pub async fn edit(nodes: &Nodes, output: Output, options: EditOptions) -> Result
 }
 
 pub async fn delete(nodes: &Nodes, _: Output, options: DeleteOptions) -> Result<(), Error> {
-    let path = options.target.path(nodes).await? + &author_query(options.user.as_deref());
+    let path = options.target.path(nodes, "", options.user).await?;
     let request = Request::write(Method::DELETE, path);
     nodes.fetch::<()>(&request).await.map(drop)
 }
 
 pub async fn react(nodes: &Nodes, _: Output, options: ReactOptions) -> Result<(), Error> {
-    let path = format!(
-        "{}/reactions/{}{}",
-        options.target.path(nodes).await?,
-        encoded(&options.key),
-        author_query(options.author.name()?.as_deref())
-    );
+    let (rest, user) = (format!("/reactions/{}", encoded(&options.key)), options.author.name()?);
+    let path = options.target.path(nodes, &rest, user).await?;
     let method = match options.remove {
         true => Method::DELETE,
         false => Method::PUT,
@@ -105,8 +102,10 @@ pub async fn react(nodes: &Nodes, _: Output, options: ReactOptions) -> Result<()
 }
 
 impl MessageName {
-    async fn path(&self, nodes: &Nodes) -> Result<String, Error> {
-        Ok(self.channel.resolve(nodes).await?.message_path(self.seq))
+    /// Returns the message's path, followed by `rest` and the query that names `user`.
+    async fn path(&self, nodes: &Nodes, rest: &str, user: Option<String>) -> Result<String, Error> {
+        let channel = self.channel.resolve_for(nodes, user.as_deref()).await?;
+        Ok(channel.message_path(self.seq) + rest + &author_query(user.as_deref()))
     }
 }
 

@@ -43,8 +43,13 @@ pub struct Head {
 
 impl ChannelName {
     pub async fn resolve<'a>(&self, nodes: &'a Nodes) -> Result<Channel<'a>, Error> {
+        self.resolve_for(nodes, None).await
+    }
+
+    /// Like `resolve`, but also finds the private channels of the user for whom the caller acts.
+    pub async fn resolve_for<'a>(&self, nodes: &'a Nodes, user: Option<&str>) -> Result<Channel<'a>, Error> {
         let server = List::Servers.resolve(nodes, &self.server).await?;
-        let id = List::Channels(server).resolve(nodes, &self.channel).await?;
+        let id = List::Channels(server).resolve_for(nodes, &self.channel, user).await?;
         Ok(Channel::new(nodes, server, id))
     }
 }
@@ -78,8 +83,8 @@ impl<'a> Channel<'a> {
                 "{} runs an older version, without data, threads, streams and given timestamps",
                 self.nodes.current().url
             ))),
-            // A caller that may only write cannot find out.
-            Err(error) if !matches!(error.status(), Some(401 | 403)) => Err(error),
+            // A caller that may only write, or that is admitted only for a member, cannot find out.
+            Err(error) if !matches!(error.status(), Some(401 | 403 | 404)) => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -194,7 +199,7 @@ pub fn author_query(user: Option<&str>) -> String {
 }
 
 /// Returns `&NAME=VALUE`, or nothing.
-fn parameter(name: &str, value: Option<&str>) -> String {
+pub fn parameter(name: &str, value: Option<&str>) -> String {
     value.map_or_else(String::new, |value| format!("&{name}={}", encoded(value)))
 }
 

@@ -92,11 +92,20 @@ impl List {
     /// Resolves a name to an id. An id is returned without a lookup, because the caller may be allowed to
     /// write but not to list.
     pub async fn resolve(self, nodes: &Nodes, name_or_id: &str) -> Result<Uuid, Error> {
+        self.resolve_for(nodes, name_or_id, None).await
+    }
+
+    /// Like `resolve`, but also finds the private channels of the user for whom the caller acts.
+    pub async fn resolve_for(self, nodes: &Nodes, name_or_id: &str, user: Option<&str>) -> Result<Uuid, Error> {
         if let Ok(id) = name_or_id.parse::<uuid::fmt::Hyphenated>() {
             return Ok(id.into_uuid());
         }
         let noun = self.noun();
-        match self.find(nodes, name_or_id).await? {
+        let mut found = self.find(nodes, name_or_id, None).await?;
+        if found.is_none() && user.is_some() {
+            found = self.find(nodes, name_or_id, user).await?;
+        }
+        match found {
             Some(entry) => Ok(entry.id),
             None => Err(Error::NotFound(format!(
                 "there is no {noun} \"{name_or_id}\"; `accord {noun}s` lists and creates them"
@@ -111,10 +120,10 @@ impl List {
         create: Option<String>,
     ) -> Result<(), Error> {
         let Some(name) = create else {
-            let entries = self.read(nodes, |_| true).await?;
+            let entries = self.read(nodes, None, |_| true).await?;
             return output.print(&entries, || entry_table(&entries));
         };
-        let entry = match self.find(nodes, &name).await? {
+        let entry = match self.find(nodes, &name, None).await? {
             Some(entry) => entry,
             None => self.create(nodes, &name).await?,
         };
@@ -143,13 +152,13 @@ impl List {
         Ok(())
     }
 
-    async fn find(self, nodes: &Nodes, name: &str) -> Result<Option<Entry>, Error> {
+    async fn find(self, nodes: &Nodes, name: &str, user: Option<&str>) -> Result<Option<Entry>, Error> {
         // Server and channel names are both stored trimmed and NFC-normalized.
         let Ok(name) = ServerName::parse(name) else {
             return Ok(None);
         };
         let mut found = self
-            .read(nodes, |entry| entry.name == name.as_str())
+            .read(nodes, user, |entry| entry.name == name.as_str())
             .await?;
         if found.len() <= 1 {
             return Ok(found.pop());
@@ -168,10 +177,12 @@ impl List {
     async fn read(
         self,
         nodes: &Nodes,
+        user: Option<&str>,
         is_wanted: impl Fn(&Entry) -> bool,
     ) -> Result<Vec<Entry>, Error> {
         let mut entries = Vec::new();
-        let mut next = Some(format!("limit={PAGE_ITEMS}"));
+        let user = super::channel::parameter("username", user);
+        let mut next = Some(format!("limit={PAGE_ITEMS}{user}"));
         while let Some(query) = next {
             let request = Request::get(format!("{}?{query}", self.path()));
             let page = nodes.fetch::<Vec<Entry>>(&request).await?;

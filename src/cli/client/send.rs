@@ -63,7 +63,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         streaming: options.stream,
         ..Post::default()
     };
-    let channel = options.channel.resolve(nodes).await?;
+    let channel = options.channel.resolve_for(nodes, user.as_deref()).await?;
     if template.needs_changes() {
         channel.require_changes().await?;
     }

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::channel::Channel;
 use super::channel::ChannelName;
 use super::channel::author_query;
-use super::channel::encoded;
+use super::channel::parameter;
 use super::error::Error;
 use super::http::Request;
 use super::nodes::Nodes;
@@ -82,11 +82,12 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         add: unique("--add", options.add)?,
         delete: options.delete.into_iter().collect(),
     };
-    let channel = options.channel.resolve(nodes).await?;
+    let user = options.user.as_deref();
+    let channel = options.channel.resolve_for(nodes, user).await?;
     if transaction.is_empty() {
-        return print_state(&channel, output, options.prefix.as_deref()).await;
+        return print_state(&channel, output, options.prefix.as_deref(), user).await;
     }
-    let query = author_query(options.user.as_deref());
+    let query = author_query(user);
     let path = format!("{}/state{query}", channel.path);
     let request = |key: &str| Request::post(path, key, &transaction);
     let key = options.key.as_ref();
@@ -98,8 +99,9 @@ async fn print_state(
     channel: &Channel<'_>,
     output: Output,
     prefix: Option<&str>,
+user: Option<&str>,
 ) -> Result<(), Error> {
-    let query = prefix.map_or_else(String::new, |it| format!("?prefix={}", encoded(it)));
+    let query = (parameter("prefix", prefix) + &parameter("username", user)).replacen('&', "?", 1);
     let request = Request::get(format!("{}/state{query}", channel.path));
     let state: State = channel.nodes.fetch(&request).await?.into_body();
     let row = |(key, entry): (&String, &Entry)| {

@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use uuid::Uuid;
 
+use crate::access::ReservedNames;
 use crate::access::token;
 use crate::access::token::keyring::read_secret;
 use crate::cli::dev::layout;
@@ -49,7 +50,7 @@ pub struct Options {
 
 pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
     let user = Username::parse_subject(options.user)?;
-    let auth = prepare(&config_path(&options.file))?;
+    let auth = prepare(&config_path(&options.file), &user)?;
     let [server, channel] =
         [options.server, options.channel].map(|id| id.map_or("*".to_owned(), String::from));
     let grant = json!({ "server": server, "channel": channel, "allow": options.allow });
@@ -82,9 +83,10 @@ fn has_secret(config: &Config) -> bool {
     auth.is_some_and(|auth| auth.hmac_secret_file.is_some())
 }
 
-/// Loads the `[auth]` section, and creates its secret if that is missing.
-fn prepare(path: &Path) -> Result<Auth, Box<dyn Error>> {
+/// Loads the `[auth]` section, and creates its secret if that is missing. Fails if nodes would refuse `user`.
+fn prepare(path: &Path, user: &Username) -> Result<Auth, Box<dyn Error>> {
     let mut config = Config::load_common(path).map_err(init::explain)?;
+    ReservedNames::new(&config).check(user.as_str())?;
     let mut edited = None;
     if !has_secret(&config)
         && let Some(text) = layout::with_token_secret(&crate::config::read(path)?)

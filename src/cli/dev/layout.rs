@@ -213,6 +213,7 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
          anonymous = \"write\"\n\
          anonymous_from = \"loopback\"\n\
          anonymous_manage = true\n\
+         reserve_names = true\n\
          allowed_origins = [\"loopback\"]\n\
          allowed_hosts = [\"loopback\"]\n",
     );

@@ -31,6 +31,8 @@ const ACCESS: &str = r#"
 [auth]
 anonymous = "none"
 hmac_secret_file = "${ACCORD_CONFIG_DIR}/token.secret"
+# Refuses a token whose user is named like an API key or an agent.
+reserve_names = true
 # The other sites whose pages may use the nodes from a browser.
 # allowed_origins = ["https://chat.example.org"]
 

@@ -38,6 +38,7 @@ use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::request;
 use crate::protocol::request::FrameError;
+use crate::protocol::request::OwnLimit;
 use crate::protocol::request::Parsed;
 use crate::protocol::request::Request;
 use joined::Joined;
@@ -94,7 +95,7 @@ impl Multiplex {
         out: &mut Out,
     ) -> Result<(), Problem> {
         // A signal must not take the place of a write in the queue of a join.
-        if matches!(request, Request::Signal(_))
+        if request.own_limit() == Some(OwnLimit::Signal)
             && (!sender.admit_signal() || self.joining.has(channel))
         {
             return Ok(());
@@ -105,7 +106,12 @@ impl Multiplex {
                 .defer(&sender.app, channel, nonce.as_deref(), request);
         }
         let channels = self.joining.count() + self.joined.count();
-        match (request, self.joined.target(channel)) {
+        let target = self.joined.target(channel);
+        let request = match target {
+            Some(target) => sender.check_conditions(target.channel, request)?,
+            None => request,
+        };
+        match (request, target) {
             (Request::Join { .. }, Some(_)) => Err(Problem::new(
                 Kind::ALREADY_JOINED,
                 "This socket has already joined the channel.",
@@ -155,7 +161,8 @@ impl Multiplex {
             }
             (Request::Signal(data), Some(target)) => sender.signal(target, &data),
             (Request::Typing, Some(target)) => sender.typing(target),
-            (Request::Ping | Request::Auth { .. }, Some(_)) => Ok(()),
+            // The session and `check_conditions` have handled these.
+            (Request::Ping | Request::Auth { .. } | Request::Conditional(..), Some(_)) => Ok(()),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Tokens, rights, limits and TLS, as clients and operators meet them.
 
+mod authors;
 mod browser;
 mod certificates;
 mod http2;
@@ -10,6 +11,7 @@ mod outbound;
 mod private;
 mod provider;
 mod relays;
+mod restrictions;
 mod rights;
 mod tls;
 mod tokens;

@@ -132,6 +132,7 @@ fn the_shipped_file_rejects_foreign_origins_and_hosts() {
         assert_eq!(header("access-control-allow-origin"), asked[0].1);
         assert!(header("access-control-allow-methods").contains("PATCH"));
         assert!(header("access-control-expose-headers").contains("Accord-Pos"));
+        assert!(header("access-control-expose-headers").contains("Accord-Ignored"));
         assert!(!cluster.log(1).contains("website"));
     });
 }

@@ -110,8 +110,10 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                     continue;
                 }
                 let target = target(path, &channel_with_message(&api).await) + "&username=ada";
-                let body = if method.starts_with('P') {
-                    r#"{"message":"new","seq":1,"users":["bea"]}"#
+                let body = if path.ends_with("/direct") {
+                    r#"{"users":["bea"]}"#
+                } else if method.starts_with('P') {
+                    r#"{"message":"new","seq":1}"#
                 } else {
                     ""
                 };

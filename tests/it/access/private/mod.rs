@@ -14,15 +14,15 @@ use super::{Guarded, JSON, NO_RATES, RICH};
 use crate::support::SOON;
 
 /// Starts a cluster in which every user may write and create channels.
-async fn open_team(nodes: u64) -> Guarded {
+pub(super) async fn open_team(nodes: u64) -> Guarded {
     Guarded::start(nodes, &team_settings()).await
 }
 
-fn team_settings() -> String {
+pub(super) fn team_settings() -> String {
     format!("authenticated = 'write'\nwriters_create = true\n{NO_RATES}")
 }
 
-async fn send(api: &Api, method: &str, path: &str, body: Value) -> Response {
+pub(super) async fn send(api: &Api, method: &str, path: &str, body: Value) -> Response {
     let body = if body.is_null() {
         String::new()
     } else {
@@ -31,11 +31,11 @@ async fn send(api: &Api, method: &str, path: &str, body: Value) -> Response {
     api.send(method, path, &[JSON], body).await.unwrap()
 }
 
-async fn status(api: &Api, method: &str, path: &str) -> u16 {
+pub(super) async fn status(api: &Api, method: &str, path: &str) -> u16 {
     send(api, method, path, Value::Null).await.status
 }
 
-async fn ok(api: &Api, method: &str, path: &str, body: Value) -> Value {
+pub(super) async fn ok(api: &Api, method: &str, path: &str, body: Value) -> Value {
     let answer = send(api, method, path, body).await;
     assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
     answer.json().unwrap()
@@ -48,7 +48,7 @@ fn reference(channel: &Value) -> ChannelRef {
     }
 }
 
-async fn create_private(api: &Api, server: &str, members: &[&str]) -> ChannelRef {
+pub(super) async fn create_private(api: &Api, server: &str, members: &[&str]) -> ChannelRef {
     let request = json!({ "name": "secret plans", "private": true, "members": members });
     let created = ok(
         api,
@@ -61,7 +61,7 @@ async fn create_private(api: &Api, server: &str, members: &[&str]) -> ChannelRef
     reference(&created)
 }
 
-async fn open_direct(api: &Api, server: &str, users: &[&str]) -> ChannelRef {
+pub(super) async fn open_direct(api: &Api, server: &str, users: &[&str]) -> ChannelRef {
     let path = format!("/api/servers/{server}/direct");
     reference(&ok(api, "POST", &path, json!({ "users": users })).await)
 }
