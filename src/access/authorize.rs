@@ -200,8 +200,15 @@ impl Caller {
         let visibility = access.visibility(scope)?.unwrap_or(Visibility::Public);
         match effective_rights(&[], &access.node.rules(name, scope)?, scope, visibility) {
             Err(Denial::Hidden) if self.name().is_some() => Ok(()),
+            Err(Denial::Banned) if self.imports(access, scope) => Ok(()),
             rights => Ok(rights.map(drop)?),
         }
+    }
+
+    /// Whether the request imports history. Its author may have been banned or blocked since.
+    pub fn imports(&self, access: &Access, scope: Scope) -> bool {
+        let suffices = |it: Rights| it.allow(Right::Manage) && it.allow(Right::Impersonate);
+        self.claims_import && self.inherited_rights(access, scope).is_ok_and(suffices)
     }
 
     /// Like `check_name`, but confirms a denial with a linearizable read.

@@ -42,6 +42,8 @@ pub struct Caller {
     /// Whether anonymous clients at this address may write. If so, they may also create servers and channels
     /// and read the cluster status.
     pub is_open: bool,
+    /// Whether the request is a write with `Accord-Import: true`. [`Caller::imports`] verifies the claim.
+    pub claims_import: bool,
     /// Grants from the configuration and from the token or API key.
     pub(super) grants: Vec<Grant>,
 }
@@ -70,6 +72,7 @@ impl Caller {
             address,
             until_ms: None,
             is_open: level == Level::Write,
+            claims_import: false,
             grants: vec![Grant::new(Scope::All, level.rights())],
         }
     }

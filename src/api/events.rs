@@ -42,6 +42,7 @@ use uuid::Uuid;
 
 use super::extract;
 use super::reads;
+use super::replay;
 use crate::access::Caller;
 use crate::access::Permit;
 use crate::access::rights::Scope;
@@ -95,6 +96,9 @@ pub async fn stream(
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let channel = app.node.channel(ids.server, ids.channel).await;
     let channel = channel.map_err(of_read)?;
+    if !query.flag("follow", true)? {
+        return replay::page(&app, &channel, &resume, &query, reader.as_deref()).await;
+    }
     let permit = Permit::new(&app.access, caller, None, scope, Some(Right::Read)).await?;
     let slot = app.event_streams.clone().try_acquire_owned().map_err(|_| {
         let detail = "This node has reached its limit of event streams. Try another node.";

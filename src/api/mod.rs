@@ -23,6 +23,7 @@ pub mod presence;
 mod process_metrics;
 pub mod reads;
 pub mod restrictions;
+mod replay;
 pub mod rules;
 pub mod scheduled;
 pub mod servers;

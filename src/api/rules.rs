@@ -94,10 +94,14 @@ pub async fn ban(
     Extension(caller): Extension<Caller>,
     Extension(scope): Extension<Scope>,
     User(user): User,
+    uri: Uri,
 ) -> Result<StatusCode, Problem> {
-    ops::rules::ban(&app, &caller, &user, scope, true)
-        .await
-        .map(no_content)
+    let allows_import = Query::parse(uri.query())?.flag("allow_import", false)?;
+    ops::rules::ban(&app, &caller, &user, scope, true).await?;
+    if allows_import {
+        ops::rules::allow_import(&app, &user, scope).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 pub async fn lift_ban(

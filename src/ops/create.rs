@@ -132,7 +132,7 @@ pub async fn direct(
     }
     let others = others.into_iter().filter(|user| user != own.as_str());
     let others = parse_users("users", others.collect(), DIRECT_USERS_MAX - 1)?;
-    if others.len() > 1 {
+    if others.len() > 1 && !caller.imports(&app.access, Scope::Server(server.into_bytes())) {
         check_not_blocked(app, server, &own, &others)?;
     }
     let users: BTreeSet<&str> = others.iter().chain([&own]).map(Username::as_str).collect();

@@ -1,7 +1,9 @@
 //! Changes grants and bans.
 
+use accord_raft::ExecuteError;
 use accord_raft::RuleError;
 use accord_raft::Visibility;
+use accord_raft::machine::channel::Ban;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
 use accord_raft::machine::directory::RuleRejection;
 use accord_raft::machine::directory::rules::BANS_MAX;
@@ -20,6 +22,7 @@ use crate::config::rights::Right;
 use crate::config::rights::Rights;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
+use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
 
 pub(super) const TOO_MANY_RULES: Kind = Kind::new(
@@ -73,6 +76,25 @@ pub async fn ban(
         app.node.spread_directory().await;
     }
     Ok(())
+}
+
+/// Removes the copy of a ban from the channel's log, where it would reject imported history. The directory still
+/// enforces the ban, as it does a server's. The next [`ban`] restores the copy.
+pub async fn allow_import(app: &App, user: &Username, scope: Scope) -> Result<(), Problem> {
+    let Scope::Channel(server, channel) = scope else {
+        return Ok(());
+    };
+    let channel = super::channel(app, Uuid::from_bytes(server), Uuid::from_bytes(channel)).await?;
+    app.node.spread_directory().await;
+    let removal = Ban {
+        user: user.as_str(),
+        is_banned: false,
+    };
+    match app.node.execute(&channel, &removal).await {
+        Ok(()) => Ok(()),
+        Err(ExecuteError::Rejected(never)) => match never {},
+        Err(ExecuteError::Write(error)) => Err(Problem::of_write(error, RetryAdvice::Idempotent)),
+    }
 }
 
 async fn members_of(app: &App, scope: Scope) -> Result<Option<Members<'_>>, Problem> {

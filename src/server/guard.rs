@@ -215,6 +215,9 @@ async fn admit(
     caller
         .authenticate(&app.access, credential.as_deref(), act)
         .await?;
+    caller.claims_import = caller.name().is_some()
+        && !head.method.is_safe()
+        && (head.headers.get("accord-import")).is_some_and(|value| value == "true");
     let scope = path::scope(head).await?;
     head.extensions.insert(scope);
     let named = match named_user(app, caller, head) {

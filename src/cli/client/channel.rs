@@ -165,7 +165,15 @@ impl<'a> Channel<'a> {
         Request::get(format!("{}/events?after={after}{era}{changes}", self.path))
     }
 
-    async fn messages(&self, query: &str) -> Result<Response<Vec<Message>>, Error> {
+    /// Requests one page of the replay after `after`, for a reader that has the state at `state_at`.
+    pub fn replay_request(&self, after: Pos, state_at: Pos) -> Request {
+        let (path, era) = (&self.path, parameter("era", self.era.borrow().as_deref()));
+        Request::get(format!(
+            "{path}/events?after={after}{era}&changes=true&follow=false&state_at={state_at}"
+        ))
+    }
+
+    pub async fn messages(&self, query: &str) -> Result<Response<Vec<Message>>, Error> {
         let known = self.era.borrow().clone();
         let page = self.page(query, known.as_deref()).await?;
         self.set_era_if_unknown(era_of(&page));

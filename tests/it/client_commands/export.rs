@@ -22,12 +22,12 @@ async fn typed(cluster: &Cluster, line: &str, input: &str) -> Output {
     finish(&mut accord(cluster, &words), input).await
 }
 
-fn lines(export: &str) -> Vec<Value> {
+pub fn lines(export: &str) -> Vec<Value> {
     let parse = |line| serde_json::from_str(line).unwrap();
     export.lines().map(parse).collect()
 }
 
-async fn named(api: &Api, server: &str, name: &str) -> Vec<ChannelRef> {
+pub async fn named(api: &Api, server: &str, name: &str) -> Vec<ChannelRef> {
     let channels = api.channels(server).await.unwrap().into_iter();
     let found = channels.filter(|channel| channel.name == name);
     let of = |channel: accord_jepsen::Channel| ChannelRef {
@@ -301,12 +301,9 @@ fn a_server_is_copied_with_all_its_channels_across_a_failover() {
         assert_eq!(planned, "Would import 1501 messages into 3 channels.\n");
         assert_eq!(api.servers().await.unwrap().len(), 1);
         for _ in 0..2 {
-            assert_ends(
-                &typed(&cluster, "import Copy -", &file).await,
-                0,
-                "retention policy is not applied",
-            );
+            stdout(typed(&cluster, "import Copy -", &file).await);
         }
+        assert!(stdout(typed(&cluster, "export Copy", "").await).contains(r#""max_messages":9999"#));
         let copy = &lines(&stdout(typed(&cluster, "settings Copy --json", "").await))[0];
         assert_eq!(copy["topic"], "all");
         let copy = copy["id"].as_str().unwrap();

@@ -1,8 +1,10 @@
 //! `accord status`, `servers`, `channels`, `tail`, `send` and `import` against real clusters.
 
+mod apps;
 mod changes;
 mod cluster;
 mod export;
+mod recovery;
 mod state;
 
 use std::process::{Output, Stdio};

@@ -298,8 +298,8 @@ impl JobLimits {
     }
 }
 
-/// Whether a message's author is banned from the server or the whole cluster, or has lost the grant that the
-/// message needs. The channel's state machine knows only the channel's own bans.
+/// Whether a message's author is banned, or has lost the grant that the message needs. The channel's state machine
+/// knows only the channel's own bans, and none that admits an import.
 fn has_author_lost_access(group: &Group, row: &ScheduledRow) -> bool {
     let Some(channel) = group.record() else {
         return false;
@@ -323,7 +323,7 @@ fn has_author_lost_access(group: &Group, row: &ScheduledRow) -> bool {
     };
     found
         .iter()
-        .any(|rule| rule.is_banned && is_wider(rule.scope))
+        .any(|rule| rule.is_banned && (rule.scope == own || is_wider(rule.scope)))
         || row.needs_grant && !found.iter().any(allows_writing)
 }
 

@@ -41,6 +41,14 @@ pub struct Included {
 }
 
 impl Included {
+    /// The feature level from which every replica understands [`Included::NO_REACTIONS`].
+    pub const NO_REACTIONS_LEVEL: u32 = 11;
+    /// Requests the reactions of the page's own messages too, because a message does not name their users.
+    pub const NO_REACTIONS: Included = Included {
+        after_seq: u64::MAX,
+        through: Pos { seq: 0, change: 0 },
+    };
+
     fn has(&self, record: &ChangeRecord) -> bool {
         record.kind != RecordKind::Trimmed
             && record.seq > self.after_seq
@@ -102,6 +110,11 @@ impl History<'_> {
             through: self.head.pos(),
         };
         let is_included = |record: &ChangeRecord| {
+            if included == Some(Included::NO_REACTIONS)
+                && matches!(record.kind, RecordKind::Reaction { .. })
+            {
+                return false;
+            }
             let has = |included: Included| included.has(record);
             record.pos != self.head.pos() && (has(in_this_page) || included.is_some_and(has))
         };

@@ -4,11 +4,14 @@
 //!
 //! Invariants:
 //! - Memory does not grow with the number of messages.
+//! - A channel's messages, reactions and state are those at one position.
 //! - Only a complete export has the `end` line.
 
 mod backup;
+mod cut;
 mod history;
 mod lines;
+pub mod rules;
 mod scratch;
 pub mod state;
 
@@ -27,6 +30,7 @@ use super::http::Request;
 use super::nodes::Nodes;
 use super::output::counted;
 use super::output::note;
+use crate::cli::probe::token_from_environment;
 use lines::Lines;
 use lines::Object;
 
@@ -105,16 +109,18 @@ async fn write(nodes: &Nodes, scope: Scope) -> Result<(), Error> {
     let mut lines = Lines::default();
     lines.add(&format!(r#"{{"type":"export","format":{FORMAT}}}"#))?;
     let (mut channels, mut messages, mut skipped) = (0, 0, Vec::new());
+    let mut has_rules = true;
     if let Some(id) = scope.channel {
         let channel = Channel::new(nodes, scope.server, id);
-        (channels, messages) = (1, write_channel(&channel, &mut lines).await?);
+        (channels, messages) = (1, write_channel(&channel, &mut lines, &mut has_rules).await?);
     } else {
         let path = format!("{}/{}", List::Servers.path(), scope.server);
-        let server: Object = nodes.fetch(&Request::get(path)).await?.into_body();
+        let mut server: Object = nodes.fetch(&Request::get(&path)).await?.into_body();
+has_rules = rules::add(nodes, &path, &[], &mut server).await?;
         lines.add_object("server", &server)?;
         for Listed { id, name } in read_list(nodes, &List::Channels(scope.server).path()).await? {
             let (channel, before) = (Channel::new(nodes, scope.server, id), lines.count());
-            match write_channel(&channel, &mut lines).await {
+            match write_channel(&channel, &mut lines, &mut has_rules).await {
                 Ok(count) => (channels, messages) = (channels + 1, messages + count),
                 // The caller may list the channel but not read it, or it has just been deleted.
                 Err(error)
@@ -129,6 +135,9 @@ async fn write(nodes: &Nodes, scope: Scope) -> Result<(), Error> {
     }
     lines.add(&serde_json::to_string(&End { skipped })?)?;
     lines.flush()?;
+    if !has_rules && token_from_environment().is_some() {
+        note("only the grants and bans of members are exported; the others need the right manage");
+    }
     note(&format!(
         "exported {} of {}",
         counted(messages, "message"),
@@ -137,22 +146,19 @@ async fn write(nodes: &Nodes, scope: Scope) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the number of messages.
-async fn write_channel(channel: &Channel<'_>, lines: &mut Lines) -> Result<u64, Error> {
-    let (nodes, head) = (channel.nodes, channel.head().await?.position);
-    let settings: Object = nodes.fetch(&Request::get(&channel.path)).await?.into_body();
+/// Returns the number of messages. Clears `has_rules` if the caller may not read the grants and bans.
+async fn write_channel(channel: &Channel<'_>, lines: &mut Lines, has_rules: &mut bool) -> Result<u64, Error> {
+    let (nodes, cut) = (channel.nodes, history::read(channel).await?);
+    let mut settings: Object = nodes.fetch(&Request::get(&channel.path)).await?.into_body();
     let members: Vec<Object> = match read_list(nodes, &format!("{}/members", channel.path)).await {
         // A cluster without members has no private channels either.
         Err(error) if is_unknown_path(&error) || error.status() == Some(501) => Vec::new(),
         members => members?,
     };
-    let state = state::read(channel).await?;
+    *has_rules &= rules::add(nodes, &channel.path, &members, &mut settings).await?;
     lines.add_object("channel", &settings)?;
     for member in &members {
         lines.add_object("member", member)?;
     }
-    for line in &state {
-        lines.add_object("state", line)?;
-    }
-    history::write(channel, head, lines).await
+    cut.write(lines)
 }

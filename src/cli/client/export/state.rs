@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use accord_raft::machine::Pos;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -17,8 +18,9 @@ pub struct StateLine {
     pub value: Box<RawValue>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct State {
+    pos: String,
     values: BTreeMap<String, Entry>,
 }
 
@@ -27,13 +29,13 @@ struct Entry {
     value: Box<RawValue>,
 }
 
-/// Returns the keys in order. A cluster that does not support state has none.
-pub async fn read(channel: &Channel<'_>) -> Result<Vec<StateLine>, Error> {
+/// Returns the keys in order, and their position. A cluster that does not support state has neither.
+pub async fn read(channel: &Channel<'_>) -> Result<(Vec<StateLine>, Option<Pos>), Error> {
     let request = Request::get(format!("{}/state", channel.path));
-    let values = match channel.nodes.fetch::<State>(&request).await {
-        Err(error) if is_unknown_path(&error) || error.status() == Some(501) => BTreeMap::new(),
-        state => state?.into_body().values,
+    let State { pos, values } = match channel.nodes.fetch::<State>(&request).await {
+        Err(error) if is_unknown_path(&error) || error.status() == Some(501) => State::default(),
+        state => state?.into_body(),
     };
     let line = |(key, Entry { value })| StateLine { key, value };
-    Ok(values.into_iter().map(line).collect())
+    Ok((values.into_iter().map(line).collect(), pos.parse().ok()))
 }

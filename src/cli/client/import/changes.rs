@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::record::Form;
 use super::record::Record;
+use super::record::as_history;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::author_query;
 use crate::cli::client::channel::encoded;
@@ -28,9 +29,10 @@ pub async fn append_text(channel: &Channel<'_>, record: &Record, seq: u64) -> Re
             author_query(Some(&record.username)),
         );
         let request = Request::write(Method::POST, format!("{path}/{action}{author}")).json(&body);
-        let sent = channel.nodes.fetch::<IgnoredAny>(&request).await;
-        sent.map(drop)
-            .map_err(|error| error.context(record.location.to_string()))
+        match channel.nodes.fetch::<IgnoredAny>(&record.mark(request)).await {
+            Err(error) if !error.is_trimmed() => Err(error.context(record.location.to_string())),
+            Ok(_) | Err(_) => Ok(()),
+        }
     };
     let mut rest = record.message.as_str();
     for index in 0_u64.. {
@@ -72,7 +74,7 @@ pub async fn react_and_delete(
                 let (path, key) = (channel.message_path(seq), encoded(key));
                 let path = format!("{path}/reactions/{key}{}", author_query(Some(user)));
                 (
-                    Request::write(Method::PUT, path),
+                    as_history(Request::write(Method::PUT, path)),
                     format!("{location}: the reaction of \"{user}\""),
                 )
             })
@@ -93,7 +95,7 @@ pub async fn react_and_delete(
 
 pub fn delete_request(channel: &Channel<'_>, record: &Record, seq: u64) -> Request {
     let path = channel.message_path(seq) + &author_query(Some(&record.username));
-    Request::write(Method::DELETE, path)
+    record.mark(Request::write(Method::DELETE, path))
 }
 
 /// Sends requests whose order does not matter. Each comes with the context for its error. With `expected`, every
@@ -105,6 +107,8 @@ pub async fn send_all(
 ) -> Result<(), Error> {
     let check = |result: Result<_, Error>| match (result, expected) {
         (Ok(_), None) => Ok(()),
+        // Retention has removed the message since its post.
+        (Err(error), None) if error.is_trimmed() => Ok(()),
         (Ok(_), Some(status)) => Err(Error::Protocol(format!("expected the status {status}"))),
         (Err(error), Some(_)) if error.status() == expected => Ok(()),
         (Err(error), _) => Err(error),

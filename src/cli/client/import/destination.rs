@@ -18,6 +18,8 @@ use sha2::Sha256;
 use uuid::Uuid;
 
 use super::export_file::Section;
+use super::record::as_history;
+use super::retention::Policy;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::author_query;
 use crate::cli::client::directory::List;
@@ -38,14 +40,17 @@ pub struct Assignment {
 
 /// A server or a channel of the cluster.
 #[derive(Deserialize)]
-struct Entry {
+pub struct Entry {
     id: Uuid,
+    pub server_id: Option<Uuid>,
     name: String,
     #[serde(default)]
     private: bool,
     /// The users of a direct conversation.
     #[serde(default)]
-    users: BTreeSet<String>,
+    pub users: BTreeSet<String>,
+    pub retention: Option<Policy>,
+    pub effective_retention: Option<Policy>,
     topic: Option<IgnoredAny>,
     data: Option<IgnoredAny>,
 }
@@ -182,13 +187,13 @@ pub async fn create(
 async fn open_direct(nodes: &Nodes, server: Uuid, users: &[String]) -> Result<Uuid, Error> {
     let acting = author_query(users.first().map(String::as_str));
     let path = format!("{}/{server}/direct{acting}", List::Servers.path());
-    let request = Request::write(Method::POST, path).json(&json!({ "users": users }));
+    let request = as_history(Request::write(Method::POST, path)).json(&json!({ "users": users }));
     Ok(nodes.fetch::<Entry>(&request).await?.into_body().id)
 }
 
 /// Gives a server or a channel the exported topic and data, unless it has its own.
 pub async fn describe(nodes: &Nodes, path: &str, section: &Section) -> Result<(), Error> {
-    let entry: Entry = nodes.fetch(&Request::get(path)).await?.into_body();
+    let entry = Entry::read(nodes, path).await?;
     let description = Description {
         topic: section.topic.as_deref().filter(|_| entry.topic.is_none()),
         data: section.data.as_deref().filter(|_| entry.data.is_none()),
@@ -203,6 +208,17 @@ pub async fn describe(nodes: &Nodes, path: &str, section: &Section) -> Result<()
     Ok(())
 }
 
+pub async fn has_channels(nodes: &Nodes, server: Uuid) -> Result<bool, Error> {
+    let channels: Vec<IgnoredAny> = read_list(nodes, &List::Channels(server).path()).await?;
+    Ok(!channels.is_empty())
+}
+
+impl Entry {
+    pub async fn read(nodes: &Nodes, path: &str) -> Result<Entry, Error> {
+        Ok(nodes.fetch(&Request::get(path)).await?.into_body())
+    }
+}
+
 impl Assignment {
     /// Returns the destination, and creates it if necessary.
     pub async fn open<'a>(&self, nodes: &'a Nodes, server: Uuid) -> Result<Channel<'a>, Error> {
@@ -213,7 +229,7 @@ impl Assignment {
         };
         let channel = Channel::new(nodes, server, id);
         if self.section.private {
-            let entry: Entry = nodes.fetch(&Request::get(&channel.path)).await?.into_body();
+            let entry = Entry::read(nodes, &channel.path).await?;
             if !entry.private {
                 return Err(self.section.location().error(format!(
                     "the exported channel is private, but \"{}\" is public; import it under a new name",

@@ -11,12 +11,14 @@ use std::io::SeekFrom;
 use accord_raft::machine::channel::{InvalidTransaction, STATE_KEY_BYTES_MAX};
 use accord_raft::names::ChannelName;
 use accord_raft::names::ReactionKey;
+use accord_raft::names::Username;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::json::syntax_error;
+use super::members::Roles;
 use super::record::Contents;
 use super::record::DELETED_TEXT;
 use super::record::Form;
@@ -25,15 +27,17 @@ use super::record::Record;
 use super::references;
 use super::report::Remark;
 use super::report::Remarks;
+use super::retention::Policy;
 use super::time;
 use crate::cli::client::error::Error;
 use crate::cli::client::export::FORMAT;
+use crate::cli::client::export::rules::Rule;
 use crate::cli::client::export::state::StateLine;
 use crate::config::Limits;
 use crate::parse::data::parse_value;
 
-/// Fits a streamed message of 1 MiB, even if every byte is escaped.
-const LINE_BYTES_MAX: u64 = 16 << 20;
+/// Fits the line of a server with millions of grants.
+const LINE_BYTES_MAX: u64 = 512 << 20;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 pub trait Source: BufRead + Seek {}
@@ -52,7 +56,7 @@ pub struct Export {
 /// The lines of one channel.
 pub struct Loaded {
     pub contents: Contents,
-    pub members: Vec<String>,
+    pub roles: Roles,
     /// In order of key, with compact values.
     pub state: Vec<StateLine>,
 }
@@ -71,7 +75,14 @@ pub struct Section {
     pub users: Vec<String>,
     pub topic: Option<String>,
     pub data: Option<Box<RawValue>>,
-    pub retention: Option<IgnoredAny>,
+    pub server_id: Option<Uuid>,
+    pub retention: Option<Policy>,
+    pub effective_retention: Option<Policy>,
+    /// The grants and bans of users who are not members.
+    #[serde(default)]
+    pub grants: Vec<Rule>,
+    #[serde(default)]
+    pub bans: Vec<Rule>,
     #[serde(skip)]
     line: usize,
     /// The offset of the next line.
@@ -94,25 +105,6 @@ struct Header {
 struct End {
     #[serde(default)]
     skipped: Vec<IgnoredAny>,
-}
-
-#[derive(Deserialize)]
-struct Member {
-    username: String,
-    allow: Option<Vec<String>>,
-    #[serde(default)]
-    banned: bool,
-}
-
-impl Member {
-    /// Whether adding the user as an ordinary member could give it rights that it did not have.
-    fn is_restricted(&self) -> bool {
-        self.banned || self.allow.is_some() && !self.has("write") && !self.has("manage")
-    }
-
-    fn has(&self, right: &str) -> bool {
-        self.allow.iter().flatten().any(|it| it == right)
-    }
 }
 
 #[derive(Deserialize)]
@@ -232,22 +224,16 @@ impl Export {
         let reader = &mut self.reader;
         reader.source.seek(SeekFrom::Start(section.offset))?;
         (reader.line, reader.offset) = (section.line, section.offset);
-        let (mut contents, mut members, mut counts) = (Contents::default(), Vec::new(), Vec::new());
+        let (mut contents, mut roles, mut counts) = (Contents::default(), Roles::of(section), Vec::new());
         let mut state = BTreeMap::new();
         while let Some(kind) = reader.next()? {
             let location = Location::line(reader.line);
             match kind.as_str() {
-                "member" => match reader.parse::<Member>()? {
-                    member if member.is_restricted() => {
-                        contents.remarks.add(Remark::RestrictedMember, location)
-                    }
-                    member => {
-                        if member.has("manage") {
-                            contents.remarks.add(Remark::Manager, location);
-                        }
-                        members.push(member.username);
-                    }
-                },
+                "member" => {
+    let member = reader.parse()?;
+    reader.check_rule(&member)?;
+    roles.add_member(member);
+}
                 "message" => {
                     let message: Message = reader.parse()?;
                     counts.push(
@@ -292,7 +278,7 @@ impl Export {
             .map(|(key, value)| StateLine { key, value });
         Ok(Loaded {
             contents,
-            members,
+            roles,
             state: state.collect(),
         })
     }
@@ -356,6 +342,7 @@ impl Message {
             data: self.data,
             timestamp: timestamp.transpose()?,
             form,
+            is_history: true,
             ..Record::default()
         });
         Ok(())
@@ -398,7 +385,7 @@ impl Reader {
             }
             (self.line, self.offset) = (self.line + 1, self.offset + length);
             if length == LINE_BYTES_MAX {
-                return Err(self.error("the line is longer than 16 MiB"));
+                return Err(self.error("the line is longer than 512 MiB"));
             }
             if !matches!(self.json(), [] | [0x1a]) {
                 return Ok(Some(self.parse::<Typed>()?.kind));
@@ -417,6 +404,9 @@ impl Reader {
 
     fn section(&self) -> Result<Section, Error> {
         let section: Section = self.parse()?;
+        for rule in section.grants.iter().chain(&section.bans) {
+            self.check_rule(rule)?;
+        }
         // The name of a direct conversation lists its users, and is never stored.
         let name = match section.direct {
             true => section.name,
@@ -431,6 +421,11 @@ impl Reader {
             offset: self.offset,
             ..section
         })
+    }
+
+    fn check_rule(&self, rule: &Rule) -> Result<(), Error> {
+        let name = Username::parse_subject(&rule.username);
+        name.map(drop).map_err(|cause| self.error(cause))
     }
 
     fn error(&self, cause: impl std::fmt::Display) -> Error {

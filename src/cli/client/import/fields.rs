@@ -51,6 +51,11 @@ pub trait Fields {
         None
     }
 
+    /// Returns whether Slack, slackdump or Telegram wrote the record.
+    fn is_from_app(&self) -> bool {
+        false
+    }
+
     /// Returns a trimmed field, unless it is missing or not text.
     fn optional(&self, names: &[&str]) -> Option<String> {
         let text = self.text(names).ok()??;

@@ -8,8 +8,10 @@ use sha2::Digest as _;
 use sha2::Sha256;
 use uuid::Uuid;
 
+use super::present;
+use super::retention;
+use crate::cli::client::channel::check_after;
 use super::record::Contents;
-use super::record::DELETED_TEXT;
 use super::record::Form;
 use super::record::Record;
 use super::report::Remark;
@@ -18,12 +20,13 @@ use crate::cli::client::channel::Channel;
 use crate::cli::client::error::Error;
 use crate::cli::client::http::Request;
 use crate::cli::client::message::Message;
-use crate::cli::client::progress::Progress;
 
 /// The state of an import. Records are identified by their index.
 pub struct Plan<'a> {
     pub records: &'a [Record],
     pub pending: VecDeque<usize>,
+    /// The number of leading records that retention has removed, or would remove at once.
+    pub expired: usize,
     /// The channel's head, for as long as the import is its only writer.
     pub exclusive_head: Option<u64>,
     /// Whether the channel held nothing but the first messages of the file.
@@ -35,8 +38,15 @@ pub struct Plan<'a> {
     remarks: &'a mut Remarks,
     /// The seq after which the import begins.
     base: u64,
-    /// For each record, the id and the seq of its message once it is in the channel.
-    stored: Vec<Option<(Uuid, u64)>>,
+    /// For each record, its message once that is in the channel or has expired.
+    stored: Vec<Option<Stored>>,
+}
+
+/// The id and the seq of a message. Those of an expired one may be unknown.
+#[derive(Clone, Copy, Default)]
+struct Stored {
+    id: Option<Uuid>,
+    seq: Option<u64>,
 }
 
 impl<'a> Plan<'a> {
@@ -50,6 +60,7 @@ impl<'a> Plan<'a> {
             records: &contents.records,
             pending: VecDeque::new(),
             exclusive_head: after.is_none().then_some(head),
+            expired: 0,
             is_prefix: true,
             open_streams: Vec::new(),
             unfinished: Vec::new(),
@@ -57,9 +68,15 @@ impl<'a> Plan<'a> {
             base: after.unwrap_or(0),
             stored: vec![None; contents.records.len()],
         };
-        if plan.base != head {
-            plan.find_present(channel, head).await?;
-        }
+        check_after(plan.base, head)?;
+        let mut messages = present::read(channel, plan.base, head).await?;
+        let cutoff_ms = match plan.records.first().and_then(|it| it.timestamp) {
+            Some(_) => retention::cutoff_ms(channel).await?,
+            None => 0,
+        };
+        messages.retain(|message| message.timestamp >= cutoff_ms);
+        plan.skip_expired(&messages, cutoff_ms);
+        plan.find_present(&messages);
         plan.is_prefix &= plan.base == 0;
         let all = 0..plan.records.len();
         plan.pending = all.filter(|index| plan.stored[*index].is_none()).collect();
@@ -91,15 +108,22 @@ impl<'a> Plan<'a> {
         let record = &self.records[index];
         let mut post = record.post();
         if let Some(parent) = record.parent {
-            post.reply_to = Some(self.stored[parent]?.0);
+            post.reply_to = self.stored[parent]?.id;
         }
         if let Some(root) = record.root {
-            post.thread = Some(self.stored[root]?.1);
+            post.thread = self.stored[root]?.seq;
         }
         // Every run derives the same key, because a post of an interrupted run may still be in flight.
         let digest = HEXLOWER.encode(&Sha256::digest(&record.message)[..8]);
         let key = format!("import-{}-{index}-{digest}", self.base);
-        Some(channel.post_request(&key, &post))
+        Some(record.mark(channel.post_request(&key, &post)))
+    }
+
+    /// Detaches the thread of the first pending record from its trimmed root, which a cluster below feature level 11
+    /// requires. Returns whether the record had a root.
+    pub fn forget_root(&mut self) -> bool {
+        let root = self.records[self.pending[0]].root;
+        root.and_then(|root| self.stored[root].as_mut()?.seq.take()).is_some()
     }
 
     /// Marks the first pending record as written, as `message`.
@@ -109,13 +133,21 @@ impl<'a> Plan<'a> {
             .pop_front()
             .expect("only pending records are posted");
         self.store(index, message);
+        let record = &self.records[index];
+        let lacks_id = |parent: usize| self.stored[parent].is_some_and(|it| it.id.is_none());
+        if record.parent.is_some_and(lacks_id) {
+            self.remarks.add(Remark::UnknownParent, record.location);
+        }
+        if record.root.is_some() && message.thread().is_none() {
+            self.remarks.add(Remark::UnknownRoot, record.location);
+        }
         self.exclusive_head = self.exclusive_head.map(|_| message.seq);
     }
 
     /// Links a record to its message, and notes what the message lacks.
     fn store(&mut self, index: usize, message: &Message) {
         let record = &self.records[index];
-        self.stored[index] = Some((message.id, message.seq));
+        self.stored[index] = Some(Stored { id: Some(message.id), seq: Some(message.seq) });
         if record.is_streamed() && message.is_streaming() {
             self.open_streams.push((record, message.seq));
         } else if record.is_streamed() && message.message != record.message {
@@ -131,9 +163,30 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Skips the records that are too old for the channel, and those that it has trimmed since an earlier run.
+    fn skip_expired(&mut self, messages: &[Message], cutoff_ms: u64) {
+        let records = self.records;
+        let too_old = records.partition_point(|it| it.timestamp.is_some_and(|time_ms| time_ms < cutoff_ms));
+        let trimmed = messages.first().map_or(0, |first| first.seq - 1 - self.base) as usize;
+        let starts = too_old..=records.len().min(too_old + trimmed);
+        let start = present::find_start(records, messages, too_old.max(trimmed), starts.clone());
+        self.expired = match (start, self.exclusive_head) {
+            (None, None) => present::find_first(records, messages, starts).unwrap_or(too_old),
+            _ => start.unwrap_or(too_old),
+        };
+        for (index, record) in records[..self.expired].iter().enumerate() {
+            // The import was the only writer, so these records had consecutive seqs.
+            let is_known = start.is_some() && self.exclusive_head.is_some() && index >= too_old;
+            let seq = is_known.then(|| messages[0].seq - (self.expired - index) as u64);
+            self.stored[index] = Some(Stored { id: None, seq });
+            self.remarks.add(Remark::Expired, record.location);
+        }
+    }
+
     /// Finds the records that are in the channel. Each message matches at most one record, so repeated texts are
     /// all imported.
-    async fn find_present(&mut self, channel: &Channel<'_>, head: u64) -> Result<(), Error> {
+    fn find_present(&mut self, messages: &[Message]) {
+if messages.is_empty() { return; }
         let records = self.records;
         let mut by_text: HashMap<_, Vec<usize>> = HashMap::new();
         let mut streamed: HashMap<&str, Vec<usize>> = HashMap::new();
@@ -144,9 +197,7 @@ impl<'a> Plan<'a> {
                 streamed.entry(&record.username).or_default().push(index);
             }
         }
-        let (base, mut compared) = (self.base, 0);
-        let mut progress = Progress::new("compared", head.saturating_sub(base));
-        let compare = async |message: Message| {
+        for (expected, message) in (self.expired..).zip(messages) {
             let first_missing = |indexes: Option<&mut Vec<usize>>| {
                 let indexes = indexes?;
                 while indexes
@@ -155,34 +206,19 @@ impl<'a> Plan<'a> {
                 {}
                 indexes.last().copied()
             };
-            let text = match message.field("deleted") == true {
-                true => DELETED_TEXT,
-                false => &message.message,
-            };
+            let text = present::posted_text(message);
             let may_be_partial = message.is_streaming() || message.field("interrupted") == true;
             let index = first_missing(streamed.get_mut(message.username.as_str()))
                 .filter(|index| may_be_partial && records[*index].message.starts_with(text))
                 .or_else(|| first_missing(by_text.get_mut(&fingerprint(&message.username, text))));
             if let Some(index) = index {
-                self.store(index, &message);
+                self.store(index, message);
             }
-            self.is_prefix &= index == Some(compared);
-            compared += 1;
-            progress.update(compared as u64);
-            Ok(())
-        };
-        channel.read(base, head, compare).await
+            self.is_prefix &= index == Some(expected);
+        }
     }
 }
 
-/// Ignores the space in front of a command, which only some runs add.
-fn fingerprint(username: &str, message: &str) -> [u8; 32] {
-    let command = message
-        .strip_prefix(' ')
-        .filter(|text| text.starts_with('/'));
-    let hash = Sha256::new().chain_update(username.len().to_le_bytes());
-    hash.chain_update(username)
-        .chain_update(command.unwrap_or(message))
-        .finalize()
-        .into()
+fn fingerprint<'a>(username: &'a str, text: &'a str) -> (&'a str, &'a str) {
+    (username, present::unescaped(text))
 }

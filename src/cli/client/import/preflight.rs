@@ -17,7 +17,7 @@ use crate::cli::client::message::Post;
 /// No channel reaches this seq.
 const UNUSED_SEQ: u64 = u64::MAX;
 
-/// Checks the size limit, the range of timestamps, the rights, and that no author is banned. It sends no request
+/// Checks the size limit, the range of timestamps, the rights, and that no ban refuses an author. It sends no request
 /// for the users in `absent`, whom the channel does not admit yet.
 pub async fn check(
     channel: &Channel<'_>,
@@ -37,7 +37,7 @@ pub async fn check(
     let probe = |record: &Record, post: Post<'_>| {
         let request = channel.post_request(&Uuid::now_v7().to_string(), &post);
         let request = request.header("if-match", format!("\"{UNUSED_SEQ}\""));
-        (request, record.location.to_string())
+        (record.mark(request), record.location.to_string())
     };
     let admitted = pending
         .clone()

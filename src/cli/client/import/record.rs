@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 
 use super::report::Remarks;
 use crate::cli::client::error::Error;
+use crate::cli::client::http::Request;
 use crate::cli::client::message::Post;
 
 /// The text of a deleted message, from its post until the import deletes it. Replies need it in between, because
@@ -36,6 +37,10 @@ pub struct Record {
     /// Each key and its users, in order of first use.
     pub reactions: Vec<(String, BTreeSet<String>)>,
     pub form: Form,
+    /// Whether the record is from an export or keeps its time. Its users may have been banned since.
+    pub is_history: bool,
+    /// Whether Slack, slackdump or Telegram wrote the record.
+    pub is_from_app: bool,
 }
 
 /// The way in which a message is written.
@@ -80,6 +85,11 @@ impl Record {
             timestamp: self.timestamp,
             ..Post::default()
         }
+    }
+
+    /// Marks a write of this record as history, if it is.
+    pub fn mark(&self, request: Request) -> Request {
+        if self.is_history { as_history(request) } else { request }
     }
 
     /// Returns the author, and the users who have reacted.
@@ -129,6 +139,11 @@ impl fmt::Display for Location {
             Some(item) => write!(formatter, "item {item} of the list from line {}", self.line),
         }
     }
+}
+
+/// Lets a write pass the bans of the user for whom it acts.
+pub fn as_history(request: Request) -> Request {
+    request.header("accord-import", "true")
 }
 
 /// Counts line breaks: LF, CR or CRLF.

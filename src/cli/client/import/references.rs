@@ -88,13 +88,13 @@ impl<'a> Ids<'a> {
             (Some(parent), _) => return Ok(Some(*parent)),
             // In Slack, the root of a thread names itself.
             (None, Some(own)) if *own == index => {}
-            (None, Some(later)) => {
+            (None, Some(later)) if !record.is_from_app => {
                 return Err(failed(format!(
                     "names a later message, {}; sort the file with the oldest message first",
                     self.records[*later].location
                 )));
             }
-            (None, None) => remarks.add(Remark::UnknownParent, record.location),
+            (None, _) => remarks.add(Remark::UnknownParent, record.location),
         }
         Ok(None)
     }

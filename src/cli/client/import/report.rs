@@ -38,6 +38,14 @@ pub enum Remark {
     DirectInUse,
     NotExported,
     State,
+    Expired,
+    Bans,
+    Grants,
+    Merged,
+    UnknownAuthor,
+    LongName,
+    Namesake,
+    TimeRaised,
 }
 
 /// The number of records with each remark, and the first of them.
@@ -107,10 +115,10 @@ impl Remark {
                 "the text is incomplete, because an earlier run stopped in the middle of it"
             }
             Remark::Retention => {
-                "the retention policy is not applied, because it deletes messages; `accord settings` sets it"
+                "the retention policy is not applied, so the destination keeps its own; `accord settings` changes it"
             }
             Remark::RestrictedMember => {
-                "the member is not added, because it was banned or could only read"
+                "the member is not added, because its ban or read-only grant needs a token with manage"
             }
             Remark::Members => "the members are not added, because the channel is already in use",
             Remark::State => "the state is not imported, because the channel is already in use",
@@ -118,6 +126,14 @@ impl Remark {
             Remark::DirectInUse => {
                 "the direct conversation is skipped, because its users already have one with other messages"
             }
+            Remark::Expired => "skipped, because the channel's retention policy does not keep it",
+            Remark::Bans => "a ban or block is not imported; that needs an unused destination and a token with manage",
+            Remark::Grants => "grants are not imported; that needs an unused destination and a token with manage",
+            Remark::Merged => "the record repeats or changes another message, and is merged with it",
+            Remark::UnknownAuthor => "the author becomes \"unknown\"; --user gives another name",
+            Remark::LongName => "the author's name is too long, and is cut off",
+            Remark::Namesake => "several Telegram users have the author's name, so each gets their id appended",
+            Remark::TimeRaised => "the message gets the previous one's time, because its own is earlier",
             Remark::NotExported => {
                 "a channel is missing, because the export could not read it; this line has its id"
             }
@@ -178,6 +194,9 @@ impl Summary {
         }
         if self.already_present > 0 {
             text += &format!("; {} already in the channel", self.already_present);
+        }
+        if let Some(expired) = self.remarks.get(&Remark::Expired) {
+            text += &format!("; {expired} expired");
         }
         if self.without_text > 0 {
             text += &format!("; {} without text skipped", self.without_text);

@@ -7,6 +7,7 @@ use accord_raft::names::USERNAME_CHARS_MAX;
 use accord_raft::names::Username;
 
 use super::fields::Fields;
+use super::fields::MESSAGE_NAMES;
 use super::record::Contents;
 use super::report::Remark;
 
@@ -40,6 +41,19 @@ impl Converter {
         {
             self.names.insert(user, name);
         }
+    }
+
+    /// Learns a name from an item of `users.json`. Returns whether the record is such an item.
+    pub fn add_user(&mut self, fields: &impl Fields) -> bool {
+        let is_user = |id: &String| {
+            id.starts_with(['U', 'W']) && fields.has(&["profile"]) && !fields.has(MESSAGE_NAMES)
+        };
+        let Some(id) = fields.optional(&["id"]).filter(is_user) else {
+            return false;
+        };
+        let name = fields.optional(&["name"]).filter(|name| Username::parse(name).is_ok());
+        self.names.extend(name.map(|name| (id, name)));
+        true
     }
 
     pub fn add_record(&mut self, fields: &impl Fields) {
@@ -88,7 +102,7 @@ impl Converter {
 }
 
 /// Appends the id to each name that several users have. Returns the ids of those users.
-fn separate_namesakes(names: &mut HashMap<String, String>) -> HashSet<String> {
+pub fn separate_namesakes(names: &mut HashMap<String, String>) -> HashSet<String> {
     let mut counts: HashMap<String, usize> = HashMap::new();
     for name in names.values() {
         *counts.entry(name.clone()).or_default() += 1;

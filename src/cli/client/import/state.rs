@@ -32,7 +32,7 @@ pub async fn missing<'a>(
     if exported.is_empty() {
         return Ok(Some(exported));
     }
-    let present = state::read(channel).await?;
+    let (present, _) = state::read(channel).await?;
     let is_same =
         |(a, b): (&StateLine, &StateLine)| a.key == b.key && a.value.get() == b.value.get();
     let rest = exported.get(present.len()..);

@@ -70,10 +70,12 @@ fn an_import_keeps_a_channel_private_and_gives_no_member_more_rights() {
 
         assert_eq!(listed(&it.user(1, "eve"), &private.server).await.len(), 1);
         let channel = listed(&it.user(1, "ada"), &private.server).await.remove(1);
-        assert_eq!(
-            members(&it.admin, &ChannelRef { channel, ..private }).await,
-            ["ada"]
-        );
+        let copy = ChannelRef { channel, ..private };
+        assert_eq!(members(&it.admin, &copy).await, ["ada", "eve", "reader"]);
+        for user in ["eve", "reader"] {
+            let posted = it.user(1, user).post(&copy, user, "no").await;
+            assert_eq!(posted.unwrap_err().status(), Some(403));
+        }
     });
 }
 

@@ -21,6 +21,7 @@ fn load(bytes: &[u8], keeps_times: bool) -> Result<Contents, Error> {
         Settings {
             default_user,
             keeps_times,
+            chat: None,
         },
     )? {
         Input::Messages(contents) => Ok(contents),

@@ -1,0 +1,60 @@
+//! Gives the destination its exported retention policy, and finds the time before which messages have expired.
+
+use std::num::NonZeroU64;
+use std::time::UNIX_EPOCH;
+
+use reqwest::Method;
+use reqwest::header::DATE;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::destination::Entry;
+use super::export_file::Section;
+use crate::cli::client::channel::Channel;
+use crate::cli::client::error::Error;
+use crate::cli::client::export::rules::is_refused;
+use crate::cli::client::http::Request;
+use crate::cli::client::nodes::Nodes;
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Policy {
+    max_age_ms: Option<NonZeroU64>,
+    max_messages: Option<NonZeroU64>,
+}
+
+/// Sets the exported policy of a destination that has no messages, unless it has its own or the caller may not.
+pub async fn restore(nodes: &Nodes, path: &str, section: &Section) -> Result<(), Error> {
+    let entry = Entry::read(nodes, path).await?;
+    // A channel that moves to a server without a policy keeps the one that it inherited.
+    let has_moved = entry.server_id != section.server_id && entry.effective_retention.is_none();
+    let inherited = section.effective_retention.filter(|_| has_moved);
+    let (Some(policy), None) = (section.retention.or(inherited), entry.retention) else {
+        return Ok(());
+    };
+    let request = Request::write(Method::PATCH, path).json(&json!({ "retention": policy }));
+    match nodes.fetch::<IgnoredAny>(&request).await {
+        Err(error) if !is_refused(&error) => Err(error.context("the retention policy")),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns whether the export has a policy that does not apply to the destination.
+pub async fn differs(nodes: &Nodes, path: &str, section: &Section) -> Result<bool, Error> {
+    let Some(exported) = section.retention.or(section.effective_retention) else {
+        return Ok(false);
+    };
+    let entry = Entry::read(nodes, path).await?;
+    Ok(entry.retention.or(entry.effective_retention) != Some(exported))
+}
+
+/// Returns the oldest timestamp that the channel keeps. It uses the node's clock, because this machine's may be wrong.
+pub async fn cutoff_ms(channel: &Channel<'_>) -> Result<u64, Error> {
+    let response = channel.nodes.fetch::<Entry>(&Request::get(&channel.path)).await?;
+    let cutoff_ms = || {
+        let age_ms = response.body().effective_retention?.max_age_ms?;
+        let now = httpdate::parse_http_date(response.headers().get(DATE)?.to_str().ok()?).ok()?;
+        (now.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1_000).checked_sub(age_ms.get())
+    };
+    Ok(cutoff_ms().unwrap_or(0))
+}
