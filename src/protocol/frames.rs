@@ -1,8 +1,8 @@
 //! Encodes the frames that a node sends. Message, agent and presence frames are not here: they are encoded
 //! once for all sockets.
 
-use accord_raft::ChannelEra;
 use accord_raft::ChangeReceipt;
+use accord_raft::ChannelEra;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;

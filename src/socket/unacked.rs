@@ -11,10 +11,10 @@ use std::task::Poll;
 use std::task::Waker;
 use std::task::ready;
 
+use accord_raft::ChangeReceipt;
 use accord_raft::PendingChange;
 use accord_raft::Position;
 use accord_raft::PostResult;
-use accord_raft::ChangeReceipt;
 use futures_util::future::BoxFuture;
 
 use crate::ops::change;

@@ -35,8 +35,8 @@ use crate::messages::encode_response;
 use crate::moves;
 use crate::query;
 use crate::query::QueryRequest;
-use crate::retention::preview;
 use crate::recovery::survivors;
+use crate::retention::preview;
 use crate::status::StatusResponse;
 use crate::vitals::report::Report;
 

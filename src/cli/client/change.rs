@@ -91,7 +91,10 @@ pub async fn delete(nodes: &Nodes, _: Output, options: DeleteOptions) -> Result<
 }
 
 pub async fn react(nodes: &Nodes, _: Output, options: ReactOptions) -> Result<(), Error> {
-    let (rest, user) = (format!("/reactions/{}", encoded(&options.key)), options.author.name()?);
+    let (rest, user) = (
+        format!("/reactions/{}", encoded(&options.key)),
+        options.author.name()?,
+    );
     let path = options.target.path(nodes, &rest, user).await?;
     let method = match options.remove {
         true => Method::DELETE,

@@ -47,9 +47,15 @@ impl ChannelName {
     }
 
     /// Like `resolve`, but also finds the private channels of the user for whom the caller acts.
-    pub async fn resolve_for<'a>(&self, nodes: &'a Nodes, user: Option<&str>) -> Result<Channel<'a>, Error> {
+    pub async fn resolve_for<'a>(
+        &self,
+        nodes: &'a Nodes,
+        user: Option<&str>,
+    ) -> Result<Channel<'a>, Error> {
         let server = List::Servers.resolve(nodes, &self.server).await?;
-        let id = List::Channels(server).resolve_for(nodes, &self.channel, user).await?;
+        let id = List::Channels(server)
+            .resolve_for(nodes, &self.channel, user)
+            .await?;
         Ok(Channel::new(nodes, server, id))
     }
 }

@@ -96,7 +96,12 @@ impl List {
     }
 
     /// Like `resolve`, but also finds the private channels of the user for whom the caller acts.
-    pub async fn resolve_for(self, nodes: &Nodes, name_or_id: &str, user: Option<&str>) -> Result<Uuid, Error> {
+    pub async fn resolve_for(
+        self,
+        nodes: &Nodes,
+        name_or_id: &str,
+        user: Option<&str>,
+    ) -> Result<Uuid, Error> {
         if let Ok(id) = name_or_id.parse::<uuid::fmt::Hyphenated>() {
             return Ok(id.into_uuid());
         }
@@ -152,7 +157,12 @@ impl List {
         Ok(())
     }
 
-    async fn find(self, nodes: &Nodes, name: &str, user: Option<&str>) -> Result<Option<Entry>, Error> {
+    async fn find(
+        self,
+        nodes: &Nodes,
+        name: &str,
+        user: Option<&str>,
+    ) -> Result<Option<Entry>, Error> {
         // Server and channel names are both stored trimmed and NFC-normalized.
         let Ok(name) = ServerName::parse(name) else {
             return Ok(None);

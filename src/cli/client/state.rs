@@ -99,7 +99,7 @@ async fn print_state(
     channel: &Channel<'_>,
     output: Output,
     prefix: Option<&str>,
-user: Option<&str>,
+    user: Option<&str>,
 ) -> Result<(), Error> {
     let query = (parameter("prefix", prefix) + &parameter("username", user)).replacen('&', "?", 1);
     let request = Request::get(format!("{}/state{query}", channel.path));

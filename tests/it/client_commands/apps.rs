@@ -8,7 +8,10 @@ use crate::support::{run, shared};
 async fn check(flags: &str, file: &str, expected: &[&str]) {
     let room = Room::new(shared().await).await;
     for _ in 0..2 {
-        stdout(room.run(&format!("import - --keep-times{flags}"), file).await);
+        stdout(
+            room.run(&format!("import - --keep-times{flags}"), file)
+                .await,
+        );
         assert_eq!(room.transcript().await, expected);
     }
 }
@@ -30,19 +33,43 @@ fn every_text_of_a_slack_export_arrives_once() {
     let day = json!([
         slack(1, json!({ "user": "U1", "text": "typo" })),
         slack(2, json!({ "user": "U1", "files": [{ "id": "F1" }] })),
-        slack(3, json!({ "subtype": "file_comment", "text": "good", "comment": { "user": "U1" } })),
-        slack(4, json!({ "bot_id": "B1", "text": "", "attachments": [{ "title": "Build", "text": "passed" }] })),
-        slack(5, json!({ "bot_profile": { "name": "bot" }, "blocks": [{ "type": "rich_text", "elements": [line] }] })),
-        slack(6, json!({ "subtype": "message_changed", "user": "U1", "text": "fixed", "original_ts": ts(1) })),
+        slack(
+            3,
+            json!({ "subtype": "file_comment", "text": "good", "comment": { "user": "U1" } })
+        ),
+        slack(
+            4,
+            json!({ "bot_id": "B1", "text": "", "attachments": [{ "title": "Build", "text": "passed" }] })
+        ),
+        slack(
+            5,
+            json!({ "bot_profile": { "name": "bot" }, "blocks": [{ "type": "rich_text", "elements": [line] }] })
+        ),
+        slack(
+            6,
+            json!({ "subtype": "message_changed", "user": "U1", "text": "fixed", "original_ts": ts(1) })
+        ),
         slack(7, json!({ "user": "U1", "text": "secret" })),
-        slack(8, json!({ "subtype": "message_deleted", "deleted_ts": ts(7) })),
+        slack(
+            8,
+            json!({ "subtype": "message_deleted", "deleted_ts": ts(7) })
+        ),
         slack(9, json!({ "text": "notice" })),
         slack(10, json!({ "user": "U1", "text": long })),
-        slack(11, json!({ "subtype": "message_changed", "message": slack(0, json!({ "user": "U1", "text": "early" })) })),
+        slack(
+            11,
+            json!({ "subtype": "message_changed", "message": slack(0, json!({ "user": "U1", "text": "early" })) })
+        ),
     ]);
     run(120, async move {
         let expected = [
-            "ada: early", "ada: fixed", "ada: good", "B1: Build\npassed", "bot: hi @ada", "unknown: notice", &format!("ada: {long}"),
+            "ada: early",
+            "ada: fixed",
+            "ada: good",
+            "B1: Build\npassed",
+            "bot: hi @ada",
+            "unknown: notice",
+            &format!("ada: {long}"),
         ];
         check("", &format!("{users}{day}"), &expected).await;
     });
@@ -50,14 +77,29 @@ fn every_text_of_a_slack_export_arrives_once() {
 
 #[test]
 fn the_threads_of_slackdump_arrive_in_order_of_time() {
-    let in_thread = |second, text: &str| slack(second, json!({ "user": "U1", "text": text, "thread_ts": ts(1) }));
+    let in_thread = |second, text: &str| {
+        slack(
+            second,
+            json!({ "user": "U1", "text": text, "thread_ts": ts(1) }),
+        )
+    };
     let mut root = in_thread(1, "root");
-    root["slackdump_thread_replies"] = json!([root, in_thread(3, "reply"), in_thread(4, "broadcast")]);
-    let between = slack(2, json!({ "user": "U2", "text": "between", "blocks": null }));
-    let dump = json!({ "channel_id": "C1", "messages": [root, between, in_thread(4, "broadcast")] });
+    root["slackdump_thread_replies"] =
+        json!([root, in_thread(3, "reply"), in_thread(4, "broadcast")]);
+    let between = slack(
+        2,
+        json!({ "user": "U2", "text": "between", "blocks": null }),
+    );
+    let dump =
+        json!({ "channel_id": "C1", "messages": [root, between, in_thread(4, "broadcast")] });
     run(120, async move {
         let file = format!("{dump}{}", json!({ "channel_id": "C1", "messages": null }));
-        check("", &file, &["U1: root", "U2: between", "U1: reply", "U1: broadcast"]).await;
+        check(
+            "",
+            &file,
+            &["U1: root", "U2: between", "U1: reply", "U1: broadcast"],
+        )
+        .await;
     });
 }
 
@@ -82,7 +124,10 @@ fn every_text_of_a_telegram_chat_arrives() {
     let account = json!({ "chats": { "list": [{ "id": 2, "messages": [] }, chat] } }).to_string();
     run(120, async move {
         let expected = [
-            "Al-user1: read this (https://a.example)!", "Al-user2: quote", "user3: gone", "Bo: Tea?\nyes",
+            "Al-user1: read this (https://a.example)!",
+            "Al-user2: quote",
+            "user3: gone",
+            "Bo: Tea?\nyes",
             &format!("{}: long", "é".repeat(64)),
         ];
         check("", &chat.to_string(), &expected).await;

@@ -303,7 +303,9 @@ fn a_server_is_copied_with_all_its_channels_across_a_failover() {
         for _ in 0..2 {
             stdout(typed(&cluster, "import Copy -", &file).await);
         }
-        assert!(stdout(typed(&cluster, "export Copy", "").await).contains(r#""max_messages":9999"#));
+        assert!(
+            stdout(typed(&cluster, "export Copy", "").await).contains(r#""max_messages":9999"#)
+        );
         let copy = &lines(&stdout(typed(&cluster, "settings Copy --json", "").await))[0];
         assert_eq!(copy["topic"], "all");
         let copy = copy["id"].as_str().unwrap();

@@ -20,10 +20,17 @@ const DAY_MS: u64 = 86_400_000;
 async fn with_keys() -> (Cluster, Api) {
     let key = |key: &str, right: &str| {
         let sha256 = HEXLOWER.encode(&Sha256::digest(key));
-        format!("[[api_key]]\nname = '{right}'\nsha256 = '{sha256}'\nallow = ['read', '{right}', 'impersonate']\n")
+        format!(
+            "[[api_key]]\nname = '{right}'\nsha256 = '{sha256}'\nallow = ['read', '{right}', 'impersonate']\n"
+        )
     };
-    let extra = key(ADMIN, "manage") + &key(BACKEND, "write") + "[auth]\n[rates]\nenabled = false\n";
-    let cluster = Cluster::prepare(ClusterOptions { extra, ..options(1) }).unwrap();
+    let extra =
+        key(ADMIN, "manage") + &key(BACKEND, "write") + "[auth]\n[rates]\nenabled = false\n";
+    let cluster = Cluster::prepare(ClusterOptions {
+        extra,
+        ..options(1)
+    })
+    .unwrap();
     cluster.start_node(1).unwrap();
     cluster.wait_all_ready().await.unwrap();
     let api = cluster.api(1).with_token(Some(ADMIN));
@@ -36,7 +43,11 @@ async fn as_admin(cluster: &Cluster, line: &str, input: &str) -> Output {
 }
 
 async fn call(api: &Api, method: &str, path: &str, body: Value) -> Value {
-    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
     let headers = [("content-type", "application/json"), IMPORT];
     let answer = api.send(method, path, &headers, body).await.unwrap();
     assert!(answer.status < 300, "{method} {path}: {}", answer.text());
@@ -45,7 +56,10 @@ async fn call(api: &Api, method: &str, path: &str, body: Value) -> Value {
 
 async fn post_status(api: &Api, channel: &ChannelRef, user: &str, headers: &[(&str, &str)]) -> u16 {
     let post = json!({ "username": user, "message": "again" });
-    api.post_json(&channel.messages(), &post, headers).await.unwrap().status
+    api.post_json(&channel.messages(), &post, headers)
+        .await
+        .unwrap()
+        .status
 }
 
 /// Returns the lines of an export without ids, positions and the order of reactions.
@@ -63,11 +77,17 @@ fn comparable(export: &str) -> Vec<Value> {
 fn a_deleted_server_returns_with_all_its_restrictions() {
     run(180, async {
         let (cluster, api) = with_keys().await;
-        let server = format!("/api/servers/{}", api.create_server("Team").await.unwrap().id);
+        let server = format!(
+            "/api/servers/{}",
+            api.create_server("Team").await.unwrap().id
+        );
         let mut paths = Vec::new();
         for (route, body) in [
             ("channels", json!({ "name": "open" })),
-            ("channels", json!({ "name": "board", "private": true, "members": ["ada", "eve"] })),
+            (
+                "channels",
+                json!({ "name": "board", "private": true, "members": ["ada", "eve"] }),
+            ),
             ("direct?username=ada", json!({ "users": ["eve"] })),
             ("direct?username=ada", json!({ "users": ["eve", "zoe"] })),
         ] {
@@ -76,7 +96,11 @@ fn a_deleted_server_returns_with_all_its_restrictions() {
             for (method, rest, body) in [
                 ("POST", "", json!({ "username": "ada", "message": "hello" })),
                 ("POST", "", json!({ "username": "eve", "message": "spam" })),
-                ("POST", "", json!({ "username": "eve", "message": "half", "streaming": true })),
+                (
+                    "POST",
+                    "",
+                    json!({ "username": "eve", "message": "half", "streaming": true }),
+                ),
                 ("POST", "/3/stop", json!({})),
                 ("PUT", "/1/reactions/x?username=eve", Value::Null),
                 ("DELETE", "/2", Value::Null),
@@ -91,16 +115,34 @@ fn a_deleted_server_returns_with_all_its_restrictions() {
             call(&api, "POST", &format!("{open}/messages"), post).await;
         }
         for (path, user) in [
-            ("/api", "outlaw"), (&server, "troll"), (open, "eve"), (board, "eve"), (board, "stranger"),
-            (pair, "eve?username=ada"), (pair, "ada?username=eve"),
+            ("/api", "outlaw"),
+            (&server, "troll"),
+            (open, "eve"),
+            (board, "eve"),
+            (board, "stranger"),
+            (pair, "eve?username=ada"),
+            (pair, "ada?username=eve"),
         ] {
             call(&api, "PUT", &format!("{path}/bans/{user}"), Value::Null).await;
         }
-        for (path, right) in [(&server, "manage"), (open, "write"), (board, "read"), (board, "manage")] {
-            call(&api, "PUT", &format!("{path}/grants/may-{right}"), json!({ "allow": [right] })).await;
+        for (path, right) in [
+            (&server, "manage"),
+            (open, "write"),
+            (board, "read"),
+            (board, "manage"),
+        ] {
+            call(
+                &api,
+                "PUT",
+                &format!("{path}/grants/may-{right}"),
+                json!({ "allow": [right] }),
+            )
+            .await;
         }
         for (path, policy) in [
-            (&server, json!({ "max_age_ms": DAY_MS })), (board, json!({})), (pair, json!({ "max_messages": 9 })),
+            (&server, json!({ "max_age_ms": DAY_MS })),
+            (board, json!({})),
+            (pair, json!({ "max_messages": 9 })),
         ] {
             call(&api, "PATCH", path, json!({ "retention": policy })).await;
         }
@@ -120,17 +162,41 @@ fn a_deleted_server_returns_with_all_its_restrictions() {
         let open = named(&api, &server, "open").await.remove(0);
         for user in ["eve", "troll", "outlaw"] {
             assert_eq!(post_status(&api, &open, user, &[]).await, 403);
-            assert_eq!(post_status(&api.with_token(Some(BACKEND)), &open, user, &[IMPORT]).await, 403);
+            assert_eq!(
+                post_status(&api.with_token(Some(BACKEND)), &open, user, &[IMPORT]).await,
+                403
+            );
         }
         assert_eq!(post_status(&api, &open, "eve", &[IMPORT]).await, 403);
 
         // A repeat undoes no later decision.
         let board = named(&api, &server, "board").await.remove(0).path();
-        call(&api, "DELETE", &format!("{board}/bans/stranger"), Value::Null).await;
-        call(&api, "PUT", &format!("{board}/grants/ada"), json!({ "allow": ["read"] })).await;
-        call(&api, "DELETE", &format!("/api/servers/{server}/grants/may-manage"), Value::Null).await;
+        call(
+            &api,
+            "DELETE",
+            &format!("{board}/bans/stranger"),
+            Value::Null,
+        )
+        .await;
+        call(
+            &api,
+            "PUT",
+            &format!("{board}/grants/ada"),
+            json!({ "allow": ["read"] }),
+        )
+        .await;
+        call(
+            &api,
+            "DELETE",
+            &format!("/api/servers/{server}/grants/may-manage"),
+            Value::Null,
+        )
+        .await;
         let changed = stdout(as_admin(&cluster, "export Team", "").await);
-        assert_eq!(lines(&stdout(import().await))[0]["remarks"], json!({ "bans": 1, "grants": 1 }));
+        assert_eq!(
+            lines(&stdout(import().await))[0]["remarks"],
+            json!({ "bans": 1, "grants": 1 })
+        );
         assert_eq!(stdout(as_admin(&cluster, "export Team", "").await), changed);
     });
 }
@@ -143,7 +209,9 @@ fn a_killed_import_keeps_its_bans_and_is_completed_by_the_next() {
         let channel = json!({ "type": "channel", "id": server, "name": "board", "private": true });
         let mut all = vec![json!({ "type": "export", "format": 1 }), channel];
         all.push(json!({ "type": "member", "username": "eve", "banned": true }));
-        all.extend((0..100).map(|it| json!({ "type": "member", "username": format!("u{it}"), "allow": ["read"] })));
+        all.extend((0..100).map(
+            |it| json!({ "type": "member", "username": format!("u{it}"), "allow": ["read"] }),
+        ));
         all.extend((1..=200).map(|seq| {
             json!({ "type": "message", "id": format!("m{seq}"), "seq": seq, "timestamp": 1, "username": "eve", "message": "x" })
         }));
@@ -151,7 +219,13 @@ fn a_killed_import_keeps_its_bans_and_is_completed_by_the_next() {
         let file: String = all.iter().map(|line| format!("{line}\n")).collect();
         let count = async |list: &str| match named(&api, &server, "board").await.pop() {
             Some(board) => {
-                let items = call(&api, "GET", &format!("{}/{list}?limit=1000", board.path()), Value::Null).await;
+                let items = call(
+                    &api,
+                    "GET",
+                    &format!("{}/{list}?limit=1000", board.path()),
+                    Value::Null,
+                )
+                .await;
                 items.as_array().unwrap().len()
             }
             None => 0,
@@ -165,7 +239,14 @@ fn a_killed_import_keeps_its_bans_and_is_completed_by_the_next() {
             assert_eq!(post_status(&api, &board, "eve", &[]).await, 403);
         }
         stdout(as_admin(&cluster, "import Team -", &file).await);
-        assert_eq!([count("messages").await, count("members").await, count("bans").await], [200, 101, 1]);
+        assert_eq!(
+            [
+                count("messages").await,
+                count("members").await,
+                count("bans").await
+            ],
+            [200, 101, 1]
+        );
     });
 }
 
@@ -186,10 +267,12 @@ fn an_import_resumes_after_retention_has_removed_its_first_messages() {
         let start_ms = now["timestamp"].as_u64().unwrap() - 60 * DAY_MS - DAY_MS / 2;
         // One message a day. The texts repeat, and the threads outlive their roots.
         let file = |count: u64| -> String {
-            let line = |seq| json!({
-                "seq": seq, "username": "ada", "message": format!("m{}", seq % 2), "timestamp": start_ms + seq * DAY_MS,
-                "thread": (seq % 10 == 0).then(|| seq - 9),
-            });
+            let line = |seq| {
+                json!({
+                    "seq": seq, "username": "ada", "message": format!("m{}", seq % 2), "timestamp": start_ms + seq * DAY_MS,
+                    "thread": (seq % 10 == 0).then(|| seq - 9),
+                })
+            };
             (1..=count).map(|seq| format!("{}\n", line(seq))).collect()
         };
         let check = async |policy: &str, import: &str, oldest, head| {
@@ -202,13 +285,22 @@ fn an_import_resumes_after_retention_has_removed_its_first_messages() {
             assert_ends(&room.run(import, file(60)).await, 0, "does not keep it");
             assert!(stdout(room.run(import, file(60)).await).starts_with("Imported 0 "));
             let newest = &lines(&stdout(room.run("tail -n 1 --no-follow --json", "").await))[0];
-            assert_eq!([&newest["seq"], &newest["thread"]], [head, head - 9], "{policy}");
+            assert_eq!(
+                [&newest["seq"], &newest["thread"]],
+                [head, head - 9],
+                "{policy}"
+            );
         };
         tokio::join!(
             check("--max-age 25d", "import - --keep-times", 1, 25),
             check("--max-messages 4", "import -", 45, 60),
             check("--max-messages 4", "import - --after 0", 45, 60),
-            check("--max-age 25d --max-messages 4", "import - --keep-times", 10, 25),
+            check(
+                "--max-age 25d --max-messages 4",
+                "import - --keep-times",
+                10,
+                25
+            ),
         );
     });
 }
@@ -228,11 +320,27 @@ fn an_export_of_a_busy_channel_is_one_moment() {
             for round in (1..OLD - 1).take_while(|_| !is_done.get()) {
                 let reply = json!({ "message": "order", "thread": 1 });
                 for (method, rest, body) in [
-                    ("POST", "state?username=ada".to_owned(), json!({ "add": { "orders": 1 }, "message": reply })),
-                    ("PATCH", "messages/1?username=user0".to_owned(), json!({ "message": round.to_string() })),
-                    ("PUT", format!("messages/1/reactions/x?username=u{round}"), Value::Null),
+                    (
+                        "POST",
+                        "state?username=ada".to_owned(),
+                        json!({ "add": { "orders": 1 }, "message": reply }),
+                    ),
+                    (
+                        "PATCH",
+                        "messages/1?username=user0".to_owned(),
+                        json!({ "message": round.to_string() }),
+                    ),
+                    (
+                        "PUT",
+                        format!("messages/1/reactions/x?username=u{round}"),
+                        Value::Null,
+                    ),
                     ("DELETE", format!("messages/{}", round + 1), Value::Null),
-                    ("POST", format!("messages/{}/append?username=ada", OLD + 1), json!({ "index": round - 1, "text": "x" })),
+                    (
+                        "POST",
+                        format!("messages/{}/append?username=ada", OLD + 1),
+                        json!({ "index": round - 1, "text": "x" }),
+                    ),
                 ] {
                     call(api, method, &format!("{path}/{rest}"), body).await;
                 }
@@ -242,8 +350,10 @@ fn an_export_of_a_busy_channel_is_one_moment() {
             room.wait_for_seq(OLD + 3).await;
             for _ in 0..8 {
                 let all = lines(&stdout(room.run("export", "").await));
-                let count = |name: &str, value: Value| all.iter().filter(|it| it[name] == value).count();
-                let first = |name: &str, value: Value| all.iter().find(|it| it[name] == value).unwrap();
+                let count =
+                    |name: &str, value: Value| all.iter().filter(|it| it[name] == value).count();
+                let first =
+                    |name: &str, value: Value| all.iter().find(|it| it[name] == value).unwrap();
                 let text = |seq: u64| first("seq", json!(seq))["message"].as_str().unwrap();
                 let rounds = [
                     count("thread", json!(1)),
@@ -252,7 +362,10 @@ fn an_export_of_a_busy_channel_is_one_moment() {
                     count("deleted", json!(true)),
                     text(OLD + 1).len(),
                 ];
-                assert!(rounds.iter().rev().is_sorted() && rounds[0] <= rounds[4] + 1, "{rounds:?}");
+                assert!(
+                    rounds.iter().rev().is_sorted() && rounds[0] <= rounds[4] + 1,
+                    "{rounds:?}"
+                );
                 assert_eq!(first("type", json!("state"))["value"], rounds[0]);
                 assert_eq!(first("seq", json!(1))["replies"]["count"], rounds[0]);
                 assert_eq!(first("seq", json!(1))["reactions"][0]["count"], rounds[2]);

@@ -90,10 +90,17 @@ impl Cut {
             "message" => {
                 if let Some(root) = frame.thread {
                     let reply = json!({ "type": "message", "seq": frame.seq });
-                    self.changes.entry(root).or_default().push(reply.to_string());
+                    self.changes
+                        .entry(root)
+                        .or_default()
+                        .push(reply.to_string());
                 }
             }
-            _ => self.changes.entry(frame.seq).or_default().push(json.to_owned()),
+            _ => self
+                .changes
+                .entry(frame.seq)
+                .or_default()
+                .push(json.to_owned()),
         }
         Ok(())
     }
@@ -142,7 +149,9 @@ impl Cut {
 
 fn ends_with_deletion(changes: &[String]) -> bool {
     // A scheduled reply can follow the deletion of its root.
-    let frames = changes.iter().map(|json| serde_json::from_str::<Frame<'_>>(json));
+    let frames = changes
+        .iter()
+        .map(|json| serde_json::from_str::<Frame<'_>>(json));
     let last = frames.flatten().rfind(|frame| frame.kind != "message");
     last.is_some_and(|frame| frame.kind == "deleted")
 }
@@ -195,7 +204,11 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
             }
             counts.retain(|it| it["count"] != 0);
             set(message, "reactions", &counts)?;
-            if counts.is_empty() { &["reactions"] } else { &[] }
+            if counts.is_empty() {
+                &["reactions"]
+            } else {
+                &[]
+            }
         }
         _ => &[],
     };
@@ -210,7 +223,10 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
 
 fn get<T: DeserializeOwned + Default>(object: &Object, name: &str) -> Result<T, Error> {
     let json = object.get(name).map(Box::as_ref).map(RawValue::get);
-    Ok(json.map(serde_json::from_str).transpose()?.unwrap_or_default())
+    Ok(json
+        .map(serde_json::from_str)
+        .transpose()?
+        .unwrap_or_default())
 }
 
 fn set(object: &mut Object, name: &str, value: &impl Serialize) -> Result<(), Error> {

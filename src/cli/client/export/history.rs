@@ -83,7 +83,9 @@ pub async fn read(channel: &Channel<'_>) -> Result<Cut, Error> {
         }
         match result {
             Ok(()) => {}
-            Err(error) if error.status() == Some(501) && replay.has_pages => replay.has_pages = false,
+            Err(error) if error.status() == Some(501) && replay.has_pages => {
+                replay.has_pages = false
+            }
             // Retention has removed all messages so far. Continue at the oldest one that remains.
             Err(error) if error.is_trimmed() && replay.cursor > Pos::default() => {
                 replay.cut.trim(std::mem::take(&mut replay.cursor).seq + 1);
@@ -92,7 +94,9 @@ pub async fn read(channel: &Channel<'_>) -> Result<Cut, Error> {
         }
     }
     if replay.is_mixed {
-        note("some messages changed during the export; a copy as of one moment needs feature level 11");
+        note(
+            "some messages changed during the export; a copy as of one moment needs feature level 11",
+        );
     }
     Ok(replay.cut)
 }

@@ -112,11 +112,14 @@ async fn write(nodes: &Nodes, scope: Scope) -> Result<(), Error> {
     let mut has_rules = true;
     if let Some(id) = scope.channel {
         let channel = Channel::new(nodes, scope.server, id);
-        (channels, messages) = (1, write_channel(&channel, &mut lines, &mut has_rules).await?);
+        (channels, messages) = (
+            1,
+            write_channel(&channel, &mut lines, &mut has_rules).await?,
+        );
     } else {
         let path = format!("{}/{}", List::Servers.path(), scope.server);
         let mut server: Object = nodes.fetch(&Request::get(&path)).await?.into_body();
-has_rules = rules::add(nodes, &path, &[], &mut server).await?;
+        has_rules = rules::add(nodes, &path, &[], &mut server).await?;
         lines.add_object("server", &server)?;
         for Listed { id, name } in read_list(nodes, &List::Channels(scope.server).path()).await? {
             let (channel, before) = (Channel::new(nodes, scope.server, id), lines.count());
@@ -147,7 +150,11 @@ has_rules = rules::add(nodes, &path, &[], &mut server).await?;
 }
 
 /// Returns the number of messages. Clears `has_rules` if the caller may not read the grants and bans.
-async fn write_channel(channel: &Channel<'_>, lines: &mut Lines, has_rules: &mut bool) -> Result<u64, Error> {
+async fn write_channel(
+    channel: &Channel<'_>,
+    lines: &mut Lines,
+    has_rules: &mut bool,
+) -> Result<u64, Error> {
     let (nodes, cut) = (channel.nodes, history::read(channel).await?);
     let mut settings: Object = nodes.fetch(&Request::get(&channel.path)).await?.into_body();
     let members: Vec<Object> = match read_list(nodes, &format!("{}/members", channel.path)).await {

@@ -35,7 +35,12 @@ pub fn is_refused(error: &Error) -> bool {
 }
 
 /// Adds the grants and bans of all users but `members` to a line. Returns whether the caller may read them.
-pub async fn add(nodes: &Nodes, path: &str, members: &[Object], line: &mut Object) -> Result<bool, Error> {
+pub async fn add(
+    nodes: &Nodes,
+    path: &str,
+    members: &[Object],
+    line: &mut Object,
+) -> Result<bool, Error> {
     let names = members.iter().filter_map(|member| member.get("username"));
     let names = names.map(|name| serde_json::from_str(name.get()));
     let names: BTreeSet<String> = names.collect::<Result<_, _>>()?;

@@ -16,14 +16,29 @@ use crate::cli::client::error::Error;
 
 /// The places of an author that no common field names, in order of preference.
 const AUTHOR_POINTERS: &[&str] = &[
-    "/user", "/comment/user", "/message/user", "/bot_profile/name", "/bot_id", "/actor", "/from_id", "/actor_id",
+    "/user",
+    "/comment/user",
+    "/message/user",
+    "/bot_profile/name",
+    "/bot_id",
+    "/actor",
+    "/from_id",
+    "/actor_id",
 ];
 /// The fields that hold the text of a message whose own text is empty, in order of preference.
-const CONTENT_NAMES: &[&str] = &["blocks", "attachments", "comment", "rich_message", "poll", "todo_list", "place_name"];
+const CONTENT_NAMES: &[&str] = &[
+    "blocks",
+    "attachments",
+    "comment",
+    "rich_message",
+    "poll",
+    "todo_list",
+    "place_name",
+];
 /// The fields with text in such content, in reading order.
 const PART_NAMES: &[&str] = &[
-    "pretext", "title", "question", "text", "comment", "value", "elements", "fields", "blocks", "items", "answers",
-    "rows", "cells", "caption",
+    "pretext", "title", "question", "text", "comment", "value", "elements", "fields", "blocks",
+    "items", "answers", "rows", "cells", "caption",
 ];
 
 #[derive(Default)]
@@ -43,7 +58,9 @@ struct Adapted<'a, F> {
 /// Returns whether one of the applications has written the record.
 pub fn is_known(fields: &impl Fields) -> bool {
     match fields.optional(&["type"]).as_deref() {
-        Some("message" | "service") => fields.has(&["ts"]) || fields.has(&["id"]) && fields.has(&["date"]),
+        Some("message" | "service") => {
+            fields.has(&["ts"]) || fields.has(&["id"]) && fields.has(&["date"])
+        }
         Some("unsupported") => fields.has(&["id"]),
         _ => false,
     }
@@ -81,8 +98,14 @@ impl Reader {
         let own_text = fields.text(MESSAGE_NAMES).ok().flatten();
         let own_text = own_text.filter(|text| !text.trim().is_empty());
         let mut text = own_text.unwrap_or_else(|| text_of(record));
-        let author = fields.text(AUTHOR_NAMES).ok().flatten().filter(|it| !it.is_empty());
-        let author = author.or_else(|| first(record, AUTHOR_POINTERS)).unwrap_or_default();
+        let author = fields
+            .text(AUTHOR_NAMES)
+            .ok()
+            .flatten()
+            .filter(|it| !it.is_empty());
+        let author = author
+            .or_else(|| first(record, AUTHOR_POINTERS))
+            .unwrap_or_default();
         let mut replaced: Vec<(&[&str], String)> = Vec::new();
         if let Some(ts) = changed_ts(record).or_else(|| fields.optional(&["ts"])) {
             let user = first(record, AUTHOR_POINTERS);
@@ -107,7 +130,10 @@ impl Reader {
         }
         // The id belongs to another Telegram chat.
         if fields.has(&["reply_to_peer_id"]) {
-            builder.contents.remarks.add(Remark::UnknownParent, location);
+            builder
+                .contents
+                .remarks
+                .add(Remark::UnknownParent, location);
             replaced.push((REPLY_NAMES, String::new()));
         }
         replaced.extend([(MESSAGE_NAMES, text), (AUTHOR_NAMES, author)]);
@@ -134,23 +160,36 @@ impl<F: Fields> Fields for Adapted<'_, F> {
 
 /// Returns the `ts` of the message that a Slack record edits or deletes.
 fn changed_ts(record: &Value) -> Option<String> {
-    let is_change = matches!(record["subtype"].as_str()?, "message_changed" | "message_deleted");
-    first(record, &["/original_ts", "/original/ts", "/message/ts", "/deleted_ts"]).filter(|_| is_change)
+    let is_change = matches!(
+        record["subtype"].as_str()?,
+        "message_changed" | "message_deleted"
+    );
+    first(
+        record,
+        &["/original_ts", "/original/ts", "/message/ts", "/deleted_ts"],
+    )
+    .filter(|_| is_change)
 }
 
 /// Returns the first of these values that is a text or a number.
 fn first(record: &Value, pointers: &[&str]) -> Option<String> {
-    pointers.iter().find_map(|pointer| match record.pointer(pointer)? {
-        Value::String(text) if !text.is_empty() => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        _ => None,
-    })
+    pointers
+        .iter()
+        .find_map(|pointer| match record.pointer(pointer)? {
+            Value::String(text) if !text.is_empty() => Some(text.clone()),
+            Value::Number(number) => Some(number.to_string()),
+            _ => None,
+        })
 }
 
 fn text_of(record: &Value) -> String {
-    let others = CONTENT_NAMES.iter().map(|name| flatten(&record[name], "\n"));
+    let others = CONTENT_NAMES
+        .iter()
+        .map(|name| flatten(&record[name], "\n"));
     let mut texts = [flatten(&record["text"], "")].into_iter().chain(others);
-    texts.find(|text| !text.trim().is_empty()).unwrap_or_default()
+    texts
+        .find(|text| !text.trim().is_empty())
+        .unwrap_or_default()
 }
 
 /// Returns the plain text of formatted content. `separator` joins the items of a list.
@@ -161,10 +200,16 @@ fn flatten(content: &Value, separator: &str) -> String {
     };
     match content {
         Value::String(text) => text.clone(),
-        Value::Array(items) => join(items.iter().map(|it| flatten(it, separator)).collect(), separator),
+        Value::Array(items) => join(
+            items.iter().map(|it| flatten(it, separator)).collect(),
+            separator,
+        ),
         Value::Object(_) => {
             let kind = content["type"].as_str().unwrap_or_default();
-            let is_line = matches!(kind, "rich_text_section" | "rich_text_quote" | "rich_text_preformatted");
+            let is_line = matches!(
+                kind,
+                "rich_text_section" | "rich_text_quote" | "rich_text_preformatted"
+            );
             let part = |name: &&str| match *name {
                 // A button's value is not shown.
                 "value" if !kind.is_empty() => String::new(),

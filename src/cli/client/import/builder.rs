@@ -18,7 +18,6 @@ use super::order;
 use super::record::Contents;
 use super::record::Form;
 use super::record::Location;
-use crate::config::Limits;
 use super::record::Record;
 use super::references;
 use super::report::Remark;
@@ -26,6 +25,7 @@ use super::report::Remarks;
 use super::slack;
 use super::time;
 use crate::cli::client::error::Error;
+use crate::config::Limits;
 
 const SPREADSHEET_ERRORS: &[&str] = &["#NAME?", "#VALUE!", "#REF!", "#N/A", "#DIV/0!", "#ERROR!"];
 
@@ -71,8 +71,7 @@ impl<'a> Builder<'a> {
         }
         let username = required(AUTHOR_NAMES)?
             .filter(|name| !name.is_empty())
-            .or_else(|| self.settings.default_user.map(str::to_owned))
-;
+            .or_else(|| self.settings.default_user.map(str::to_owned));
         let is_from_app = fields.is_from_app();
         let username = match username {
             None if is_from_app => {
@@ -86,8 +85,8 @@ impl<'a> Builder<'a> {
             username => username,
         };
         let username = username.ok_or_else(|| {
-                location.error("the field \"username\" is missing or empty; --user gives a default")
-            })?;
+            location.error("the field \"username\" is missing or empty; --user gives a default")
+        })?;
         Username::parse(&username).map_err(|cause| location.error(cause))?;
         let timestamp = (self.settings.keeps_times)
             .then(|| time::parse(required(TIME_NAMES)?.as_deref(), location))
@@ -99,7 +98,10 @@ impl<'a> Builder<'a> {
         remark(is_in_thread && thread.is_none(), Remark::UnknownRoot);
         remark(fields.text(REPLY_NAMES).is_err(), Remark::UnknownParent);
         let has_media = is_from_app && fields.has(&["photo", "file"]);
-remark(has_media || fields.has(&["attachments", "files"]), Remark::Attachments);
+        remark(
+            has_media || fields.has(&["attachments", "files"]),
+            Remark::Attachments,
+        );
         remark(fields.has(&["reactions"]), Remark::Reactions);
         remark(
             SPREADSHEET_ERRORS.contains(&message.trim()),
@@ -107,8 +109,12 @@ remark(has_media || fields.has(&["attachments", "files"]), Remark::Attachments);
         );
         self.slack.add_record(fields);
         // A post in a Telegram channel has the id of the channel, and its signature in `author`.
-        if is_from_app && !fields.has(&["author"]) && let Some(id) = fields.optional(&["from_id"]) {
-            self.telegram_authors.push((self.contents.records.len(), id));
+        if is_from_app
+            && !fields.has(&["author"])
+            && let Some(id) = fields.optional(&["from_id"])
+        {
+            self.telegram_authors
+                .push((self.contents.records.len(), id));
         }
         self.contents.records.push(Record {
             location,
@@ -145,7 +151,11 @@ remark(has_media || fields.has(&["attachments", "files"]), Remark::Attachments);
         let name = |(index, id): &(usize, String)| (id.clone(), records[*index].username.clone());
         let mut names: HashMap<_, _> = self.telegram_authors.iter().map(name).collect();
         let renamed = slack::separate_namesakes(&mut names);
-        for (index, id) in self.telegram_authors.iter().filter(|(_, id)| renamed.contains(id)) {
+        for (index, id) in self
+            .telegram_authors
+            .iter()
+            .filter(|(_, id)| renamed.contains(id))
+        {
             records[*index].username.clone_from(&names[id]);
             remarks.add(Remark::Namesake, records[*index].location);
         }
@@ -155,7 +165,10 @@ remark(has_media || fields.has(&["attachments", "files"]), Remark::Attachments);
 /// Streams the texts that are too long for a post, and raises the times that fall. Older Telegram exports have only
 /// local times, which fall when summer time ends.
 fn fit_app_records(records: &mut [Record], remarks: &mut Remarks) {
-    let (streamed, mut previous) = (Limits::default().message_bytes_max + 1..=STREAM_BYTES_MAX as usize, None);
+    let (streamed, mut previous) = (
+        Limits::default().message_bytes_max + 1..=STREAM_BYTES_MAX as usize,
+        None,
+    );
     for record in records.iter_mut().filter(|record| record.is_from_app) {
         if streamed.contains(&record.message.len()) {
             record.form = Form::Streamed;

@@ -29,7 +29,11 @@ pub async fn append_text(channel: &Channel<'_>, record: &Record, seq: u64) -> Re
             author_query(Some(&record.username)),
         );
         let request = Request::write(Method::POST, format!("{path}/{action}{author}")).json(&body);
-        match channel.nodes.fetch::<IgnoredAny>(&record.mark(request)).await {
+        match channel
+            .nodes
+            .fetch::<IgnoredAny>(&record.mark(request))
+            .await
+        {
             Err(error) if !error.is_trimmed() => Err(error.context(record.location.to_string())),
             Ok(_) | Err(_) => Ok(()),
         }

@@ -224,16 +224,17 @@ impl Export {
         let reader = &mut self.reader;
         reader.source.seek(SeekFrom::Start(section.offset))?;
         (reader.line, reader.offset) = (section.line, section.offset);
-        let (mut contents, mut roles, mut counts) = (Contents::default(), Roles::of(section), Vec::new());
+        let (mut contents, mut roles, mut counts) =
+            (Contents::default(), Roles::of(section), Vec::new());
         let mut state = BTreeMap::new();
         while let Some(kind) = reader.next()? {
             let location = Location::line(reader.line);
             match kind.as_str() {
                 "member" => {
-    let member = reader.parse()?;
-    reader.check_rule(&member)?;
-    roles.add_member(member);
-}
+                    let member = reader.parse()?;
+                    reader.check_rule(&member)?;
+                    roles.add_member(member);
+                }
                 "message" => {
                     let message: Message = reader.parse()?;
                     counts.push(

@@ -35,7 +35,8 @@ pub fn parse(text: &str, builder: &mut Builder<'_>) -> Result<(), Error> {
     let mut apps = apps::Reader::default();
     let items = items(text, builder.settings.chat)?.into_iter();
     // A change becomes a message only if the file lacks the original.
-    let (changes, messages): (Vec<_>, Vec<_>) = items.partition(|(_, value)| apps.note_change(value.get()));
+    let (changes, messages): (Vec<_>, Vec<_>) =
+        items.partition(|(_, value)| apps.note_change(value.get()));
     for (location, value) in messages.into_iter().chain(changes) {
         let object = add((location, value), &mut apps, builder)?;
         for reply in object.list("slackdump_thread_replies").unwrap_or_default() {
@@ -77,14 +78,20 @@ fn items<'a>(mut text: &'a str, chat: Option<&str>) -> Result<Vec<Item<'a>>, Err
 /// Returns one chat of a Telegram account, or any other object unchanged.
 fn select_chat<'a>(object: Object<'a>, wanted: Option<&str>) -> Result<Object<'a>, Error> {
     let list = |name| Object::of(object.0.get(name)?)?.list("list");
-    let chats = ["chats", "left_chats"].into_iter().filter_map(list).flatten();
+    let chats = ["chats", "left_chats"]
+        .into_iter()
+        .filter_map(list)
+        .flatten();
     let mut chats: Vec<_> = chats.filter_map(Object::of).collect();
     if chats.is_empty() {
         return Ok(object);
     }
-    let labels = |chat: &Object<'_>| ["name", "id"].map(|name| chat.optional(&[name]).unwrap_or_default());
+    let labels =
+        |chat: &Object<'_>| ["name", "id"].map(|name| chat.optional(&[name]).unwrap_or_default());
     let listed = chats.iter().map(labels).take(LISTED_CHATS_MAX);
-    let listed: Vec<_> = listed.map(|[name, id]| format!("\"{name:.40}\" ({id:.40})")).collect();
+    let listed: Vec<_> = listed
+        .map(|[name, id]| format!("\"{name:.40}\" ({id:.40})"))
+        .collect();
     chats.retain(|chat| wanted.is_none_or(|wanted| labels(chat).iter().any(|it| it == wanted)));
     chats.pop().filter(|_| chats.is_empty()).ok_or_else(|| {
         Error::Input(format!(

@@ -11,19 +11,19 @@ use uuid::Uuid;
 use super::bans::Bans;
 use super::changes;
 use super::export_file::Section;
-use super::report::{Remark, Remarks};
-use crate::cli::client::export::rules::{self, Rule};
-use crate::cli::client::nodes::Nodes;
-use crate::config::rights::Right;
 use super::plan::Plan;
 use super::record::Record;
+use super::report::{Remark, Remarks};
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::encoded;
 use crate::cli::client::error::Error;
 use crate::cli::client::export::read_list;
+use crate::cli::client::export::rules::{self, Rule};
 use crate::cli::client::http::Request;
+use crate::cli::client::nodes::Nodes;
 use crate::cli::client::output::note;
 use crate::cli::probe::token_from_environment;
+use crate::config::rights::Right;
 
 /// The exported members, grants and bans of a server or a channel.
 pub struct Roles {
@@ -102,21 +102,42 @@ impl Roles {
     }
 
     /// Adds the members and the grants. No user has more than the exported rights at any time.
-    pub async fn add(&self, nodes: &Nodes, path: &str, section: &Section, bans: &Bans<'_>) -> Result<(), Error> {
+    pub async fn add(
+        &self,
+        nodes: &Nodes,
+        path: &str,
+        section: &Section,
+        bans: &Bans<'_>,
+    ) -> Result<(), Error> {
         let put = |list: &str, rule: &Rule| {
             let user = &rule.username;
             let request = Request::write(Method::PUT, format!("{path}/{list}/{}", encoded(user)));
             (request, format!("the user \"{user}\""))
         };
-        let needs_grant = |rule: &&Rule| bans.is_permitted && rule.allow.is_some() && self.can_add(rule, bans);
-        let grants = self.members.iter().chain(&self.grants).filter(needs_grant).map(|rule| {
-            let (request, context) = put("grants", rule);
-            (request.json(&json!({ "allow": rule.allow })), context)
-        });
+        let needs_grant =
+            |rule: &&Rule| bans.is_permitted && rule.allow.is_some() && self.can_add(rule, bans);
+        let grants = self
+            .members
+            .iter()
+            .chain(&self.grants)
+            .filter(needs_grant)
+            .map(|rule| {
+                let (request, context) = put("grants", rule);
+                (request.json(&json!({ "allow": rule.allow })), context)
+            });
         // A grant with `read` adds the member. Joining a private channel would also add the right to write.
-        let is_added = |rule: &&Rule| needs_grant(rule) && (section.private || has(rule, Right::Read));
-        let joining = self.members.iter().filter(|it| self.can_add(it, bans) && !is_added(it));
-        changes::send_all(nodes, grants.chain(joining.map(|it| put("members", it))), None).await
+        let is_added =
+            |rule: &&Rule| needs_grant(rule) && (section.private || has(rule, Right::Read));
+        let joining = self
+            .members
+            .iter()
+            .filter(|it| self.can_add(it, bans) && !is_added(it));
+        changes::send_all(
+            nodes,
+            grants.chain(joining.map(|it| put("members", it))),
+            None,
+        )
+        .await
     }
 
     /// Reports what a caller that may not set grants and bans leaves out.
@@ -221,8 +242,7 @@ async fn has_caller(channel: &Channel<'_>) -> Result<bool, Error> {
 }
 
 async fn read(channel: &Channel<'_>) -> Result<BTreeSet<String>, Error> {
-    let members: Vec<Rule> =
-        read_list(channel.nodes, &format!("{}/members", channel.path)).await?;
+    let members: Vec<Rule> = read_list(channel.nodes, &format!("{}/members", channel.path)).await?;
     Ok(members.into_iter().map(|member| member.username).collect())
 }
 

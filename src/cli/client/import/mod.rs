@@ -136,13 +136,20 @@ async fn import_export(
     let mut pass = Pass::new(nodes, options, false);
     // A single channel is checked just before it is written.
     if options.dry_run || assignments.len() > 1 || server.is_none() {
-        pass.import_channels(&mut export, server, &assignments).await?;
+        pass.import_channels(&mut export, server, &assignments)
+            .await?;
     }
     if !options.dry_run {
         pass = Pass::new(nodes, options, true);
         match &exported_server {
-            Some(section) => pass.write_server(&mut export, section, server, &assignments).await?,
-            None => pass.import_channels(&mut export, server, &assignments).await?,
+            Some(section) => {
+                pass.write_server(&mut export, section, server, &assignments)
+                    .await?
+            }
+            None => {
+                pass.import_channels(&mut export, server, &assignments)
+                    .await?
+            }
         }
     }
     if options.file.is_none() {

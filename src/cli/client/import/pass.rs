@@ -30,18 +30,28 @@ pub struct Pass<'a> {
 
 impl<'a> Pass<'a> {
     pub fn new(nodes: &'a Nodes, options: &'a Options, writes: bool) -> Pass<'a> {
-        Pass { nodes, options, writes, report: Report::default() }
+        Pass {
+            nodes,
+            options,
+            writes,
+            report: Report::default(),
+        }
     }
 
     /// Imports a file that is not an export.
-    pub async fn import_messages(&mut self, channel: &Channel<'_>, mut contents: Contents) -> Result<(), Error> {
+    pub async fn import_messages(
+        &mut self,
+        channel: &Channel<'_>,
+        mut contents: Contents,
+    ) -> Result<(), Error> {
         escape_commands(&mut contents);
         let bans = match self.options.keep_times {
             true => Some(Bans::read(self.nodes, &channel.path).await?),
             false => None,
         };
         let plan = Plan::new(channel, &mut contents, self.options.after).await?;
-        self.post(channel, plan, bans.as_ref(), &BTreeSet::new()).await?;
+        self.post(channel, plan, bans.as_ref(), &BTreeSet::new())
+            .await?;
         self.report.remarks.merge(contents.remarks);
         Ok(())
     }
@@ -57,7 +67,9 @@ impl<'a> Pass<'a> {
         let nodes = self.nodes;
         let id = match existing {
             Some(id) => id,
-            None => destination::create(nodes, List::Servers, &self.options.server, section).await?,
+            None => {
+                destination::create(nodes, List::Servers, &self.options.server, section).await?
+            }
         };
         let path = format!("{}/{id}", List::Servers.path());
         // An existing server may have messages in conversations that the caller cannot list.
@@ -77,7 +89,8 @@ impl<'a> Pass<'a> {
         } else if roles.lack_grants(nodes, &path).await? {
             self.remark(Remark::Grants, section);
         }
-        self.report_restrictions(&path, section, &roles, &bans).await
+        self.report_restrictions(&path, section, &roles, &bans)
+            .await
     }
 
     pub async fn import_channels(
@@ -91,17 +104,22 @@ impl<'a> Pass<'a> {
             let loaded = export.load(section, self.options.keep_times);
             let mut loaded = loaded.map_err(|error| self.options.in_file(error))?;
             escape_commands(&mut loaded.contents);
-            let Some(server) = server.filter(|_| self.writes || assignment.existing.is_some()) else {
+            let Some(server) = server.filter(|_| self.writes || assignment.existing.is_some())
+            else {
                 self.report.imported += loaded.contents.records.len() as u64;
                 self.report.remarks.merge(loaded.contents.remarks);
                 if !members::has_token() {
-                    loaded.roles.report_unpermitted(section, &mut self.report.remarks);
+                    loaded
+                        .roles
+                        .report_unpermitted(section, &mut self.report.remarks);
                 }
                 continue;
             };
             let imported = self.import_channel(server, assignment, loaded, assignments.len() > 1);
             let context = format!("the channel \"{}\"", section.name);
-            Box::pin(imported).await.map_err(|error| error.context(context))?;
+            Box::pin(imported)
+                .await
+                .map_err(|error| error.context(context))?;
         }
         Ok(())
     }
@@ -113,12 +131,17 @@ impl<'a> Pass<'a> {
         loaded: Loaded,
         is_one_of_several: bool,
     ) -> Result<(), Error> {
-        let Loaded { mut contents, roles, state } = loaded;
+        let Loaded {
+            mut contents,
+            roles,
+            state,
+        } = loaded;
         let (nodes, section) = (self.nodes, &assignment.section);
         let channel = assignment.open(nodes, server).await?;
         let mut bans = Bans::read(nodes, &channel.path).await?;
         // The restrictions of any other channel are newer than the export's.
-        let is_new = assignment.existing != Some(section.id) && channel.head().await?.position.seq == 0;
+        let is_new =
+            assignment.existing != Some(section.id) && channel.head().await?.position.seq == 0;
         if is_new && self.writes {
             bans.add(&roles.bans).await?;
             if !self.options.skip_retention {
@@ -126,7 +149,8 @@ impl<'a> Pass<'a> {
             }
         }
         if !is_new || self.writes {
-            self.report_restrictions(&channel.path, section, &roles, &bans).await?;
+            self.report_restrictions(&channel.path, section, &roles, &bans)
+                .await?;
         }
         let plan = Plan::new(&channel, &mut contents, self.options.after).await?;
         if section.direct && is_one_of_several && plan.check_unused().is_err() {
@@ -134,7 +158,9 @@ impl<'a> Pass<'a> {
             return Ok(());
         }
         let is_own = plan.is_prefix || bans.is_unfinished(section);
-        let progress = roles.progress(&channel, section, &plan, &bans, is_new).await?;
+        let progress = roles
+            .progress(&channel, section, &plan, &bans, is_new)
+            .await?;
         if progress == Progress::Due && self.writes {
             bans.mark_unfinished(section).await?;
         }
@@ -177,12 +203,20 @@ impl<'a> Pass<'a> {
     ) -> Result<(), Error> {
         plan.check_unused()?;
         self.report.imported += plan.pending.len() as u64;
-        self.report.already_present += (plan.records.len() - plan.pending.len() - plan.expired) as u64;
+        self.report.already_present +=
+            (plan.records.len() - plan.pending.len() - plan.expired) as u64;
         let is_banned = |user: &&String| bans.is_some_and(|bans| bans.users.contains(*user));
         let banned = |records: &mut dyn Iterator<Item = &Record>| -> BTreeSet<String> {
-            records.flat_map(Record::users).filter(is_banned).cloned().collect()
+            records
+                .flat_map(Record::users)
+                .filter(is_banned)
+                .cloned()
+                .collect()
         };
-        let (writing, all) = (banned(&mut plan.incomplete()), banned(&mut plan.records.iter()));
+        let (writing, all) = (
+            banned(&mut plan.incomplete()),
+            banned(&mut plan.records.iter()),
+        );
         if !self.writes {
             return preflight::check(channel, &plan, &(guests | &writing)).await;
         }

@@ -9,14 +9,14 @@ use sha2::Sha256;
 use uuid::Uuid;
 
 use super::present;
-use super::retention;
-use crate::cli::client::channel::check_after;
 use super::record::Contents;
 use super::record::Form;
 use super::record::Record;
 use super::report::Remark;
 use super::report::Remarks;
+use super::retention;
 use crate::cli::client::channel::Channel;
+use crate::cli::client::channel::check_after;
 use crate::cli::client::error::Error;
 use crate::cli::client::http::Request;
 use crate::cli::client::message::Message;
@@ -123,7 +123,8 @@ impl<'a> Plan<'a> {
     /// requires. Returns whether the record had a root.
     pub fn forget_root(&mut self) -> bool {
         let root = self.records[self.pending[0]].root;
-        root.and_then(|root| self.stored[root].as_mut()?.seq.take()).is_some()
+        root.and_then(|root| self.stored[root].as_mut()?.seq.take())
+            .is_some()
     }
 
     /// Marks the first pending record as written, as `message`.
@@ -147,7 +148,10 @@ impl<'a> Plan<'a> {
     /// Links a record to its message, and notes what the message lacks.
     fn store(&mut self, index: usize, message: &Message) {
         let record = &self.records[index];
-        self.stored[index] = Some(Stored { id: Some(message.id), seq: Some(message.seq) });
+        self.stored[index] = Some(Stored {
+            id: Some(message.id),
+            seq: Some(message.seq),
+        });
         if record.is_streamed() && message.is_streaming() {
             self.open_streams.push((record, message.seq));
         } else if record.is_streamed() && message.message != record.message {
@@ -166,8 +170,11 @@ impl<'a> Plan<'a> {
     /// Skips the records that are too old for the channel, and those that it has trimmed since an earlier run.
     fn skip_expired(&mut self, messages: &[Message], cutoff_ms: u64) {
         let records = self.records;
-        let too_old = records.partition_point(|it| it.timestamp.is_some_and(|time_ms| time_ms < cutoff_ms));
-        let trimmed = messages.first().map_or(0, |first| first.seq - 1 - self.base) as usize;
+        let too_old =
+            records.partition_point(|it| it.timestamp.is_some_and(|time_ms| time_ms < cutoff_ms));
+        let trimmed = messages
+            .first()
+            .map_or(0, |first| first.seq - 1 - self.base) as usize;
         let starts = too_old..=records.len().min(too_old + trimmed);
         let start = present::find_start(records, messages, too_old.max(trimmed), starts.clone());
         self.expired = match (start, self.exclusive_head) {
@@ -186,7 +193,9 @@ impl<'a> Plan<'a> {
     /// Finds the records that are in the channel. Each message matches at most one record, so repeated texts are
     /// all imported.
     fn find_present(&mut self, messages: &[Message]) {
-if messages.is_empty() { return; }
+        if messages.is_empty() {
+            return;
+        }
         let records = self.records;
         let mut by_text: HashMap<_, Vec<usize>> = HashMap::new();
         let mut streamed: HashMap<&str, Vec<usize>> = HashMap::new();

@@ -20,11 +20,16 @@ pub async fn read(channel: &Channel<'_>, base: u64, head: u64) -> Result<Vec<Mes
     let mut progress = Progress::new("compared", head - base);
     while last > base {
         let limit = (last - base).min(PAGE_ITEMS as u64);
-        let page = match channel.messages(&format!("before={}&limit={limit}", last + 1)).await {
+        let page = match channel
+            .messages(&format!("before={}&limit={limit}", last + 1))
+            .await
+        {
             Err(error) if error.is_trimmed() => break,
             page => page?.into_body(),
         };
-        last = page.last().map_or(base, |it| it.seq.min(last).saturating_sub(1));
+        last = page
+            .last()
+            .map_or(base, |it| it.seq.min(last).saturating_sub(1));
         messages.extend(page);
         progress.update(messages.len() as u64);
     }
@@ -48,9 +53,15 @@ pub fn find_start(
 }
 
 /// Like [`find_start`], for a channel in which other messages lie between the imported ones.
-pub fn find_first(records: &[Record], messages: &[Message], starts: RangeInclusive<usize>) -> Option<usize> {
+pub fn find_first(
+    records: &[Record],
+    messages: &[Message],
+    starts: RangeInclusive<usize>,
+) -> Option<usize> {
     messages.iter().take(COMPARED_MAX).find_map(|message| {
-        starts.clone().find(|index| records.get(*index).is_some_and(|it| is_same(it, message)))
+        starts
+            .clone()
+            .find(|index| records.get(*index).is_some_and(|it| is_same(it, message)))
     })
 }
 

@@ -89,7 +89,11 @@ impl Record {
 
     /// Marks a write of this record as history, if it is.
     pub fn mark(&self, request: Request) -> Request {
-        if self.is_history { as_history(request) } else { request }
+        if self.is_history {
+            as_history(request)
+        } else {
+            request
+        }
     }
 
     /// Returns the author, and the users who have reacted.

@@ -127,13 +127,23 @@ impl Remark {
                 "the direct conversation is skipped, because its users already have one with other messages"
             }
             Remark::Expired => "skipped, because the channel's retention policy does not keep it",
-            Remark::Bans => "a ban or block is not imported; that needs an unused destination and a token with manage",
-            Remark::Grants => "grants are not imported; that needs an unused destination and a token with manage",
-            Remark::Merged => "the record repeats or changes another message, and is merged with it",
+            Remark::Bans => {
+                "a ban or block is not imported; that needs an unused destination and a token with manage"
+            }
+            Remark::Grants => {
+                "grants are not imported; that needs an unused destination and a token with manage"
+            }
+            Remark::Merged => {
+                "the record repeats or changes another message, and is merged with it"
+            }
             Remark::UnknownAuthor => "the author becomes \"unknown\"; --user gives another name",
             Remark::LongName => "the author's name is too long, and is cut off",
-            Remark::Namesake => "several Telegram users have the author's name, so each gets their id appended",
-            Remark::TimeRaised => "the message gets the previous one's time, because its own is earlier",
+            Remark::Namesake => {
+                "several Telegram users have the author's name, so each gets their id appended"
+            }
+            Remark::TimeRaised => {
+                "the message gets the previous one's time, because its own is earlier"
+            }
             Remark::NotExported => {
                 "a channel is missing, because the export could not read it; this line has its id"
             }

@@ -50,7 +50,10 @@ pub async fn differs(nodes: &Nodes, path: &str, section: &Section) -> Result<boo
 
 /// Returns the oldest timestamp that the channel keeps. It uses the node's clock, because this machine's may be wrong.
 pub async fn cutoff_ms(channel: &Channel<'_>) -> Result<u64, Error> {
-    let response = channel.nodes.fetch::<Entry>(&Request::get(&channel.path)).await?;
+    let response = channel
+        .nodes
+        .fetch::<Entry>(&Request::get(&channel.path))
+        .await?;
     let cutoff_ms = || {
         let age_ms = response.body().effective_retention?.max_age_ms?;
         let now = httpdate::parse_http_date(response.headers().get(DATE)?.to_str().ok()?).ok()?;

@@ -51,7 +51,9 @@ impl Converter {
         let Some(id) = fields.optional(&["id"]).filter(is_user) else {
             return false;
         };
-        let name = fields.optional(&["name"]).filter(|name| Username::parse(name).is_ok());
+        let name = fields
+            .optional(&["name"])
+            .filter(|name| Username::parse(name).is_ok());
         self.names.extend(name.map(|name| (id, name)));
         true
     }
