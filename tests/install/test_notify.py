@@ -3,6 +3,7 @@
 import contextlib
 import os
 import socket
+import subprocess
 import urllib.request
 from pathlib import Path
 
@@ -15,7 +16,8 @@ from support import SOON_S, free_ports, program, running
 def test_a_node_reports_its_state(tmp_path: Path, is_abstract: bool) -> None:
     ports = free_ports(4)
     (tmp_path / "cluster.toml").write_text(
-        "".join(
+        '[auth]\nanonymous = "write"\nanonymous_manage = true\n'
+        + "".join(
             f'[[node]]\nid = {node + 1}\ndata_dir = "node-{node + 1}"\n'
             f'api = "127.0.0.1:{ports[node]}"\npeer = "127.0.0.1:{ports[node + 2]}"\n'
             for node in range(2)
@@ -44,6 +46,14 @@ def test_a_node_reports_its_state(tmp_path: Path, is_abstract: bool) -> None:
         assert urllib.request.urlopen(f"http://127.0.0.1:{ports[0]}/readyz").status == 200
         receive_until("WATCHDOG=1")
 
+        drain = [program(), "cluster", "drain", "1", "--urls", f"127.0.0.1:{ports[1]}"]
+        subprocess.run(drain, check=True, timeout=SOON_S)
+        receive_until("STATUS=Not ready: this node is draining")
+
         node.terminate()
         receive_until("STOPPING=1")
         assert node.wait() == 0
+
+        # A drained node is not ready, but `systemctl start` must return.
+        stack.enter_context(running(program(), "serve", "--node", 1, cwd=tmp_path, env=env))
+        assert receive_until("READY=1")[-1] == "STATUS=Not ready: this node is draining"

@@ -358,7 +358,7 @@ fn backups_of_three_moments_are_refused_and_the_newest_can_count() {
 
 /// The case that stays open in docs/adr/0027.
 #[test]
-fn a_witness_that_comes_back_names_the_channels_that_differ() {
+fn a_witness_that_comes_back_names_the_channels_that_differ_and_stops() {
     run(300, async {
         let cluster = own_cluster(3).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
@@ -375,5 +375,6 @@ fn a_witness_that_comes_back_names_the_channels_that_differ() {
         cluster.start_node(2).unwrap();
         assert_eq!(ended(&cluster, 1).await, FATAL, "{}", cluster.log(1));
         logged(&cluster, 2, &channel.channel).await;
+        assert_eq!(ended(&cluster, 2).await, FATAL, "{}", cluster.log(2));
     });
 }

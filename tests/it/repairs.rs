@@ -11,7 +11,7 @@ use accord_jepsen::{
 };
 
 use crate::changes::connect;
-use crate::copies::{back_up, beside, copy};
+use crate::copies::{back_up, beside, copy, unused_node};
 use crate::rejoin::{assert_rejoined, ended_with, said, wait_equal, wait_log};
 use crate::support::{SOON, options, own_cluster, rich, run, started};
 use crate::writer::{fill, read_whole, wait_caught_up};
@@ -103,6 +103,71 @@ fn two_lost_disks_of_five_rejoin() {
         assert_eq!(read_whole(&cluster.api(4), &channel).await, posted);
         wait_equal(&cluster, &channel).await;
     });
+}
+
+#[test]
+fn a_recovery_uses_every_surviving_disk() {
+    run(300, async {
+        let cluster = cluster_of(5, 3).await;
+        let (shared, mut longer, replicas) = filled_channel(&cluster).await;
+        assert_eq!(replicas, [1, 2, 3]);
+        let (elsewhere, posted) = loop {
+            let (channel, posted, replicas) = filled_channel(&cluster).await;
+            if replicas.contains(&2) && !replicas.contains(&1) {
+                break (channel, posted);
+            }
+        };
+        cluster.stop(1, SOON).await.unwrap();
+        longer.extend(post(&cluster, 2, &shared, "not on node 1", 2).await);
+        let server = cluster.api(2).create_server("later").await.unwrap();
+        let has_server = async |node| {
+            let servers = cluster.api(node).servers().await.unwrap();
+            servers.iter().any(|it| it.id == server.id)
+        };
+        assert!(has_server(2).await);
+        cluster.kill(2).unwrap();
+        lose_disks(&cluster, &[3, 4, 5]);
+
+        // Repeating the commands loses nothing.
+        for _ in 0..2 {
+            assert_done(&cluster.run_command(1, "recover", &["--yes"]).unwrap());
+            assert_rejoined(&cluster, 2);
+        }
+        cluster.start_node(2).unwrap();
+        rejoin_and_start(&cluster, &[3, 4, 5]);
+        cluster.start_node(1).unwrap();
+        cluster.wait_all_ready().await.unwrap();
+        assert!(has_server(1).await);
+        for (channel, mut kept) in [(shared, longer), (elsewhere, posted)] {
+            kept.extend(post(&cluster, 1, &channel, "after", 1).await);
+            for api in cluster.apis(&cluster.ids()) {
+                assert_eq!(read_whole(&api, &channel).await, kept);
+            }
+        }
+        assert!(!cluster.log(2).contains("lacks writes"));
+    });
+}
+
+#[test]
+fn no_store_is_created_relative_to_an_unrelated_directory() {
+    let [service, home] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let config = service.path().join("cluster.toml");
+    fs::write(
+        &config,
+        unused_node(1) + &unused_node(2).replace("unused", "other"),
+    )
+    .unwrap();
+    let run_in = |dir: &Path, words: &[&str]| {
+        let mut command = std::process::Command::new(options(1).binary.unwrap());
+        command.args(words).args(["--node", "1", "--config"]);
+        command.arg(&config).current_dir(dir).output().unwrap()
+    };
+    for words in [&["rejoin"][..], &["restore", "backups", "--yes"]] {
+        assert_refused(&run_in(home.path(), words), "--data-dir");
+    }
+    assert_eq!(tree(home.path()).len(), 1);
+    assert_done(&run_in(service.path(), &["rejoin"]));
+    assert_done(&run_in(home.path(), &["rejoin", "--data-dir", "named"]));
 }
 
 #[test]

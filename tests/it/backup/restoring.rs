@@ -264,16 +264,69 @@ fn nodes_that_were_restored_differently_refuse_each_other() {
             stdout(backups.restore(&new, node, &["--backup", backup]));
             new.start_node(node).unwrap();
         }
-        let stopped = new.wait_ended(3, std::time::Instant::now(), SOON).await;
-        assert!(!stopped.unwrap().status.success());
-        assert!(new.log(3).contains("not restored from the same backup"));
+        waits_because(&new, 1, "The data of node 3 is not from this restore").await;
+        waits_because(&new, 3, "is not from this restore").await;
 
-        new.wait_ready(1).await.unwrap();
-        std::fs::remove_dir_all(new.data_dir(3)).unwrap();
-        assert_rejoined(&new, 3);
-        new.start_node(3).unwrap();
+        restore_again(&backups, &new, 3);
         new.wait_all_ready().await.unwrap();
         assert_eq!(texts(&new.api(3), &channel).await, ["one"]);
+    });
+}
+
+async fn waits_because(cluster: &Cluster, node: u64, reason: &str) {
+    let waiting = wait_until(reason, SOON, || async {
+        let answer = cluster.api(node).get("/readyz").await;
+        let text = answer.map_err(|error| error.to_string())?.text();
+        text.contains(reason).then_some(()).ok_or(text)
+    });
+    waiting.await.unwrap();
+}
+
+/// Replaces a running node's data with the first backup.
+fn restore_again(backups: &Backups, cluster: &Cluster, node: u64) {
+    cluster.kill(node).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(node)).unwrap();
+    stdout(backups.restore(cluster, node, &["--backup", "1"]));
+    cluster.start_node(node).unwrap();
+}
+
+#[test]
+fn a_restore_in_place_serves_after_its_last_node_and_never_shares_an_era() {
+    run(240, async {
+        let (cluster, backups) = (own_cluster(3).await, Backups::new());
+        let channel = cluster.api(1).new_channel().await.unwrap();
+        cluster.api(1).post(&channel, "ann", "kept").await.unwrap();
+        backups.create(&cluster).await;
+        let mut eras = vec![era(&cluster.api(1), &channel).await];
+        for _ in 0..2 {
+            restore_again(&backups, &cluster, 1);
+            fill(&cluster.apis(&[2, 3]), &channel, "undone", 1).await;
+            restore_again(&backups, &cluster, 2);
+            waits_because(&cluster, 2, "The data of node 3 is not from this restore").await;
+            restore_again(&backups, &cluster, 3);
+            cluster.wait_all_ready().await.unwrap();
+            assert_eq!(texts(&cluster.api(1), &channel).await, ["kept"]);
+            let new = era(&cluster.api(1), &channel).await;
+            assert_eq!(era(&cluster.api(3), &channel).await, new);
+            assert!(!eras.contains(&new), "{eras:?}");
+            eras.push(new);
+        }
+
+        // Node 3 lacks a message, so it must not form a majority with a node that is restored once more.
+        cluster.kill(3).unwrap();
+        fill(&cluster.apis(&[1, 2]), &channel, "acknowledged", 1).await;
+        let whole = read_whole(&cluster.api(2), &channel).await;
+        cluster.kill(2).unwrap();
+        restore_again(&backups, &cluster, 1);
+        cluster.start_node(3).unwrap();
+        waits_because(&cluster, 1, "run `accord rejoin`").await;
+        waits_because(&cluster, 3, "no majority").await;
+        cluster.kill(1).unwrap();
+        cluster.restart(2).await.unwrap();
+        std::fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+        assert_rejoined(&cluster, 1);
+        cluster.restart(1).await.unwrap();
+        assert_eq!(read_whole(&cluster.api(1), &channel).await, whole);
     });
 }
 
