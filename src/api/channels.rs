@@ -13,6 +13,7 @@ use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::response::IntoResponse as _;
 use axum::response::Response;
 use percent_encoding::NON_ALPHANUMERIC;
@@ -152,7 +153,7 @@ pub async fn show(
 pub async fn update(
     State(app): State<Arc<App>>,
     ids: ChannelIds,
-    headers: HeaderMap,
+    head: Parts,
     Json(mut fields): Json<Fields>,
 ) -> Result<Response, Problem> {
     // A direct conversation cannot be renamed, but a client may send back the name that it read.
@@ -160,8 +161,10 @@ pub async fn update(
         fields.omit_name(&direct.title());
     }
     let object = Object::Channel(ids.server.into_bytes(), ids.channel.into_bytes());
-    ops::objects::update(&app, object, fields, extract::idempotency_key(&headers)?).await?;
-    respond(&app, ids).await
+    match super::objects::update(&app, object, &head, fields).await? {
+        Some(preview) => Ok(preview),
+        None => respond(&app, ids).await,
+    }
 }
 
 async fn respond(app: &App, ids: ChannelIds) -> Result<Response, Problem> {

@@ -9,13 +9,20 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::IntoResponse as _;
+use axum::response::Response;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::extract;
+use super::json_of;
+use crate::access::audit::ActionDetails;
 use crate::access::rights::Scope;
 use crate::ops;
 use crate::ops::app::App;
+use crate::ops::objects::Fields;
+use crate::parse::query::Query;
 use crate::protocol::problem::Problem;
 
 /// The optional fields of a server or channel.
@@ -56,6 +63,26 @@ impl From<Retention> for RetentionView {
             max_messages: retention.max_messages,
         }
     }
+}
+
+/// Updates a server or channel. Returns a response only for a dry run.
+pub(super) async fn update(
+    app: &App,
+    object: Object,
+    head: &Parts,
+    fields: Fields,
+) -> Result<Option<Response>, Problem> {
+    let is_dry_run = Query::parse(head.uri.query())?.flag("dry_run", false)?;
+    let key = extract::idempotency_key(&head.headers)?;
+    let preview = ops::objects::update(app, object, fields, key, is_dry_run).await?;
+    Ok(preview.map(|preview| {
+        let view = serde_json::json!({
+            "dry_run": true,
+            "messages_removed": preview.messages,
+            "channels_affected": preview.channels,
+        });
+        (Extension(ActionDetails::DryRun(true)), json_of(&view)).into_response()
+    }))
 }
 
 /// Deletes the server or channel in the path.

@@ -11,6 +11,7 @@ use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::response::IntoResponse as _;
 use axum::response::Response;
 use serde::Deserialize;
@@ -120,12 +121,14 @@ pub async fn show(
 pub async fn update(
     State(app): State<Arc<App>>,
     ServerId(id): ServerId,
-    headers: HeaderMap,
+    head: Parts,
     Json(fields): Json<Fields>,
 ) -> Result<Response, Problem> {
     let object = Object::Server(id.into_bytes());
-    ops::objects::update(&app, object, fields, extract::idempotency_key(&headers)?).await?;
-    respond(&app, id).await
+    match super::objects::update(&app, object, &head, fields).await? {
+        Some(preview) => Ok(preview),
+        None => respond(&app, id).await,
+    }
 }
 
 async fn respond(app: &App, id: Uuid) -> Result<Response, Problem> {

@@ -8,6 +8,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 
+use super::changes::HoldsMessage;
 use super::extract::{self, Json};
 use super::reads::Reading;
 use super::{add_position, json, restrictions};
@@ -80,6 +81,13 @@ pub async fn transact(
     out.push(b'}');
     let mut response = json(out);
     add_position(&mut response, era, committed.result.pos);
+    if committed
+        .position
+        .as_ref()
+        .is_some_and(|it| it.stored.is_some())
+    {
+        response.extensions_mut().insert(HoldsMessage);
+    }
     Ok(response)
 }
 

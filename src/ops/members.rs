@@ -90,7 +90,8 @@ impl<'a> Members<'a> {
                 _ => return Err(self.needs_manage()),
             }
         }
-        let gains_rights = may_gain_rights && !(is_member && allow == Some(rights));
+        let keeps_rights = is_member && allow == Some(rights);
+        let gains_rights = may_gain_rights && !keeps_rights;
         if gains_rights {
             rights = rights | Rights::from_iter([Right::Read, Right::Write]);
         }

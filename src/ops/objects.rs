@@ -2,6 +2,7 @@
 
 use accord_raft::ExecuteError;
 use accord_raft::ReadError;
+use accord_raft::RetentionPreview;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::Delete;
 use accord_raft::machine::directory::DeleteRejection;
@@ -49,12 +50,14 @@ impl Fields {
     }
 }
 
+/// Applies an update. A dry run only validates it, and returns what its retention policy would remove.
 pub async fn update(
     app: &App,
     object: Object,
     fields: Fields,
     key: Option<&str>,
-) -> Result<(), Problem> {
+    is_dry_run: bool,
+) -> Result<Option<RetentionPreview>, Problem> {
     let key = key.map(IdempotencyKey::parse).transpose()?;
     let name = fields
         .name
@@ -77,7 +80,12 @@ pub async fn update(
             retention: parse_set(fields.retention, |policy| parse_retention(&policy))?,
         },
     };
-    app.node.update(&update).await.map_err(|error| match error {
+    if is_dry_run {
+        let preview = super::read::preview_retention(app, object, update.patch.retention);
+        return preview.await.map(Some);
+    }
+    let updated = app.node.update(&update).await.map(|()| None);
+    updated.map_err(|error| match error {
         ExecuteError::Rejected(UpdateRejection::NotFound) => not_found(object),
         ExecuteError::Rejected(UpdateRejection::KeyReused) => post::key_reused(),
         ExecuteError::Write(error) => Problem::of_write(error, advice(key.as_ref())),

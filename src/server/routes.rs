@@ -30,7 +30,7 @@ use crate::api::reads;
 use crate::api::restrictions;
 use crate::api::restrictions::Inputs;
 use crate::api::restrictions::Takes;
-use crate::api::restrictions::Takes::{Author, DryRun, Era, IfMatch, Json, User};
+use crate::api::restrictions::Takes::{AllowImport, Author, DryRun, Era, IfMatch, Json, User};
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::servers;
@@ -80,13 +80,13 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/servers", Need::List, servers::list, &[])
         .add(Method::POST, "/api/servers", Need::Operate, servers::create, &[Json])
         .add(Method::GET, "/api/servers/{server}", Need::List, servers::show, &[])
-        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json])
+        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DryRun])
         .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
         .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list, &[])
         .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create, &[Json, User])
         .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct, &[Json, User])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}", Need::Read, channels::show, &[])
-        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update, &[Json])
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update, &[Json, DryRun])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}", Need::Delete, objects::delete, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/members", Need::Read, members::list, &[])
         .add(Method::PUT, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::add, &[Json, User])
@@ -131,7 +131,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::PUT, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::grant, &[Json])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::revoke, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/bans", Need::Manage, rules::bans, &[])
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban, &[User])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban, &[User, AllowImport])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::lift_ban, &[User])
         .1
 }

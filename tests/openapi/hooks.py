@@ -54,6 +54,7 @@ RULES_BEYOND_SCHEMAS = [
     "unless changes=true",
     "transaction cannot be scheduled",
     "The message of a transaction needs",
+    "name different users",
     "A transaction needs a key",
     "a key can be in only one of",
     # They depend on the state, or on the clock.
@@ -62,6 +63,7 @@ RULES_BEYOND_SCHEMAS = [
     "The channel was recovered",
     "has another version",
     "key was used for another request",
+    "index was used for another append",
     "days ahead",
     "The oldest message kept is",
     "Threads do not nest",
@@ -78,6 +80,8 @@ RULES_BEYOND_SCHEMAS = [
     "must not contain control characters",
     # Some routes ignore an invalid `username`, so its schema allows any string.
     "username must have 1 to",
+    # The schemas allow further fields, which may be the restrictions of other routes.
+    "cannot apply the field",
     # Repeated names and the caller's own do not count.
     "can name at most",
     # For JSON Schema 1.0 is an integer; a node takes digits only.

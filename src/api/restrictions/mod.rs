@@ -53,6 +53,8 @@ pub enum Takes {
     IfMatch,
     /// `?dry_run=`.
     DryRun,
+    /// `?allow_import=`.
+    AllowImport,
 }
 
 /// The input that a route accepts.
@@ -102,6 +104,7 @@ impl Inputs {
         match name {
             // The guard applies it on every route, to admit a caller that acts for a member.
             "username" => true,
+            "allow_import" => self.has(Takes::AllowImport),
             "era" => self.has(Takes::Era),
             "dry_run" => self.has(Takes::DryRun),
             _ => false,

@@ -136,7 +136,7 @@ fn a_backend_writes_for_the_member_that_it_names() {
                     "ada",
                 ])
                 .args(words)
-                .env("ACCORD_URL", format!("http://{}", it.cluster.api_addr(1)))
+                .env("ACCORD_URLS", format!("http://{}", it.cluster.api_addr(1)))
                 .env("ACCORD_TOKEN", &key)
                 .output();
             assert!(output.as_ref().unwrap().status.success(), "{output:?}");

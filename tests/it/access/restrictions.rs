@@ -31,11 +31,11 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST /api/dev/nodes/{node}/kill", "{}", "~username"),
     ("POST /api/dev/nodes/{node}/start", "{}", "~username"),
     ("POST /api/servers", r#"{"name":"new"}"#, "~username"),
-    ("PATCH S", r#"{"name":"new"}"#, "retention ~username"),
+    ("PATCH S", r#"{"name":"new"}"#, "retention ?dry_run ~username"),
     ("DELETE S", "{}", "~username"),
     ("POST S/channels", r#"{"name":"new"}"#, "private members"),
     ("POST S/direct", r#"{"users":["bea"]}"#, "users ~private ~direct"),
-    ("PATCH C", r#"{"name":"new"}"#, "retention ~username"),
+    ("PATCH C", r#"{"name":"new"}"#, "retention ?dry_run ~username"),
     ("DELETE C", "{}", "~username"),
     ("PUT C/members/{user}", "{}", ""),
     ("DELETE C/members/{user}", "{}", ""),
@@ -77,8 +77,8 @@ const FRAMES: &[(&str, &str)] = &[
     (r#"{"type":"typing"}"#, ""),
 ];
 
-/// The other inputs of writes in `docs/openapi.json`. They hold content, or select what a route works on.
-const UNRESTRICTING: &str = "Idempotency-Key add api base began cluster_id data delete end entries groups id index \
+/// The other inputs of writes in `docs/openapi.json`. None of them narrows or delays a write.
+const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone";
 
 /// Returns each restriction with a value that differs from the current one. Capitalized names are headers.
