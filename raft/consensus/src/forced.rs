@@ -42,12 +42,14 @@ pub fn import_replica(
     if !unapplied.is_empty() {
         write(|done| into.append(unapplied, done))?;
     }
-    if let Some(voters) = voters {
-        force_voters(into, node, voters)?;
-    }
     let term = into.log_state().last.map_or(0, |last| last.term) + 1;
+    if let Some(voters) = voters
+        && membership::latest(into)? != Membership::single(voters)
+    {
+        append_voters(into, term, voters)?;
+    }
     let vote = storage::Vote {
-        term,
+        term: term + 1,
         node,
         committed: false,
     };
@@ -55,7 +57,7 @@ pub fn import_replica(
 }
 
 /// Appends a membership of these voters in a new term of `node`, unless it is the latest already. Blocks until the
-/// fsync completes. This is safe only if the replica is closed, and no other replica of the group has a later entry.
+/// fsync completes. This is safe only if the replica is closed, and no other replica of the group has any data.
 ///
 /// # Errors
 /// If the store fails.
@@ -72,6 +74,11 @@ pub fn force_voters(group: &storage::Group, node: NodeId, voters: &[NodeId]) -> 
         committed: true,
     };
     write(|done| group.save_vote(vote, done))?;
+    append_voters(group, term, voters)
+}
+
+fn append_voters(group: &storage::Group, term: u64, voters: &[NodeId]) -> io::Result<()> {
+    let last = group.log_state().last;
     let log_id = last.map_or(FIRST_ENTRY, |last| storage::LogId {
         term,
         index: last.index + 1,

@@ -210,6 +210,7 @@ impl Rejoin {
         let source = self.source_of(group).await?;
         if source.is_some_and(|source| !holders.contains(&source)) {
             // No copy has survived, and all replicas start empty.
+            self.report_lost_writes(group).await;
             self.persist(move |recovery| recovery.mark(id)).await?;
             group.set_recovered();
             if let Some(replica) = group.open_replica() {

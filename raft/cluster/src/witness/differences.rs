@@ -55,7 +55,7 @@ pub(super) async fn report(witness: Arc<Witness>, rolled_back: NodeId) {
         // The result repeats the reason.
         let _ = accord_runtime::blocking(stop).await;
     }
-    witness.gate.send_modify(|gate| gate.is_comparing = false);
+    witness.gate.send_modify(|gate| gate.comparisons -= 1);
 }
 
 async fn compare(ctx: &Context, rows: &UnopenedRows, rolled_back: NodeId) -> BTreeSet<GroupId> {

@@ -112,8 +112,8 @@ struct PeerInfo {
 struct OpenConditions {
     /// The peers have validated this node's disk, or the wait has timed out.
     has_waited: bool,
-    /// A search for diverged histories is running. An open replica could overwrite the diverged entries.
-    is_comparing: bool,
+    /// The number of running searches for diverged histories. An open replica could overwrite the diverged entries.
+    comparisons: usize,
 }
 
 /// The reason for rejecting a link to a peer.
@@ -171,8 +171,8 @@ pub(crate) struct Witness {
     validation_lock: Mutex<()>,
     /// This node has learned of a node restart that its peers may not know about.
     has_news: AtomicBool,
-    /// The search for diverged histories has started. It runs at most once per process.
-    has_compared: AtomicBool,
+    /// The incarnation of each node for which a search for diverged histories has started in this process.
+    compared: Mutex<BTreeMap<NodeId, u64>>,
     /// This node is exiting because its disk must not be used.
     is_out_of_date: AtomicBool,
 }
@@ -214,7 +214,7 @@ impl Witness {
             node: ctx.node(),
             gate: watch::Sender::new(OpenConditions {
                 has_waited: ctx.nodes().iter().all(|node| *node == ctx.node()),
-                is_comparing: false,
+                comparisons: 0,
             }),
             disk: Disk {
                 identity: store.identity(),
@@ -238,7 +238,7 @@ impl Witness {
             met: watch::Sender::default(),
             validation_lock: Mutex::default(),
             has_news: AtomicBool::new(false),
-            has_compared: AtomicBool::new(false),
+            compared: Mutex::default(),
             is_out_of_date: AtomicBool::new(false),
         };
         witness.update_introduction_requirement();
@@ -296,7 +296,7 @@ impl Witness {
         let mut gate = self.gate.subscribe();
         // The sender lives as long as `self`.
         let _ = gate
-            .wait_for(|gate| gate.has_waited && !gate.is_comparing)
+            .wait_for(|gate| gate.has_waited && gate.comparisons == 0)
             .await;
     }
 
@@ -387,7 +387,7 @@ impl Witness {
             self.validate_peer(origin, node, &received, roster)
         };
         if matches!(judged, Err(Refusal::OutOfDate(_))) {
-            self.compare_histories(node);
+            self.compare_histories(node, received.disk);
         }
         self.stop_if_at_fault(judged)?;
         self.repairs.set_held(node, repairs);
@@ -582,17 +582,18 @@ impl Witness {
                     .is_ok_and(|it| it.last.is_none())
         };
         if received.era > self.era() && (self.recovery.may_affect(DIRECTORY) || is_joining()) {
+            // The peers connected so far belong to the old era, and must not replicate or report to this node.
+            self.requires_introductions.store(true, Ordering::Relaxed);
+            self.met.send_modify(BTreeMap::clear);
+            self.forget_disks(node).map_err(storage_refusal)?;
             self.ctx
                 .store
                 .set_fact(ERA_FACT, &codec::encode(&received.era))
                 .map_err(storage_refusal)?;
             *lock(&self.era) = received.era;
-            self.forget_disks(node).map_err(storage_refusal)?;
             self.repairs.forget_all();
             self.ctx.members.forget();
             self.update_introduction_requirement();
-            // The peers connected so far belong to the old era, and must not replicate to this node.
-            self.met.send_modify(BTreeMap::clear);
             if let Some(links) = self.ctx.transport() {
                 links.reconnect();
             }
@@ -631,9 +632,9 @@ impl Witness {
     }
 
     /// Starts the search for diverged histories, after two copies of a node's data have been in use.
-    fn compare_histories(self: &Arc<Self>, copied: NodeId) {
-        if !self.has_compared.swap(true, Ordering::AcqRel) {
-            self.gate.send_modify(|gate| gate.is_comparing = true);
+    fn compare_histories(self: &Arc<Self>, copied: NodeId, disk: Disk) {
+        if lock(&self.compared).insert(copied, disk.incarnation) != Some(disk.incarnation) {
+            self.gate.send_modify(|gate| gate.comparisons += 1);
             let reporting = differences::report(Arc::clone(self), copied);
             tokio::spawn(vital::task("differences", reporting));
         }
@@ -665,7 +666,7 @@ impl Witness {
                 .as_ref()
                 .is_some_and(|it| it.conflicts_with(reported.disk, reported.reached))
             {
-                self.compare_histories(reported.node);
+                self.compare_histories(reported.node, reported.disk);
             }
             let news = match known {
                 Some(known) => known.merge(reported.disk, reported.reached),

@@ -97,7 +97,12 @@ impl Choices {
         if let Some((_, chosen)) = stored.filter(|it| it.0 == era)
             && chosen.is_none_or(|it| Some(it.0) != withdrawn)
         {
-            return Ok(chosen.filter(|it| disks.contains(it)).map(|it| it.0));
+            let nodes = self.witness.ctx.nodes();
+            let current = chosen.filter(|it| disks.contains(it) && nodes.contains(&it.0));
+            // The chosen node may have rejoined again before the group ran. Only a survey of all voters can show that.
+            if current == chosen || self.voters(group)?.1 {
+                return Ok(current.map(|it| it.0));
+            }
         }
         let chosen = self.survey(group, previous).await?;
         let disk = chosen.map(|node| {
