@@ -198,8 +198,15 @@ impl Caller {
             Some(_) | None => {}
         }
         let visibility = access.visibility(scope)?.unwrap_or(Visibility::Public);
-        match effective_rights(&[], &access.node.rules(name, scope)?, scope, visibility) {
-            Err(Denial::Hidden) if self.name().is_some() => Ok(()),
+        let rules = access.node.rules(name, scope)?;
+        let rights = match effective_rights(&[], &rules, scope, visibility) {
+            // The user need not be a member, but a ban in the channel still applies.
+            Err(Denial::Hidden) if self.name().is_some() => {
+                effective_rights(&[], &rules, scope, Visibility::Public)
+            }
+            rights => rights,
+        };
+        match rights {
             Err(Denial::Banned) if self.imports(access, scope) => Ok(()),
             rights => Ok(rights.map(drop)?),
         }

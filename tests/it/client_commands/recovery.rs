@@ -270,12 +270,12 @@ fn an_import_resumes_after_retention_has_removed_its_first_messages() {
             let line = |seq| {
                 json!({
                     "seq": seq, "username": "ada", "message": format!("m{}", seq % 2), "timestamp": start_ms + seq * DAY_MS,
-                    "thread": (seq % 10 == 0).then(|| seq - 9),
+                    "thread": if seq > 41 { Some(41) } else { (seq % 10 == 0).then(|| seq - 9) },
                 })
             };
             (1..=count).map(|seq| format!("{}\n", line(seq))).collect()
         };
-        let check = async |policy: &str, import: &str, oldest, head| {
+        let check = async |policy: &str, import: &str, oldest, head: u64| {
             let room = Room::new(cluster).await;
             stdout(room.run(&format!("settings {policy}"), "").await);
             stdout(room.run(import, file(48)).await);
@@ -285,11 +285,10 @@ fn an_import_resumes_after_retention_has_removed_its_first_messages() {
             assert_ends(&room.run(import, file(60)).await, 0, "does not keep it");
             assert!(stdout(room.run(import, file(60)).await).starts_with("Imported 0 "));
             let newest = &lines(&stdout(room.run("tail -n 1 --no-follow --json", "").await))[0];
-            assert_eq!(
-                [&newest["seq"], &newest["thread"]],
-                [head, head - 9],
-                "{policy}"
-            );
+            assert_eq!(newest["seq"], head, "{policy}");
+            // With other writers, the seq of a trimmed root is unknown.
+            let root = (!import.contains("--after")).then_some(head - 19);
+            assert_eq!(newest["thread"].as_u64(), root, "{policy}");
         };
         tokio::join!(
             check("--max-age 25d", "import - --keep-times", 1, 25),
