@@ -325,7 +325,7 @@ fn trimmed_text_is_erased_unasked_and_a_follower_behind_the_floor_catches_up() {
         fill(&cluster.apis(&[1]), &channel, "missed", 20).await;
         api.post(&channel, "ann", &text("kept")).await.unwrap();
         // This entry follows the floor, although its message is trimmed.
-        let append = json!({ "index": 0, "text": text("trimmed append") });
+        let append = json!({ "index": 0, "text": text("trimmed append"), "end": true });
         call(&api, "POST", &format!("{streamed}/append"), append, 200).await;
         let removed = ["trimmed", "trimmed append"];
         wait_for_files(&cluster, 1, &removed, true).await;

@@ -206,6 +206,23 @@ describe("messages that change", () => {
     await assert.rejects(a.get(1), { status: 410, oldest: 4 });
   });
 
+  it("stay in their thread when a previewed retention removes its root", async (t) => {
+    const [a, b, { server, id }] = await pair(t);
+    await a.send("root");
+    await a.send("one", { thread: 1 });
+    const [manager, retention, early] = [admin(t), { max_messages: 1 }, a.thread(1)];
+    await becomes(() => early.state.root?.message, "root");
+    assert.equal((await manager.previewRetention(server, id, retention)).messages_removed, 1);
+    assert.equal((await manager.getChannel(server, id)).retention, undefined);
+    await manager.updateChannel(server, id, { retention });
+    await becomes(() => [early.state.root, texts(early.state.replies)], [undefined, ["one"]]);
+    const late = b.thread(1);
+    await a.send("two", { thread: 1 });
+    for (const thread of [early, late]) await becomes(() => texts(thread.state.replies), ["two"]);
+    await a.send("elsewhere");
+    await becomes(() => early.state.error?.status, 410);
+  });
+
   it("end with their channel or server", async (t) => {
     const [a, b, { server, id }] = await pair(t);
     const manager = admin(t);

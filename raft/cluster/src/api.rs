@@ -203,7 +203,7 @@ pub struct Position {
     pub repeated: bool,
     /// The message of that earlier post, if it was edited or deleted. The acknowledgement must then show this message,
     /// because the repeat may have another text.
-    pub stored: Option<Box<Message>>,
+    pub stored: Option<Box<accord_machine::Message>>,
 }
 
 impl From<Posted> for Position {

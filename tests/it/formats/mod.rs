@@ -250,8 +250,6 @@ fn members_need_a_finalized_upgrade() {
             format!("/api/servers/{server}"),
             format!("/api/servers/{server}/channels/{channel}"),
         );
-        let body =
-            json!({ "name": "plans", "private": true, "users": ["bea"], "seq": 1 }).to_string();
         for is_finalized in [false, true] {
             for (method, path) in [
                 ("POST", format!("{server}/channels")),
@@ -266,10 +264,11 @@ fn members_need_a_finalized_upgrade() {
                     format!("{path}?username=ada"),
                     [("content-type", "application/json")],
                 );
-                let body = if method.starts_with('P') {
-                    body.as_str()
-                } else {
-                    ""
+                let body = match (method, path.rsplit('/').next()) {
+                    ("POST", Some("channels")) => r#"{"name":"plans","private":true}"#,
+                    ("POST", _) => r#"{"users":["bea"]}"#,
+                    ("PUT", Some("read")) => r#"{"seq":1}"#,
+                    _ => "",
                 };
                 let answer = api
                     .send(method, &target, &headers, body.to_owned())

@@ -202,9 +202,13 @@ class AsyncAccord:
             await self._update(path, retention, name=name, topic=topic, data=data)
         )
 
-    async def preview_retention(self, server: str, channel: str | None = None, *, retention: Retention | None) -> int:
+    async def preview_retention(
+        self, server: str, channel: str | None = None, *, retention: Retention | None
+    ) -> int:
         """Counts the messages that a server's or channel's new retention would delete now."""
-        finding = self._server_path(server) if channel is None else self._channel_path(server, channel)
+        finding = (
+            self._server_path(server) if channel is None else self._channel_path(server, channel)
+        )
         path = f"{await finding}?dry_run=true"
         # An earlier version ignores `dry_run`, so the first request must be harmless.
         if "dry_run" not in await self._update(path, ...):

@@ -162,7 +162,9 @@ class Accord:
             )
         )
 
-    def preview_retention(self, server: str, channel: str | None = None, *, retention: Retention | None) -> int:
+    def preview_retention(
+        self, server: str, channel: str | None = None, *, retention: Retention | None
+    ) -> int:
         """Counts the messages that a server's or channel's new retention would delete now."""
         return self._loop.run(self._client.preview_retention(server, channel, retention=retention))
 

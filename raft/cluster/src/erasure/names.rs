@@ -20,7 +20,7 @@ const READ_DELAY: Duration = Duration::from_secs(1);
 impl Erasure {
     /// Returns once this node has applied the removal, which queues the directory for review.
     pub(super) async fn forget_names(&self) -> Result<(), ReadError> {
-        let rows = self.ctx.directory_rows();
+        let rows = self.groups.opened_directory().await.rows.clone();
         if directory::level(&rows).map_err(storage_error)? < ForgetNames::LEVEL {
             return Ok(());
         }

@@ -61,7 +61,7 @@ pub(crate) async fn of(
     object: Object,
     policy: Option<Retention>,
 ) -> Result<RetentionPreview, ReadError> {
-    let rows = groups.ctx.directory_rows();
+    let rows = groups.opened_directory().await.rows.clone();
     let policy = match (policy, object) {
         (None, Object::Channel(..)) => {
             settings::effective_retention(&rows, object.server()).map_err(storage_error)?
