@@ -53,11 +53,11 @@ impl Rng {
 
     /// Returns `items` in a random order.
     pub fn shuffled<T: Clone>(&mut self, items: &[T]) -> Vec<T> {
-        let mut items = items.to_vec();
-        for last in (1..items.len()).rev() {
-            items.swap(last, self.below(last as u64 + 1) as usize);
-        }
-        items
+        let mut left = items.to_vec();
+        let lengths = (1..=items.len() as u64).rev();
+        lengths
+            .map(|length| left.swap_remove(self.below(length) as usize))
+            .collect()
     }
 
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {

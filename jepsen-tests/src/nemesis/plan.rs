@@ -127,7 +127,7 @@ fn plan_track(kinds: &[FaultKind], time: u64, rng: &mut Rng, steps: &mut Vec<Pla
     let mut now = 0;
     let mut first_round = true;
     while !kinds.is_empty() {
-        let mut round = shuffled(kinds, rng);
+        let mut round = rng.shuffled(kinds);
         // What the kinds still to come in the first round need at least.
         let mut reserved: u64 = if first_round {
             round.iter().map(|kind| shortest(*kind).length()).sum()
@@ -188,16 +188,6 @@ fn drawn(kind: FaultKind, spare: u64, rng: &mut Rng) -> Slot {
         lasts,
         after,
     }
-}
-
-fn shuffled(kinds: &[FaultKind], rng: &mut Rng) -> Vec<FaultKind> {
-    let mut left = kinds.to_vec();
-    let mut dealt = Vec::with_capacity(left.len());
-    while !left.is_empty() {
-        let at = usize::try_from(rng.below(left.len() as u64)).expect("below a length");
-        dealt.push(left.swap_remove(at));
-    }
-    dealt
 }
 
 fn millis(time: Duration) -> u64 {

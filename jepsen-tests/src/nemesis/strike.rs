@@ -136,13 +136,8 @@ impl<'a> Strike<'a> {
 
     /// All nodes in a random order.
     pub fn shuffled(&mut self) -> Vec<u64> {
-        let mut left = self.ids();
-        let mut shuffled = Vec::with_capacity(left.len());
-        while !left.is_empty() {
-            let at = usize::try_from(self.rng.below(left.len() as u64)).expect("below a length");
-            shuffled.push(left.swap_remove(at));
-        }
-        shuffled
+        let ids = self.ids();
+        self.rng.shuffled(&ids)
     }
 
     /// A random node that is neither joining nor leaving.

@@ -41,6 +41,10 @@ impl Advice {
             () if has("`accord rejoin` for them") => {
                 Self::FinishRecovery(subject(" runs on data")?)
             }
+            () if has("`accord rejoin` there") => {
+                let awaited = line.split_once("waits for the data of")?.1;
+                Self::Rejoin(*nodes(&awaited.replace("nodes", "node")).first()?)
+            }
             () if has("`accord rejoin") => {
                 let command = line.split_once("`accord rejoin")?.1.split('`').next()?;
                 Self::Rejoin(nodes(command).pop().unwrap_or(speaker))

@@ -174,15 +174,12 @@ impl Procedure {
             }
             Self::Recover => {
                 let lost = *rng.pick(&[majority - 1, majority, majority]);
-                [
-                    stop_all,
-                    each(&nodes[1..=lost], |node| [Step::Wipe(node)]),
-                    vec![Step::Recover(first), Step::Start(first)],
-                    each(&rng.shuffled(&nodes[1..]), |node| {
-                        [Step::rejoin(node), Step::Start(node)]
-                    }),
-                ]
-                .concat()
+                let wipes = each(&nodes[1..=lost], |node| [Step::Wipe(node)]);
+                let mut starts = each(&rng.shuffled(&nodes[1..]), |node| {
+                    [Step::rejoin(node), Step::Start(node)]
+                });
+                starts.insert(*rng.pick(&[0, starts.len()]), Step::Start(first));
+                [stop_all, wipes, vec![Step::Recover(first)], starts].concat()
             }
             Self::Rejoin => {
                 let (lose, most) =

@@ -130,24 +130,22 @@ impl Operator<'_> {
                 continue;
             };
             let log = self.cluster.log(node);
-            let (lines, obstacle): (Vec<_>, _) = match self.cluster.exit_status(node) {
-                Some(status) => {
-                    let last = log.lines().next_back().unwrap_or_default();
-                    (vec![last], format!("{status}: {last}"))
-                }
-                None => {
-                    let unread = self.log_offsets.get(&node).and_then(|at| log.get(*at..));
-                    let lines = unread.unwrap_or_default().lines();
-                    (
-                        lines.filter(|line| line.contains("ERROR")).collect(),
-                        obstacle.to_string(),
-                    )
-                }
-            };
-            for line in lines {
+            let unread = self.log_offsets.get(&node).and_then(|at| log.get(*at..));
+            // An error at startup has no timestamp and no level.
+            let is_error =
+                |line: &&str| line.contains("ERROR") || !line.starts_with(char::is_numeric);
+            let errors: Vec<_> = unread
+                .unwrap_or_default()
+                .lines()
+                .filter(is_error)
+                .collect();
+            for line in &errors {
                 survey.read(node, line);
             }
-            survey.obstacles.push(format!("node {node}: {obstacle}"));
+            survey.obstacles.push(match self.cluster.exit_status(node) {
+                Some(status) => format!("node {node}: {status}: {errors:?}"),
+                None => format!("node {node}: {obstacle}"),
+            });
         }
         survey
     }
@@ -203,14 +201,13 @@ impl Operator<'_> {
         let rejoin_others =
             |source| each(&self.cluster.others(source), |node| [Step::rejoin(node)]);
         let members = self.cluster.ids();
+        let keeps_data = self.round.keeps_data && self.is_any_ready().await;
         Ok(match advice {
             Advice::RestoreAgain(node) => vec![Step::Restore(node, backup_of(node)?)],
-            Advice::FinishRestore { node, others } => {
-                match self.round.keeps_data && self.is_any_ready().await {
-                    true => vec![Step::Wipe(node), Step::rejoin(node)],
-                    false => restore(&others, backup_of(node)?),
-                }
-            }
+            Advice::FinishRestore { node, others } => match keeps_data {
+                true => vec![Step::Wipe(node), Step::rejoin(node)],
+                false => restore(&others, backup_of(node)?),
+            },
             Advice::Add(node) => vec![Step::Add(node)],
             Advice::Join(node) => {
                 self.cluster.set_standing(node, Standing::Joining);
@@ -233,6 +230,12 @@ impl Operator<'_> {
                     rejoin_others(source),
                 ]
                 .concat()
+            }
+            // A node that differs from a serving cluster has exited.
+            Advice::RestoreAll if keeps_data && self.running() != members => {
+                let mut exited = members;
+                exited.retain(|node| !self.cluster.is_running(*node));
+                each(&exited, |node| [Step::Wipe(node), Step::rejoin(node)])
             }
             // During a restore, the backup is the copy to recover from.
             Advice::RestoreAll | Advice::Recover => restore(
