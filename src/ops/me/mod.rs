@@ -95,8 +95,9 @@ impl Me {
     ) -> Result<Option<Member>, Refusal> {
         if relation.member.is_some() {
             let scope = Scope::Channel(server, channel);
-            self.caller.check(&app.access, Right::Read, scope)?;
+            // The user's ban comes first, because a feed keeps the membership after `NoContact`.
             self.caller.check_name(&app.access, &self.user, scope)?;
+            self.caller.check(&app.access, Right::Read, scope)?;
         }
         Ok(relation.member)
     }
