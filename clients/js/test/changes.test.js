@@ -105,6 +105,8 @@ it("a thread takes new replies only once it has all earlier ones", async (t) => 
   await loading;
   assert.deepEqual([shown(), thread.state.root.replies.count], [[[2, 3, 4, 5], false], 4]);
   await receive("trimmed", { oldest: 2, pos: "5.1" });
+  assert.deepEqual([thread.state.root, shown()], [undefined, [[2, 3, 4, 5], false]]);
+  await receive("trimmed", { oldest: 6, pos: "5.2" });
   assert.deepEqual([thread.state.status, thread.state.error.status, shown()], ["closed", 410, [[], false]]);
 });
 
