@@ -46,7 +46,7 @@ def test_a_node_reports_its_state(tmp_path: Path, is_abstract: bool) -> None:
         assert urllib.request.urlopen(f"http://127.0.0.1:{ports[0]}/readyz").status == 200
         receive_until("WATCHDOG=1")
 
-        drain = [program(), "cluster", "drain", "1", "--urls", f"127.0.0.1:{ports[1]}"]
+        drain = [str(program()), "cluster", "drain", "1", "--urls", f"127.0.0.1:{ports[1]}"]
         subprocess.run(drain, check=True, timeout=SOON_S)
         receive_until("STATUS=Not ready: this node is draining")
 

@@ -109,14 +109,14 @@ fn two_lost_disks_of_five_rejoin() {
 fn a_recovery_uses_every_surviving_disk() {
     run(300, async {
         let cluster = cluster_of(5, 3).await;
-        let (shared, mut longer, replicas) = filled_channel(&cluster).await;
-        assert_eq!(replicas, [1, 2, 3]);
-        let (elsewhere, posted) = loop {
+        let on_node_2 = async |is_on_node_1| loop {
             let (channel, posted, replicas) = filled_channel(&cluster).await;
-            if replicas.contains(&2) && !replicas.contains(&1) {
+            if replicas.contains(&2) && replicas.contains(&1) == is_on_node_1 {
                 break (channel, posted);
             }
         };
+        let (shared, mut longer) = on_node_2(true).await;
+        let (elsewhere, posted) = on_node_2(false).await;
         cluster.stop(1, SOON).await.unwrap();
         longer.extend(post(&cluster, 2, &shared, "not on node 1", 2).await);
         let server = cluster.api(2).create_server("later").await.unwrap();

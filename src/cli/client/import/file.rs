@@ -27,6 +27,7 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 const SAVE_AS_UTF8: &str =
     "this is not UTF-8 text; save the file as UTF-8 (in Excel: \"CSV UTF-8\")";
 
+#[expect(clippy::large_enum_variant, reason = "a command has one input")]
 pub enum Input {
     Messages(Contents),
     Export(Export),
