@@ -17,7 +17,7 @@ use accord_raft::machine::channel::StateSnapshot;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::json::{write_json, write_map, write_raw, write_text};
+use crate::json::{write_id, write_json, write_map, write_raw, write_string, write_text};
 use crate::presence::DisplayNames;
 
 /// The approximate JSON size of a message without its username and body. Used to preallocate buffers.
@@ -67,13 +67,13 @@ impl<'a> MessageView<'a> {
     /// Writes `"id":…,…,"seq":…` without braces.
     pub fn write_fields(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"\"id\":");
-        write_json(out, &self.id);
+        write_id(out, self.id);
         out.extend_from_slice(b",\"timestamp\":");
         write_json(out, &self.timestamp_ms);
         out.extend_from_slice(b",\"username\":");
-        write_json(out, self.username);
+        write_string(out, self.username);
         out.extend_from_slice(b",\"message\":");
-        write_json(out, self.message);
+        write_string(out, self.message);
         out.extend_from_slice(b",\"seq\":");
         write_json(out, &self.seq);
         if let Some(display_name) = self.display_name {

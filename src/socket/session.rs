@@ -197,18 +197,27 @@ impl<C: Channels> Session<C> {
                     applied.map_err(End::Close)?;
                 }
                 Some(Event::DrainTimeout) | None => {}
-                Some(Event::Incoming(incoming)) => self.take(wire, incoming?).await?,
+                Some(Event::Incoming(incoming)) => {
+                    self.liveness.record_activity(Instant::now());
+                    self.take(wire, incoming?).await?;
+                }
                 Some(Event::Timer) => {
                     self.check(wire).await?;
                     timer.as_mut().reset(self.liveness.due());
                 }
             }
             // Handle all frames that have already arrived in the same iteration.
+            let mut has_received = false;
             while !self.must_flush && self.is_reading() {
                 match wire.try_recv() {
                     Some(incoming) => self.take(wire, incoming?).await?,
                     None => break,
                 }
+                has_received = true;
+            }
+            // Read the clock once for all of them.
+            if has_received {
+                self.liveness.record_activity(Instant::now());
             }
             self.channels.drain(&mut self.sender, &mut self.out);
             if self.sender.is_rate_limited {
@@ -318,7 +327,6 @@ impl<C: Channels> Session<C> {
     }
 
     async fn take(&mut self, wire: &mut Wire<Connection>, incoming: Incoming) -> Result<(), End> {
-        self.liveness.record_activity(Instant::now());
         match incoming {
             Incoming::Text(text) => {
                 if let Some(renewal) = self.handle_text(text.as_str()) {

@@ -57,7 +57,8 @@ pub enum Completion {
 /// The dequeued writes that form the writer's next batch, in queue order.
 pub struct DequeuedBatch {
     pub ops: Vec<Op>,
-    bytes: usize,
+    /// The memory that the writes take, which is more than their keys and values.
+    pub bytes: usize,
     last_ticket: u64,
 }
 

@@ -21,6 +21,9 @@ use crate::error::Error;
 use crate::queue::{Completion, DequeuedBatch, Op};
 use crate::watchdog::{TICKS_MAX, WRITE_STALL_TICKS_MAX};
 
+/// Room for a batch's header and for the row that the journal adds.
+const BATCH_SPARE_BYTES: usize = 64;
+
 /// Runs until the queue is closed and empty, or a write fails.
 #[cfg(not(feature = "sim"))]
 pub fn run(core: &Core) {
@@ -77,7 +80,8 @@ fn acknowledge(core: &Core) {
 
 /// Appends `taken` to the journal as one batch, and fsyncs if any of its writes requires it.
 fn log(core: &Core, taken: &DequeuedBatch, scratch: &mut Vec<u8>) -> Result<Batch, String> {
-    let mut batch = Batch::default();
+    // A batch that grows copies all its entries again.
+    let mut batch = Batch::with_capacity_bytes(taken.bytes + BATCH_SPARE_BYTES);
     let mut entries = 0;
     for step in taken.ops.iter().flat_map(|op| &op.steps) {
         entries += u64::from(matches!(step, Step::Entry { .. }));

@@ -7,7 +7,6 @@
 //! trailing bytes. A record (a row, or a list of responses) starts with a version byte.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
-use bincode::enc::write::Writer;
 use thiserror::Error;
 
 /// The maximum size of a part, including its header. A part is one frame on a peer link, and a leader must be
@@ -35,10 +34,9 @@ pub(super) fn encode(value: &impl bincode::Encode) -> Vec<u8> {
     bincode::encode_to_vec(value, CONFIG).expect("our types always encode into memory")
 }
 
-/// Appends the encoding of a value to `writer`.
-pub(super) fn encode_into(value: &impl bincode::Encode, writer: &mut impl Writer) {
-    bincode::encode_into_writer(value, writer, CONFIG)
-        .expect("our types always encode into memory");
+/// Encodes a value at the start of `bytes`, and returns its length. Returns `None` if it does not fit.
+pub(super) fn encode_into_slice(value: &impl bincode::Encode, bytes: &mut [u8]) -> Option<usize> {
+    bincode::encode_into_slice(value, bytes, CONFIG).ok()
 }
 
 /// Decodes a value that must fill `bytes` exactly.

@@ -13,7 +13,6 @@ use bincode::enc::write::Writer;
 use bincode::error::{DecodeError as BincodeError, EncodeError};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use super::codec::{self, DecodeError};
 use super::directory::{Channel, Server};
@@ -76,7 +75,15 @@ pub enum Response {
 
 /// The encoded output or rejection of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EncodedResult(SmallVec<[u8; INLINE_BYTES]>);
+pub struct EncodedResult(Stored);
+
+/// The bytes of a result. Every replica builds one for every post, so a small one is written and copied as a fixed
+/// array. Equal bytes have equal forms: a result that fits is always inline, and is padded with zeros.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Stored {
+    Inline { bytes: [u8; INLINE_BYTES], len: u8 },
+    Boxed(Box<[u8]>),
+}
 
 impl EncodedResult {
     /// Encodes a result of the operation `O`.
@@ -93,9 +100,9 @@ impl EncodedResult {
             Ok(output) => Some(Self::tagged(*output_tag, output)),
             Err(rejection) => {
                 // bincode starts an enum with the variant's index. The tag replaces that byte.
-                let mut encoded = Self(SmallVec::new());
-                codec::encode_into(rejection, &mut encoded);
-                encoded.0[0] = *rejection_tags.get(usize::from(encoded.0[0]))?;
+                let mut encoded = Self::of(rejection);
+                let first = encoded.first_mut();
+                *first = *rejection_tags.get(usize::from(*first))?;
                 Some(encoded)
             }
         }
@@ -106,13 +113,13 @@ impl EncodedResult {
     /// # Errors
     /// If the bytes are not a result of that operation.
     pub fn decode<O: Operation>(&self) -> Result<OpResult<O>, DecodeError> {
-        let (found, fields) = self.0.split_first().ok_or(DecodeError)?;
+        let (found, fields) = self.bytes().split_first().ok_or(DecodeError)?;
         match O::RELEASED_TAGS.iter().position(|tag| tag == found) {
             Some(0) => codec::decode(fields).map(Ok),
             Some(position) => {
-                let mut bytes = self.0.clone();
-                bytes[0] = u8::try_from(position - 1).map_err(|_| DecodeError)?;
-                codec::decode(&bytes).map(Err)
+                let mut rejection = self.clone();
+                *rejection.first_mut() = u8::try_from(position - 1).map_err(|_| DecodeError)?;
+                codec::decode(rejection.bytes()).map(Err)
             }
             None if *found == tag::RESULT => codec::decode(codec::decode_first::<&[u8]>(fields)?.0),
             None => Err(DecodeError),
@@ -120,16 +127,30 @@ impl EncodedResult {
     }
 
     pub(crate) fn tagged(tag: u8, fields: &impl Encode) -> Self {
-        let mut encoded = Self(SmallVec::new());
-        codec::encode_into(&(tag, fields), &mut encoded);
-        encoded
+        Self::of(&(tag, fields))
     }
-}
 
-impl Writer for EncodedResult {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
+    fn of(value: &impl Encode) -> Self {
+        let mut bytes = [0; INLINE_BYTES];
+        let len = codec::encode_into_slice(value, &mut bytes).and_then(|len| len.try_into().ok());
+        Self(match len {
+            Some(len) => Stored::Inline { bytes, len },
+            None => Stored::Boxed(codec::encode(value).into()),
+        })
+    }
+
+    fn bytes(&self) -> &[u8] {
+        match &self.0 {
+            Stored::Inline { bytes, len } => &bytes[..usize::from(*len)],
+            Stored::Boxed(bytes) => bytes,
+        }
+    }
+
+    fn first_mut(&mut self) -> &mut u8 {
+        match &mut self.0 {
+            Stored::Inline { bytes, .. } => &mut bytes[0],
+            Stored::Boxed(bytes) => &mut bytes[0],
+        }
     }
 }
 
@@ -144,7 +165,7 @@ impl Response {
 impl Encode for Response {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match self {
-            Self::Applied(result) => encoder.writer().write(&result.0),
+            Self::Applied(result) => encoder.writer().write(result.bytes()),
             Self::Repeated => tag::REPEATED.encode(encoder),
             Self::OutOfTurn { next } => (tag::OUT_OF_TURN, next).encode(encoder),
             Self::SessionUnknown { newest } => (tag::SESSION_UNKNOWN, newest).encode(encoder),
@@ -372,7 +393,8 @@ mod tests {
             timestamp_ms: u64::MAX,
             ..POSTED
         };
-        assert!(!EncodedResult::new::<Post<'_>>(&Ok(largest)).0.spilled());
+        let result = EncodedResult::new::<Post<'_>>(&Ok(largest));
+        assert!(matches!(result.0, Stored::Inline { .. }));
     }
 
     #[test]
@@ -431,7 +453,7 @@ mod tests {
         fn any_bytes_decode_or_fail(tag in 0..22_u8, bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = decode_responses(&bytes);
             let _ = decode_responses(&[&[RESPONSES_VERSION][..], &bytes].concat());
-            let result = EncodedResult([&[tag][..], &bytes].concat().into());
+            let result = EncodedResult(Stored::Boxed([&[tag][..], &bytes].concat().into()));
             let _ = result.decode::<Post<'_>>();
             let _ = result.decode::<Newer>();
         }

@@ -116,7 +116,7 @@ impl Sessions {
         &mut self,
         overlay: &mut Overlay<'_>,
         batch: &Batch<'a>,
-        mut act: impl FnMut(&mut Overlay<'_>, usize, C) -> Result<Response, MachineError>,
+        mut act: impl FnMut(&mut Overlay<'_>, usize, &C) -> Result<Response, MachineError>,
     ) -> Result<Applied, MachineError> {
         let mut responses = Vec::with_capacity(batch.slots());
         let mut parts = Vec::with_capacity(batch.parts().len());
@@ -138,7 +138,8 @@ impl Sessions {
                 }
                 Some(Sequencing::Due { repeated }) => {
                     responses.resize(from + repeated, Response::Repeated);
-                    for command in due_commands(part, repeated) {
+                    // Borrow the commands. Each is as large as the largest operation, so a move is costly.
+                    for command in due_commands(part, repeated).iter().skip(repeated) {
                         responses.push(act(overlay, responses.len(), command)?);
                     }
                     // This adds responses only if the part could not be decoded.
@@ -201,15 +202,11 @@ impl Sessions {
     }
 }
 
-/// Returns a part's commands after the first `repeated` duplicates, or none if any command is invalid. Skips
-/// decoding if all commands are duplicates.
-fn due_commands<'a, C: BorrowDecode<'a, ()>>(
-    part: &PartRef<'a>,
-    repeated: usize,
-) -> impl Iterator<Item = C> + use<'a, C> {
+/// Returns a part's commands, or none if any is invalid. Skips decoding if all of them are `repeated`.
+fn due_commands<'a, C: BorrowDecode<'a, ()>>(part: &PartRef<'a>, repeated: usize) -> Vec<C> {
     let due = repeated < part.slots();
     let commands = if due { part.commands() } else { None };
-    commands.unwrap_or_default().into_iter().skip(repeated)
+    commands.unwrap_or_default()
 }
 
 fn key(node: u64) -> Vec<u8> {
@@ -242,8 +239,8 @@ mod tests {
         let below = rows.clone();
         let mut overlay = Overlay::new(&below);
         let applied = sessions
-            .apply_batch(&mut overlay, &batch, |_, _, head: u64| {
-                Ok(expect::head_mismatch(head))
+            .apply_batch(&mut overlay, &batch, |_, _, head: &u64| {
+                Ok(expect::head_mismatch(*head))
             })
             .unwrap();
         rows.apply(overlay.into_writes());

@@ -42,6 +42,10 @@ pub(crate) enum Change {
 }
 
 impl Batch {
+    pub fn with_capacity_bytes(_: usize) -> Self {
+        Self::default()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }

@@ -131,7 +131,7 @@ impl ChannelMachine {
         let mut applied = self
             .sessions
             .apply_batch(overlay, &batch, |rows, slot, command| {
-                keys_added += usize::from(has_key(&command));
+                keys_added += usize::from(has_key(command));
                 let seq_before = head.seq;
                 applying.slot = slot;
                 let response = command.apply(&mut State {

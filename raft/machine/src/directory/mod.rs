@@ -243,7 +243,7 @@ impl DirectoryMachine {
         head.clock_ms = head.clock_ms.max(batch.timestamp_ms());
         let applied =
             self.sessions
-                .apply_batch(overlay, &batch, |rows, _, command: Command<'_>| {
+                .apply_batch(overlay, &batch, |rows, _, command: &Command<'_>| {
                     command.apply(&mut State { rows, head })
                 })?;
         put(overlay, keys::head(), HEAD_VERSION, head);
