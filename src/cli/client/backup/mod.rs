@@ -19,6 +19,7 @@ mod partial;
 pub mod parts;
 mod prune;
 pub mod restore;
+pub mod scratch;
 pub mod selection;
 pub mod target;
 mod verify;

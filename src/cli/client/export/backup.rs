@@ -7,7 +7,6 @@ use accord_raft::restore::RestoreOptions;
 
 use super::Options;
 use super::Scope;
-use super::scratch::Scratch;
 use crate::cli::client::backup::damage;
 use crate::cli::client::backup::gaps::Gaps;
 use crate::cli::client::backup::gaps::Needed;
@@ -15,6 +14,7 @@ use crate::cli::client::backup::history::History;
 use crate::cli::client::backup::restore::check_level;
 use crate::cli::client::backup::restore::load_segments;
 use crate::cli::client::backup::restore::parse_time;
+use crate::cli::client::backup::scratch::Scratch;
 use crate::cli::client::backup::selection::Outline;
 use crate::cli::client::backup::selection::Selection;
 use crate::cli::client::backup::target::Target;

@@ -12,7 +12,6 @@ mod cut;
 mod history;
 mod lines;
 pub mod rules;
-mod scratch;
 pub mod state;
 
 use serde::Deserialize;
