@@ -356,25 +356,51 @@ fn backups_of_three_moments_are_refused_and_the_newest_can_count() {
     });
 }
 
-/// The case that stays open in docs/adr/0027.
+/// The case that stays open in docs/adr/0027. Nodes 1 and 3 run, and node 2 is down with another history.
+async fn split_history() -> (Cluster, ChannelRef) {
+    let cluster = own_cluster(3).await;
+    let channel = cluster.api(1).new_channel().await.unwrap();
+    post(&cluster, &channel, &[1, 2, 3], 3).await;
+    cluster.kill(3).unwrap();
+    back_up(&cluster, 1).await;
+    post(&cluster, &channel, &[1, 2], 10).await;
+    cluster.stop(2, SOON).await.unwrap();
+    cluster.kill(1).unwrap();
+    restore(&cluster, 1);
+    cluster.start_node(1).unwrap();
+    cluster.restart(3).await.unwrap();
+    post(&cluster, &channel, &[1, 3], 4).await;
+    (cluster, channel)
+}
+
 #[test]
 fn a_witness_that_comes_back_names_the_channels_that_differ_and_stops() {
     run(300, async {
-        let cluster = own_cluster(3).await;
-        let channel = cluster.api(1).new_channel().await.unwrap();
-        post(&cluster, &channel, &[1, 2, 3], 3).await;
-        cluster.kill(3).unwrap();
-        back_up(&cluster, 1).await;
-        post(&cluster, &channel, &[1, 2], 10).await;
-        cluster.stop(2, SOON).await.unwrap();
-        cluster.kill(1).unwrap();
-        restore(&cluster, 1);
-        cluster.start_node(1).unwrap();
-        cluster.restart(3).await.unwrap();
-        post(&cluster, &channel, &[1, 3], 4).await;
+        let (cluster, channel) = split_history().await;
         cluster.start_node(2).unwrap();
         assert_eq!(ended(&cluster, 1).await, FATAL, "{}", cluster.log(1));
         logged(&cluster, 2, &channel.channel).await;
         assert_eq!(ended(&cluster, 2).await, FATAL, "{}", cluster.log(2));
+    });
+}
+
+#[test]
+fn a_witness_compares_its_history_with_a_peer_that_connects_later() {
+    run(300, async {
+        let (cluster, channel) = split_history().await;
+        cluster.stop(3, SOON).await.unwrap();
+        cluster.start_node(2).unwrap();
+        assert_eq!(ended(&cluster, 1).await, FATAL, "{}", cluster.log(1));
+        // A replica opens only after the first comparison.
+        let target = format!("{}?consistency=stale", channel.messages());
+        let opened = wait_until("a stale read", SOON, || async {
+            let answer = cluster.api(2).get(&target).await;
+            let answer = answer.map_err(|error| error.to_string())?;
+            (answer.status == 200).then_some(()).ok_or(answer.text())
+        });
+        opened.await.unwrap();
+        cluster.start_node(3).unwrap();
+        assert_eq!(ended(&cluster, 2).await, FATAL, "{}", cluster.log(2));
+        assert!(cluster.log(2).contains("histories differ"));
     });
 }

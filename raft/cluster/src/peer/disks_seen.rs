@@ -18,11 +18,11 @@ impl Request for DisksSeen {
 
     fn handle(
         services: &Arc<Services>,
-        _: NodeId,
+        from: NodeId,
         body: Bytes,
         reply: Reply,
     ) -> Result<(), Rejection> {
-        services.witness.receive_report(&body)?;
+        services.witness.receive_report(from, &body)?;
         reply.ok(Bytes::new());
         Ok(())
     }

@@ -20,6 +20,7 @@ use accord_transport::NodeId;
 use accord_transport::codec;
 use accord_transport::codec::Malformed;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::INTRODUCTION_TIMEOUT;
@@ -36,6 +37,9 @@ const BYTES_MAX: usize = 256 << 10;
 /// The timeout for a request. The peer reads one log entry per channel.
 const DEADLINE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The limit on further attempts with one peer, and the delay after each. Only attempts on a live link count.
+const RETRIES_MAX: usize = 30;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The maximum number of channels listed by name. The rest are only counted.
 const LISTED_MAX: usize = 50;
 
@@ -43,35 +47,76 @@ const LISTED_MAX: usize = 50;
 type Position = (u64, u64, u64);
 
 /// Compares this node's applied entries with those of its peers, and stops this node if any differ. A node that has
-/// just started opens no replica until this finishes.
+/// just started opens no replica until it has tried each peer once. The peers that it missed are compared later.
 pub(super) async fn report(witness: Arc<Witness>, rolled_back: NodeId) {
     let ctx = &witness.ctx;
-    let rows = UnopenedRows::new(ctx.store.clone(), DIRECTORY);
-    let diverged = compare(ctx, &rows, rolled_back).await;
-    if !diverged.is_empty() {
-        let why = describe(&rows, &diverged, rolled_back);
-        let witness = Arc::clone(&witness);
-        let stop = move || witness.stop_if_at_fault(Err(Refusal::SelfOutOfDate(why.into())));
-        // The result repeats the reason.
-        let _ = accord_runtime::blocking(stop).await;
-    }
-    witness.gate.send_modify(|gate| gate.comparisons -= 1);
-}
-
-async fn compare(ctx: &Context, rows: &UnopenedRows, rolled_back: NodeId) -> BTreeSet<GroupId> {
-    let mut diverged = BTreeSet::new();
-    for node in ctx.nodes() {
-        if node == ctx.node() || node == rolled_back || !wait_for_link(ctx, node).await {
+    let (mut diverged, mut missed) = (BTreeSet::new(), Vec::new());
+    for node in witness.others() {
+        if node == rolled_back {
             continue;
         }
-        diverged.extend(differing(ctx, node, &[DIRECTORY]).await.unwrap_or_default());
-        let mut from = 1;
-        while let Some((groups, next)) = channels_with(ctx, rows, node, from).await {
-            from = next;
-            diverged.extend(differing(ctx, node, &groups).await.unwrap_or_default());
+        if !(wait_for_link(ctx, node).await && compare(ctx, node, &mut diverged).await) {
+            missed.push(node);
         }
     }
-    diverged
+    stop_if_diverged(&witness, &diverged, rolled_back).await;
+    witness.gate.send_modify(|gate| gate.comparisons -= 1);
+    let retries = missed
+        .into_iter()
+        .map(|node| retry(&witness, node, rolled_back));
+    ctx.until_stopping(join_all(retries)).await;
+}
+
+/// Compares the histories once the peer has connected.
+async fn retry(witness: &Arc<Witness>, node: NodeId, rolled_back: NodeId) {
+    let (ctx, mut introductions) = (&witness.ctx, witness.met.subscribe());
+    for _ in 0..RETRIES_MAX {
+        while !wait_for_link(ctx, node).await {
+            if !ctx.nodes().contains(&node) || introductions.changed().await.is_err() {
+                return;
+            }
+        }
+        let mut diverged = BTreeSet::new();
+        let is_complete = compare(ctx, node, &mut diverged).await;
+        stop_if_diverged(witness, &diverged, rolled_back).await;
+        if is_complete {
+            return;
+        }
+        pause(RETRY_DELAY).await;
+    }
+    tracing::error!(
+        "node {rolled_back} has run on two copies of its data, and this node cannot compare its histories with those \
+         of node {node}"
+    );
+}
+
+/// Adds the groups whose histories differ on `node`. Returns false if a request failed.
+async fn compare(ctx: &Context, node: NodeId, diverged: &mut BTreeSet<GroupId>) -> bool {
+    let rows = UnopenedRows::new(ctx.store.clone(), DIRECTORY);
+    let mut page = Some((vec![DIRECTORY], 1));
+    while let Some((groups, next)) = page {
+        let Some(found) = differing(ctx, node, &groups).await else {
+            return false;
+        };
+        diverged.extend(found);
+        page = channels_with(ctx, &rows, node, next).await;
+    }
+    true
+}
+
+async fn stop_if_diverged(
+    witness: &Arc<Witness>,
+    diverged: &BTreeSet<GroupId>,
+    rolled_back: NodeId,
+) {
+    if diverged.is_empty() {
+        return;
+    }
+    let rows = UnopenedRows::new(witness.ctx.store.clone(), DIRECTORY);
+    let (why, witness) = (describe(&rows, diverged, rolled_back), Arc::clone(witness));
+    let stop = move || witness.stop_if_at_fault(Err(Refusal::SelfOutOfDate(why.into())));
+    // The result repeats the reason.
+    let _ = accord_runtime::blocking(stop).await;
 }
 
 fn describe(rows: &UnopenedRows, diverged: &BTreeSet<GroupId>, rolled_back: NodeId) -> String {

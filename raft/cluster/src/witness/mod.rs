@@ -381,11 +381,10 @@ impl Witness {
             wire::decode_restore(received),
         );
         let (received, repairs) = Introduction::decode(received).map_err(Rejection::of)?;
-        let judged = {
-            let _alone = lock(&self.validation_lock);
-            self.validate_restore(origin, node, &received, restore.as_ref())?;
-            self.validate_peer(origin, node, &received, roster)
-        };
+        // The era must not change before the peer is recorded.
+        let _alone = lock(&self.validation_lock);
+        self.validate_restore(origin, node, &received, restore.as_ref())?;
+        let judged = self.validate_peer(origin, node, &received, roster);
         if matches!(judged, Err(Refusal::OutOfDate(_))) {
             self.compare_histories(node, received.disk);
         }
@@ -440,9 +439,20 @@ impl Witness {
     ///
     /// # Errors
     /// If the report is malformed, or shows that this node's disk was rolled back.
-    pub(crate) fn receive_report(self: &Arc<Self>, received: &[u8]) -> Result<(), Rejection> {
+    pub(crate) fn receive_report(
+        self: &Arc<Self>,
+        node: NodeId,
+        received: &[u8],
+    ) -> Result<(), Rejection> {
         let received = wire::decode_seen(received).map_err(Rejection::of)?;
-        let judged = self.merge_marks(&received);
+        // A change of era clears `met` before it forgets the marks, and so waits for this guard. A report from the
+        // old era is either forgotten with them, or dropped here.
+        let met = self.met.borrow();
+        let judged = match met.contains_key(&node) {
+            true => self.merge_marks(&received),
+            false => Ok(()),
+        };
+        drop(met);
         self.stop_if_at_fault(judged)
     }
 
@@ -650,7 +660,10 @@ impl Witness {
                     return Err(Refusal::SelfOutOfDate(why));
                 }
                 if !is_ours && reported.disk.incarnation >= self.disk.incarnation {
-                    let why = out_of_date(self.node, "its peers know it with another disk");
+                    let why = match self.is_new {
+                        true => emptied(self.node),
+                        false => out_of_date(self.node, "its peers know it with another disk"),
+                    };
                     return Err(Refusal::SelfOutOfDate(why));
                 }
                 continue;
@@ -818,6 +831,14 @@ fn out_of_date(node: NodeId, how: &str) -> Rejection {
          The node is refused because it could lose acknowledged writes. If no other copy is running, stop \
          node {node} and run `accord rejoin --config FILE --node {node}`. It then copies its data from its \
          peers"
+    ))
+}
+
+fn emptied(node: NodeId) -> Rejection {
+    Rejection::of(format_args!(
+        "node {node} has started on an empty data directory, but its peers know it with another disk. The node is \
+         refused because it could lose acknowledged writes. If that disk is lost, stop node {node} and run \
+         `accord rejoin --config FILE --node {node}`. It then copies its data from its peers"
     ))
 }
 
