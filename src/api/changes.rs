@@ -101,6 +101,7 @@ impl Target {
             self.actor(),
             self.key.as_deref(),
             &request,
+            None,
         )?;
         drop(request);
         Ok(pending.await.map_err(ops::change::problem_of)?.pos)

@@ -12,6 +12,7 @@ use accord_raft::WriteError;
 use accord_raft::machine::channel;
 use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::directory::CHANGES_LEVEL;
+use accord_raft::machine::directory::CHECKED_LEVEL;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::MessageBody;
 use accord_raft::names::ReactionKey;
@@ -76,6 +77,13 @@ pub struct Actor<'a> {
     pub username: Option<&'a Username>,
 }
 
+/// The socket on which a change has arrived. See [`channel::SocketAppend`].
+#[derive(Clone, Copy)]
+pub struct Socket {
+    pub id: u64,
+    pub is_pipelined: bool,
+}
+
 impl<'a> Actor<'a> {
     pub fn required_name(&self) -> Result<&'a Username, Problem> {
         let missing = || Problem::bad_request("The query parameter \"username\" is missing.");
@@ -111,6 +119,7 @@ pub fn submit(
     actor: Actor<'_>,
     key: Option<&str>,
     request: &ChangeRequest,
+    socket: Option<Socket>,
 ) -> Result<PendingChange, Problem> {
     key.map(IdempotencyKey::parse).transpose()?;
     let (node, seq, bytes_max) = (&app.node, request.seq, app.limits.message_bytes_max);
@@ -165,7 +174,17 @@ pub fn submit(
                 text: text.as_str(),
                 is_end: *is_end,
             };
-            node.submit_checked(channel, append, true)
+            match socket.filter(|_| node.feature_level() >= CHECKED_LEVEL) {
+                Some(Socket { id, is_pipelined }) => {
+                    let append = channel::SocketAppend {
+                        append,
+                        socket: id,
+                        is_pipelined,
+                    };
+                    node.submit_change(channel, &append, true)
+                }
+                None => node.submit_checked(channel, append, true),
+            }
         }
     })
 }

@@ -195,10 +195,20 @@ impl Sender {
         };
         self.admit(target, what, act)?;
         let actor = self.actor(target);
-        let pending = change::submit(&self.app, target.channel, actor, nonce.as_deref(), request)
-            .map_err(|problem| {
-            problem.audited(&self.app.access, &self.permit, what, actor.scope)
-        })?;
+        let socket = Some(change::Socket {
+            // The second half of a version 7 id is random.
+            id: self.session.as_u64_pair().1,
+            is_pipelined: !unacked.is_empty(),
+        });
+        let pending = change::submit(
+            &self.app,
+            target.channel,
+            actor,
+            nonce.as_deref(),
+            request,
+            socket,
+        )
+        .map_err(|problem| problem.audited(&self.app.access, &self.permit, what, actor.scope))?;
         let sent = SentChange {
             seq: request.seq,
             index,

@@ -3,7 +3,7 @@
 use accord_jepsen::{Api, ChannelRef, ClusterOptions, Response, Socket, wait_until};
 use serde_json::{Value, json};
 
-use crate::changes::{call, connect, get, ok, post, response_to};
+use crate::changes::{call, column, connect, get, ok, post, response_to};
 use crate::erasure::{request_erasure, wait_erased};
 use crate::support::{SOON, assert_problem, options, run, shared_channel, started};
 
@@ -99,6 +99,34 @@ fn a_repeated_key_shows_the_stored_message_or_is_rejected() {
             assert_problem(&response, 422);
         }
         assert_eq!(exchange(socket, edit("e", "other")).await["status"], 410);
+    });
+}
+
+#[test]
+fn a_retry_with_other_words_is_not_joined_to_the_first_attempt() {
+    run(120, async {
+        let (api, channel) = &shared_channel().await;
+        post(api, channel, json!({"streaming": true})).await;
+        for (words, statuses) in [
+            (&["It ", "is "][..], json!([null, null])),
+            (
+                &["It ", "was ", "not ", "safe"],
+                json!([null, 422, 409, 409]),
+            ),
+            (&["It ", "is ", "safe"], json!([null, null, null])),
+        ] {
+            let (socket, _) = &mut connect(api, channel, "username=ada").await;
+            for (index, text) in words.iter().enumerate() {
+                let append = json!({"type": "append", "nonce": text, "seq": 1, "index": index, "text": text});
+                socket.send_json(&append).await.unwrap();
+            }
+            let mut responses = Vec::new();
+            for text in words {
+                responses.push(response_to(socket, text).await);
+            }
+            assert_eq!(column(&responses, "status"), statuses);
+        }
+        assert_eq!(get(api, channel, FIRST).await["message"], "It is safe");
     });
 }
 

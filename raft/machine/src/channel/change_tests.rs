@@ -525,7 +525,7 @@ fn a_repeated_index_must_have_its_first_text() {
     );
     assert_eq!(
         channel.replicas.rows().state[&keys::appends(1, 0)],
-        [1, 1, 1, 1, 2]
+        [1, 1, 1, 1, 2, 1, 2, 4]
     );
     assert_eq!(channel.change(checked(append(1, 1, "1 ", true))), reused);
     for index in 2..40 {
@@ -539,6 +539,96 @@ fn a_repeated_index_must_have_its_first_text() {
     channel.change(edit(1, "ada", "0 only", None)).unwrap();
     channel.change(checked(nth(0, 0))).unwrap();
     assert_eq!(channel.change(checked(nth(1, 1))), reused);
+    channel.trim(1);
+    assert_eq!(channel.rows_with(0x14), 0);
+}
+
+#[test]
+fn after_an_edit_only_unchanged_appends_can_be_repeated() {
+    let mut channel = Channel::new();
+    channel.post("It ", streaming()).unwrap();
+    let texts = ["is ", "not ", "safe", ""];
+    let send = |channel: &mut Channel, index: usize, text| {
+        let result = channel.change(checked(append(1, index as u64, text, index == 3)));
+        result.is_ok()
+    };
+    let repeat_all =
+        |channel: &mut Channel| [0, 1, 2, 3].map(|index| send(channel, index, texts[index]));
+    assert_eq!(repeat_all(&mut channel), [true; 4]);
+    for (edited, expected) in [
+        ("It is not safe", [true; 4]),
+        ("It is not safe!", [true; 4]),
+        ("It is now safe", [true, false, false, true]),
+        ("It is not safe", [true, false, false, true]),
+    ] {
+        channel.change(edit(1, "ada", edited, None)).unwrap();
+        assert_eq!(repeat_all(&mut channel), expected, "{edited}");
+        for (index, part) in [(0, "is"), (0, ""), (1, "safe"), (3, "safe")] {
+            assert!(!send(&mut channel, index, part), "{edited}: {part}");
+        }
+        assert!(channel.change(checked(append(1, 0, "is ", true))).is_err());
+    }
+    channel
+        .change(Command::Delete(Delete {
+            seq: 1,
+            author: None,
+        }))
+        .unwrap();
+    // Only the empty append still has a range.
+    let page = [
+        &[1, 4][..],
+        &[0, 1, 1, 0],
+        &[1, 1, 2, 0],
+        &[2, 1, 3, 0],
+        &[3, 1, 4, 1, 0, 0],
+    ];
+    assert_eq!(
+        channel.replicas.rows().state[&keys::appends(1, 0)],
+        page.concat()
+    );
+}
+
+#[test]
+fn a_reused_index_fails_the_appends_behind_it_on_its_socket() {
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    let (reused, skipped) = (
+        Err(ChangeRejection::IndexReused),
+        Err(ChangeRejection::Skipped { expected: 0 }),
+    );
+    for (socket, is_pipelined, index, text, expected) in [
+        (1, false, 0, "a", Ok(())),
+        (2, false, 0, "x", reused),
+        (2, true, 1, "y", skipped),
+        (2, false, 1, "y", skipped),
+        // The socket that wrote the text may go on after it has seen the rejection.
+        (1, false, 0, "x", reused),
+        (1, true, 1, "y", skipped),
+        (1, false, 1, "b", Ok(())),
+        // Another one must first repeat the stored text.
+        (2, true, 0, "a", Ok(())),
+        (2, true, 2, "c", Ok(())),
+    ] {
+        let append = Append {
+            seq: 1,
+            author: "ada",
+            index,
+            text,
+            is_end: false,
+        };
+        let result = channel.change(Command::SocketAppend(SocketAppend {
+            append,
+            socket,
+            is_pipelined,
+        }));
+        assert_eq!(result.map(drop), expected, "{socket} {index} {text}");
+    }
+    assert_eq!(channel.message(1).body, *"abc");
+    assert_eq!(
+        channel.replicas.rows().state[&keys::appends(1, u64::MAX)],
+        [1, 1, 2, 0]
+    );
+    channel.change(append(1, 3, "", true)).unwrap();
     channel.trim(1);
     assert_eq!(channel.rows_with(0x14), 0);
 }

@@ -22,7 +22,7 @@
 //! | State | `11` key | a large value of a state key |
 //! | State | `12` key hash (16 bytes) | stored result of a transaction |
 //! | State | `13` number u64 BE | expiry index of a batch's results |
-//! | State | `14` seq u64 BE, page u64 BE | the positions of a stream's appends, see `ops/appends.rs` |
+//! | State | `14` seq u64 BE, page u64 BE | the positions of a stream's appends, or its sockets, see `ops/appends.rs` |
 //! | State | `15` root seq u64 BE, seq u64 BE | a reply whose root is trimmed, see `threads.rs` |
 //! | State | `16` seq u64 BE, root seq u64 BE | the same reply, in the order of trimming |
 //! | State | `17` | exists after a checked trim: the timestamp of the last trimmed message |

@@ -22,7 +22,7 @@ use super::history::{History, PageLimit};
 use super::index::{ChangeRecord, IndexRow, RecordKind, index_from, visit_commands};
 use super::message::{Change, ChangeKind, Committed};
 use super::message_row::MessageRow;
-use super::ops::{Checked, Command};
+use super::ops::{Checked, Command, SocketAppend};
 use crate::{MachineError, Pos, Text};
 
 /// The maximum number of index rows that one page examines. It bounds the work for a page whose changes are all
@@ -277,7 +277,9 @@ impl History<'_> {
         let mut texts = BTreeMap::new();
         let read = visit_commands(&payload, is_change, |slot, command| {
             let (text, username, is_on) = match command {
-                Command::Append(append) | Command::CheckedAppend(Checked(append)) => {
+                Command::Append(append)
+                | Command::CheckedAppend(Checked(append))
+                | Command::SocketAppend(SocketAppend { append, .. }) => {
                     (append.text, append.author, false)
                 }
                 Command::React(react) => (react.reaction, react.username, react.is_on),

@@ -6,7 +6,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::channel::Extended;
 use crate::channel::{
-    Append, Checked, Delete, Edit, Extras, History, PageLimit, Post, Schedule, Trim, Unschedule,
+    Append, Checked, Delete, Edit, Extras, History, PageLimit, Post, Schedule, SocketAppend, Trim,
+    Unschedule,
 };
 use crate::testing::{Rows, encode_part};
 use crate::{ChannelMachine, Message, Overlay, SessionId};
@@ -98,6 +99,19 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
             seq: seq(back),
             author: Some(author),
         }),
+        Action::Append(back, index, is_end) if back % 3 == 1 => {
+            Command::SocketAppend(SocketAppend {
+                append: Append {
+                    seq: seq(back),
+                    author,
+                    index,
+                    text,
+                    is_end,
+                },
+                socket: 1,
+                is_pipelined: true,
+            })
+        }
         Action::Append(back, index, is_end) if back % 2 == 0 => {
             Command::CheckedAppend(Checked(Append {
                 seq: seq(back),

@@ -1,19 +1,31 @@
 //! Compares a repeated append with the first one of its index.
 //!
-//! The log holds the text of each append until the message is edited, deleted or trimmed. Rows record only the
-//! positions of the appends, so they reveal neither a hash nor the length of an erased text.
+//! The log holds the text of each append until the message is edited, deleted or trimmed. After an edit, an append can
+//! be compared only if it lies in the unchanged start of the text.
+//!
+//! Invariant: rows reveal neither a hash nor the length of an append whose text was replaced.
 
-use accord_types::Table;
+use std::ops::Bound;
+
+use accord_types::{Order, Table};
+use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
-use super::{Append, ChangeRejection, ChannelOp, Checked, State};
+use super::{Append, ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::index::{RecordKind, index_up_to};
 use crate::channel::message::ChangeKind;
-use crate::channel::message_row::MessageRow;
+use crate::channel::message_row::{MessageRow, StreamStage};
 use crate::channel::{History, keys};
-use crate::{ApplyResult, MachineError, Pos, Text, View, codec};
+use crate::directory::CHECKED_LEVEL;
+use crate::{ApplyResult, MachineError, Operation, Pos, Text, View, codec};
 
-const POSITIONS_VERSION: u8 = 1;
+const PAGE_VERSION: u8 = 1;
+const SOCKETS_VERSION: u8 = 1;
+/// The page number of a stream's [`Sockets`]. No index reaches it.
+const SOCKETS_PAGE: u64 = u64::MAX;
+/// The number of rejected sockets that a stream remembers. A stream normally has one writer at a time.
+const REJECTED_MAX: usize = 16;
+const DAMAGED: MachineError = MachineError::Row("appends");
 /// The number of appends that share a row. Each append rewrites its row.
 const PAGE_APPENDS: u64 = 16;
 /// The number of index rows searched for an unchecked append, which has no recorded position.
@@ -23,22 +35,94 @@ const COMPARED_MAX: usize = 1 << 20;
 /// The amount of text whose search costs about as much as reading one change.
 const BYTES_PER_CHANGE: usize = 64;
 
+/// A checked append from a socket, whose client need not await one result before it sends the next append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct SocketAppend<'a> {
+    pub append: Append<'a>,
+    /// A random number that identifies the socket.
+    pub socket: u64,
+    /// Whether the socket had unanswered writes.
+    pub is_pipelined: bool,
+}
+
+/// An accepted append in a page.
+#[derive(Clone, Copy, Encode, Decode)]
+struct Accepted {
+    index: u64,
+    pos: Pos,
+    /// Its byte range in the message's text, unless it was replaced. An empty append has the range `0..0`.
+    range: Option<(u64, u64)>,
+}
+
+/// The sockets that have written to a stream.
+#[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
+struct Sockets {
+    /// The last one that added an append.
+    last: Option<u64>,
+    /// Each socket that sent another text for an index, with that index. The oldest is first.
+    rejected: Vec<(u64, u64)>,
+}
+
+impl Operation for SocketAppend<'_> {
+    const LEVEL: u32 = CHECKED_LEVEL;
+    type Output = Changed;
+    type Rejection = ChangeRejection;
+}
+
+/// Rejects the appends behind a reused index, because they continue a text that was not stored. Only the socket that
+/// wrote the stored text may go on, once it has the rejection.
+impl ChannelOp for SocketAppend<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let key = keys::appends(self.append.seq, SOCKETS_PAGE);
+        let stored: Sockets = match state.rows.get(Table::State, &key)? {
+            Some(row) => codec::decode_record(SOCKETS_VERSION, &row).map_err(|_| DAMAGED)?,
+            None => Sockets::default(),
+        };
+        if let Some(&(_, expected)) = stored.rejected.iter().find(|it| it.0 == self.socket)
+            && expected < self.append.index
+            && (self.is_pipelined || stored.last != Some(self.socket))
+        {
+            return Ok(Err(ChangeRejection::Skipped { expected }));
+        }
+        let (mut sockets, before) = (stored.clone(), state.head.pos());
+        sockets.rejected.retain(|it| it.0 != self.socket);
+        let result = Checked(self.append).apply(state)?;
+        match &result {
+            Ok(changed) if changed.pos > before => sockets.last = Some(self.socket),
+            Ok(_) => {}
+            Err(ChangeRejection::IndexReused) => {
+                if sockets.rejected.len() == REJECTED_MAX {
+                    sockets.rejected.remove(0);
+                }
+                sockets.rejected.push((self.socket, self.append.index));
+            }
+            Err(_) => return Ok(result),
+        }
+        if sockets != stored {
+            let row = codec::encode_record(SOCKETS_VERSION, &sockets);
+            state.rows.put(Table::State, key, row);
+        }
+        Ok(result)
+    }
+
+    fn clear_text(&mut self) {
+        self.append.clear_text();
+    }
+}
+
 /// Rejects a repeated index unless the message has that text.
 impl ChannelOp for Checked<Append<'_>> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let (append, before) = (&self.0, state.head.pos());
         let changed = or_reject!(append.apply(state)?);
+        let row = or_reject!(state.target(append.seq)?);
         if changed.pos > before {
-            let mut positions = append.positions(state.rows)?;
-            positions.push((append.index, changed.pos));
-            let row = codec::encode_record(POSITIONS_VERSION, &positions);
-            state.rows.put(Table::State, append.positions_key(), row);
+            append.record(state, &row, changed.pos)?;
             return Ok(Ok(changed));
         }
         if state.batch.compared >= COMPARED_MAX {
             return Ok(Err(ChangeRejection::Overloaded));
         }
-        let row = or_reject!(state.target(append.seq)?);
         Ok(match append.is_stored(state, &row)? {
             true => Ok(changed),
             false => Err(ChangeRejection::IndexReused),
@@ -50,18 +134,81 @@ impl ChannelOp for Checked<Append<'_>> {
     }
 }
 
+impl State<'_, '_> {
+    /// Forgets the ranges of the appends that end after the first `kept_bytes` of a stream's text.
+    pub(super) fn forget_appends(
+        &mut self,
+        seq: u64,
+        kept_bytes: usize,
+    ) -> Result<(), MachineError> {
+        let [from, to] = [0, SOCKETS_PAGE].map(|page| keys::appends(seq, page));
+        let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));
+        let rows = self
+            .rows
+            .scan(Table::State, from, to, Order::Ascending, usize::MAX)?;
+        for (key, row) in rows {
+            self.batch.edited_bytes += row.len();
+            let (mut page, mut is_changed) = (decode_page(&row)?, false);
+            for accepted in &mut page {
+                is_changed |= accepted
+                    .range
+                    .take_if(|it| it.1 > kept_bytes as u64)
+                    .is_some();
+            }
+            if is_changed {
+                self.rows
+                    .put(Table::State, key, codec::encode_record(PAGE_VERSION, &page));
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Append<'_> {
+    /// Adds this append to its page. `row` already includes it.
+    fn record(
+        &self,
+        state: &mut State<'_, '_>,
+        row: &MessageRow,
+        pos: Pos,
+    ) -> Result<(), MachineError> {
+        let end = match &row.stream {
+            Some(stream) if !self.text.is_empty() => stream.bytes,
+            _ => 0,
+        };
+        let mut page = self.page(state.rows)?;
+        page.push(Accepted {
+            index: self.index,
+            pos,
+            range: Some((end.saturating_sub(self.text.len() as u64), end)),
+        });
+        let page = codec::encode_record(PAGE_VERSION, &page);
+        state.rows.put(Table::State, self.page_key(), page);
+        Ok(())
+    }
+
     fn is_stored(&self, state: &mut State<'_, '_>, row: &MessageRow) -> Result<bool, MachineError> {
+        let page = self.page(state.rows)?;
+        let accepted = page.into_iter().find(|it| it.index == self.index);
         if row.edited.is_none()
-            && let Some((text, is_end)) = self.find_first(state, row)?
+            && let Some((text, is_end)) = self.find_first(state, row, accepted)?
         {
             return Ok(text == self.text && (is_end || !self.is_end));
         }
-        // The boundaries between the appends are unknown, so any part of the current text may match.
         let original = state.original(self.seq)?.message;
         let text = row.body(state.rows, &original)?.text;
         state.batch.compared += text.len() / BYTES_PER_CHANGE;
-        Ok(text.contains(self.text) && (row.open_stream().is_none() || !self.is_end))
+        let has_text = match accepted {
+            Some(accepted) => accepted.range.is_some_and(|(start, end)| {
+                text.as_bytes().get(start as usize..end as usize) == Some(self.text.as_bytes())
+            }),
+            // An append from before the feature level has no known range.
+            None => text.contains(self.text),
+        };
+        let was_end = row.stream.as_ref().is_some_and(|stream| {
+            stream.stage == StreamStage::Ended && stream.next_index == self.index + 1
+        });
+        Ok(has_text && (was_end || !self.is_end))
     }
 
     /// Returns the text of the accepted append with this index, and whether it ended the stream.
@@ -69,10 +216,10 @@ impl Append<'_> {
         &self,
         state: &mut State<'_, '_>,
         row: &MessageRow,
+        accepted: Option<Accepted>,
     ) -> Result<Option<(Text, bool)>, MachineError> {
-        let positions = self.positions(state.rows)?;
-        let (from, limit) = match positions.iter().find(|(index, _)| *index == self.index) {
-            Some((_, pos)) => (*pos, 1),
+        let (from, limit) = match accepted {
+            Some(accepted) => (accepted.pos, 1),
             None => (row.updated.unwrap_or_default(), SEARCH_ROWS_MAX),
         };
         // The running batch has no index row yet.
@@ -106,15 +253,17 @@ impl Append<'_> {
         Ok(None)
     }
 
-    /// Returns the index and the position of each append that shares this one's row.
-    fn positions(&self, view: &dyn View) -> Result<Vec<(u64, Pos)>, MachineError> {
-        let Some(row) = view.get(Table::State, &self.positions_key())? else {
-            return Ok(Vec::new());
-        };
-        codec::decode_record(POSITIONS_VERSION, &row).map_err(|_| MachineError::Row("appends"))
+    /// Returns the appends that share this one's row.
+    fn page(&self, view: &dyn View) -> Result<Vec<Accepted>, MachineError> {
+        let row = view.get(Table::State, &self.page_key())?;
+        row.map_or(Ok(Vec::new()), |row| decode_page(&row))
     }
 
-    fn positions_key(&self) -> Vec<u8> {
+    fn page_key(&self) -> Vec<u8> {
         keys::appends(self.seq, self.index / PAGE_APPENDS)
     }
+}
+
+fn decode_page(row: &[u8]) -> Result<Vec<Accepted>, MachineError> {
+    codec::decode_record(PAGE_VERSION, row).map_err(|_| DAMAGED)
 }

@@ -64,7 +64,7 @@ impl ChannelOp for Edit<'_> {
             Some(body) => body,
             None => Body::of(&state.original(self.seq)?.message),
         };
-        let body = self.replace(current);
+        let body = self.replace(current.clone());
         state.batch.edited_bytes += body.bytes();
         if body.text.trim().is_empty() && body.data.is_none() {
             return Ok(Err(ChangeRejection::Empty));
@@ -77,6 +77,10 @@ impl ChannelOp for Edit<'_> {
         }
 
         state.forget_fingerprint(self.seq, &row)?;
+        if row.stream.is_some() && body.text != current.text {
+            let pairs = current.text.as_bytes().iter().zip(body.text.as_bytes());
+            state.forget_appends(self.seq, pairs.take_while(|(old, new)| old == new).count())?;
+        }
         let edited_ms = state.head.clock_ms;
         row.edited = Some((state.head.pos().next_change(), edited_ms));
         row.set_body(state.rows, self.seq, body.clone());
@@ -163,6 +167,9 @@ impl ChannelOp for Delete<'_> {
         state.forget_fingerprint(self.seq, &row)?;
         if !std::mem::take(&mut row.reactions).is_empty() {
             state.delete_user_reactions(self.seq)?;
+        }
+        if row.stream.is_some() {
+            state.forget_appends(self.seq, 0)?;
         }
         row.set_body(state.rows, self.seq, Body::default());
         (row.is_deleted, row.edited, row.stream) = (true, None, None);

@@ -18,6 +18,7 @@ mod stream;
 mod transact;
 mod trim;
 
+pub use appends::*;
 pub use attempt::*;
 pub use ban::*;
 pub(super) use change::Original;
@@ -76,6 +77,7 @@ commands! {
         CheckedAppend(Checked<Append<'a>>),
         CheckedEdit(Checked<Edit<'a>>),
         CheckedTrim(Checked<Trim>),
+        SocketAppend(SocketAppend<'a>),
     }
 }
 
@@ -360,6 +362,14 @@ mod tests {
         check(
             Command::CheckedEdit(Checked(edit)),
             &[b"\x1d\x07\x01a\x01\x01t\x01\x00\x01\x01k\x09"],
+        );
+        check(
+            Command::SocketAppend(SocketAppend {
+                append,
+                socket: 9,
+                is_pipelined: true,
+            }),
+            &[b"\x1f\x07\x01a\x02\x01t\x01\x09\x01"],
         );
         check(Command::Stop(Stop { seq, author: None }), &[&[19, 7, 0]]);
         check(Command::ExpireStream(ExpireStream { seq }), &[&[20, 7]]);
