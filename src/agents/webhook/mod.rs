@@ -15,6 +15,7 @@ use hyper::http::HeaderValue;
 use hyper::http::header;
 use serde::Deserialize;
 use serde::Serialize;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
@@ -34,6 +35,7 @@ use crate::config::agents::WebhookConfig;
 use crate::config::secret::Secret;
 use crate::parse::object;
 use crate::parse::transaction::TransactionFields;
+use crate::parse::unused::WithUnused;
 
 /// The maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -93,12 +95,15 @@ struct WireMessage<'a> {
 #[derive(Debug, Deserialize)]
 struct Reply {
     message: String,
+    /// Services that were written for other chat systems send this. The author is always the agent.
+    #[serde(rename = "username")]
+    _username: Option<IgnoredAny>,
 }
 
 /// The additional field of a JSON response by a webhook that has the state.
 #[derive(Debug, Deserialize)]
 struct StateReply {
-    state: Option<TransactionFields>,
+    state: Option<WithUnused<TransactionFields>>,
 }
 
 /// The media type of a response.
@@ -241,8 +246,12 @@ fn to_wire(line: &Line) -> WireMessage<'_> {
 fn reply(body: &[u8], media: MediaType) -> Result<String, Failure> {
     let garbage = |detail: &str| Failure::new(FailureKind::Garbage, detail);
     if media == MediaType::Json {
-        let reply: Reply = serde_json::from_slice(body)
+        let WithUnused(reply, unused) = serde_json::from_slice::<WithUnused<Reply>>(body)
             .map_err(|_| garbage("the response is not a JSON object with a \"message\""))?;
+        unused.require_neutral().map_err(|reason| Failure {
+            reason: Some(reason),
+            ..garbage("the response has a restriction that a reply cannot apply")
+        })?;
         return Ok(reply.message);
     }
     let text = std::str::from_utf8(body).map_err(|_| garbage("the response is not valid UTF-8"))?;
@@ -258,9 +267,11 @@ fn transaction(body: &[u8]) -> Result<Option<Transaction>, Failure> {
             "the \"state\" in the response is invalid",
         )
     };
-    let Some(fields) = object::<StateReply>(body).map_err(invalid)?.state else {
+    let Some(WithUnused(fields, unused)) = object::<StateReply>(body).map_err(invalid)?.state
+    else {
         return Ok(None);
     };
+    unused.require_neutral().map_err(invalid)?;
     let request = fields.parse().map_err(invalid)?;
     match request.message {
         Some(_) => Err(invalid(
@@ -318,6 +329,36 @@ mod tests {
              \"history\":[{\"id\":\"00000000-0000-0000-0000-000000000001\",\
              \"timestamp\":1700000000001,\"username\":\"bea\",\"message\":\"hi\",\"seq\":1}]}"
         );
+    }
+
+    #[test]
+    fn a_reply_with_a_restriction_fails() {
+        let with = |field: &str| {
+            reply(
+                format!(r#"{{"message":"a",{field}}}"#).as_bytes(),
+                MediaType::Json,
+            )
+        };
+        for field in [
+            r#""deliver_at":5"#,
+            r#""private":true"#,
+            r#""if":{"k":null}"#,
+        ] {
+            assert_eq!(
+                with(field).unwrap_err().kind,
+                FailureKind::Garbage,
+                "{field}"
+            );
+        }
+        for field in [
+            r#""private":false"#,
+            r#""username":"bot""#,
+            r##""channel":"#a""##,
+        ] {
+            assert_eq!(with(field).as_deref(), Ok("a"), "{field}");
+        }
+        assert!(transaction(br#"{"state":{"set":{"k":1},"if":{"k":null}}}"#).is_ok());
+        assert!(transaction(br#"{"state":{"set":{"k":1},"dry_run":true}}"#).is_err());
     }
 
     #[test]
