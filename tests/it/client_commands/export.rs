@@ -301,11 +301,12 @@ fn a_server_is_copied_with_all_its_channels_across_a_failover() {
         assert_eq!(planned, "Would import 1501 messages into 3 channels.\n");
         assert_eq!(api.servers().await.unwrap().len(), 1);
         for _ in 0..2 {
-            stdout(typed(&cluster, "import Copy -", &file).await);
+            assert_ends(
+                &typed(&cluster, "import Copy -", &file).await,
+                0,
+                "retention policy is not applied",
+            );
         }
-        assert!(
-            stdout(typed(&cluster, "export Copy", "").await).contains(r#""max_messages":9999"#)
-        );
         let copy = &lines(&stdout(typed(&cluster, "settings Copy --json", "").await))[0];
         assert_eq!(copy["topic"], "all");
         let copy = copy["id"].as_str().unwrap();

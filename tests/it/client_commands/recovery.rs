@@ -202,6 +202,38 @@ fn a_deleted_server_returns_with_all_its_restrictions() {
 }
 
 #[test]
+fn a_recovered_channel_gets_its_retention_and_a_copy_does_not() {
+    run(180, async {
+        let (cluster, api) = with_keys().await;
+        let channel = api.new_channel().await.unwrap();
+        let policy = json!({ "max_messages": 9 });
+        call(
+            &api,
+            "PATCH",
+            &channel.path(),
+            json!({ "retention": policy }),
+        )
+        .await;
+        let export = format!("export {} {}", channel.server, channel.channel);
+        let file = stdout(as_admin(&cluster, &export, "").await);
+        let imported = async |server: &str, name: &str, flags: &str| {
+            stdout(as_admin(&cluster, &format!("import {server} {name} -{flags}"), &file).await);
+            let path = named(&api, server, name).await.remove(0).path();
+            call(&api, "GET", &path, Value::Null).await["retention"].clone()
+        };
+        assert_eq!(imported(&channel.server, "copy", "").await, Value::Null);
+        call(&api, "DELETE", &channel.path(), Value::Null).await;
+        let archive = api.create_server("Archive").await.unwrap().id;
+        assert_eq!(imported(&archive, "copy", "").await, Value::Null);
+        assert_eq!(
+            imported(&channel.server, "whole", " --skip-retention").await,
+            Value::Null
+        );
+        assert_eq!(imported(&channel.server, "back", "").await, policy);
+    });
+}
+
+#[test]
 fn a_killed_import_keeps_its_bans_and_is_completed_by_the_next() {
     run(180, async {
         let (cluster, api) = with_keys().await;

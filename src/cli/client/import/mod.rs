@@ -67,7 +67,7 @@ pub struct Options {
     /// Keep the messages' timestamps; needs the rights manage and impersonate
     #[arg(long)]
     keep_times: bool,
-    /// Do not apply the retention policies of an export
+    /// Recover a deleted channel or server without its retention policy
     #[arg(long)]
     skip_retention: bool,
     /// The name or id of the chat to import from the export of a whole Telegram account

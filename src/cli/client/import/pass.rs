@@ -25,6 +25,8 @@ pub struct Pass<'a> {
     nodes: &'a Nodes,
     options: &'a Options,
     writes: bool,
+    /// Whether a deleted server returns under its name.
+    recovers_server: bool,
     pub report: Report,
 }
 
@@ -34,6 +36,7 @@ impl<'a> Pass<'a> {
             nodes,
             options,
             writes,
+            recovers_server: false,
             report: Report::default(),
         }
     }
@@ -72,8 +75,10 @@ impl<'a> Pass<'a> {
             }
         };
         let path = format!("{}/{id}", List::Servers.path());
+        self.recovers_server =
+            self.options.server == section.name && retention::is_deleted(nodes, section).await?;
         // An existing server may have messages in conversations that the caller cannot list.
-        if existing.is_none() && !self.options.skip_retention {
+        if self.recovers_server && existing.is_none() && !self.options.skip_retention {
             retention::restore(nodes, &path, section).await?;
         }
         let (mut bans, roles) = (Bans::read(nodes, &path).await?, Roles::of(section));
@@ -144,7 +149,10 @@ impl<'a> Pass<'a> {
             assignment.existing != Some(section.id) && channel.head().await?.position.seq == 0;
         if is_new && self.writes {
             bans.add(&roles.bans).await?;
-            if !self.options.skip_retention {
+            let is_recovery = self.recovers_server
+                || section.server_id == Some(server)
+                    && retention::is_deleted(nodes, section).await?;
+            if is_recovery && !self.options.skip_retention {
                 retention::restore(nodes, &channel.path, section).await?;
             }
         }

@@ -1,4 +1,6 @@
 //! Gives the destination its exported retention policy, and finds the time before which messages have expired.
+//!
+//! A policy deletes messages, so only the recovery of a deleted channel or server gets it. A copy may be an archive.
 
 use std::num::NonZeroU64;
 use std::time::UNIX_EPOCH;
@@ -12,6 +14,7 @@ use serde_json::json;
 use super::destination::Entry;
 use super::export_file::Section;
 use crate::cli::client::channel::Channel;
+use crate::cli::client::directory::List;
 use crate::cli::client::error::Error;
 use crate::cli::client::export::rules::is_refused;
 use crate::cli::client::http::Request;
@@ -23,10 +26,23 @@ pub struct Policy {
     max_messages: Option<NonZeroU64>,
 }
 
+/// Returns whether the cluster no longer has the exported server or channel.
+pub async fn is_deleted(nodes: &Nodes, section: &Section) -> Result<bool, Error> {
+    let path = match section.server_id {
+        Some(server) => Channel::new(nodes, server, section.id).path,
+        None => format!("{}/{}", List::Servers.path(), section.id),
+    };
+    match Entry::read(nodes, &path).await {
+        Err(error) if error.status() == Some(404) => Ok(true),
+        Err(error) if !is_refused(&error) => Err(error),
+        Ok(_) | Err(_) => Ok(false),
+    }
+}
+
 /// Sets the exported policy of a destination that has no messages, unless it has its own or the caller may not.
 pub async fn restore(nodes: &Nodes, path: &str, section: &Section) -> Result<(), Error> {
     let entry = Entry::read(nodes, path).await?;
-    // A channel that moves to a server without a policy keeps the one that it inherited.
+    // A channel whose new server has no policy keeps the one that it inherited.
     let has_moved = entry.server_id != section.server_id && entry.effective_retention.is_none();
     let inherited = section.effective_retention.filter(|_| has_moved);
     let (Some(policy), None) = (section.retention.or(inherited), entry.retention) else {
