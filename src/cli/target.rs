@@ -108,7 +108,7 @@ impl Target {
         }
         Err(format!(
             "the data_dir of node {} is a relative path, which here means {}. That directory does not exist, so the node \
-             may use another one. Nothing was changed. Run this command in the node's working directory ({SYSTEM_STATE} \
+             may use another one. Run this command in the node's working directory ({SYSTEM_STATE} \
              for the packaged service), or name the directory with --data-dir",
             own.id,
             dir.display()

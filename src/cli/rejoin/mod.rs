@@ -183,7 +183,8 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     if config.nodes.len() == 1 {
         return Err(RejoinError::NoneListed { node }.into());
     }
-    options.target.check_data_dir(&own)?;
+    let checked = options.target.check_data_dir(&own);
+    checked.map_err(|why| format!("{why}. Nothing was changed"))?;
     let probe = Probe::new(&config);
     data_owner::switch_to_owner(&own.data_dir)?;
     consult(options, &config, &own, &probe)?;

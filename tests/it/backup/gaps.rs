@@ -1,13 +1,14 @@
 //! A channel that cannot reach a time does not take that time from the others.
 
-use std::process::Output;
+use std::fs;
+use std::process::{Command, Output};
 
 use accord_jepsen::{ChannelRef, Cluster, wait_until};
 use serde_json::json;
 
 use super::restoring::{moment, send, texts};
 use super::{Backups, time_text, unused_cluster};
-use crate::client_commands::{accord, assert_ends, finish, stdout};
+use crate::client_commands::{accord, assert_ends, finish, spawn, stdout};
 use crate::erasure::{delete, path_of, post, request_erasure, wait_erased};
 use crate::support::{SOON, own_cluster, run};
 
@@ -27,6 +28,20 @@ async fn export(
 async fn erase(cluster: &Cluster) {
     request_erasure(&cluster.api(1)).await;
     wait_erased(&cluster.api(1), 1).await;
+}
+
+/// Interrupts `accord backup list` while it looks up names.
+async fn assert_interrupted_list_leaves_nothing(cluster: &Cluster, backups: &Backups) {
+    let temporary = tempfile::tempdir().unwrap();
+    let is_empty = || fs::read_dir(temporary.path()).unwrap().next().is_none();
+    let mut command = backups.command(cluster, "list");
+    let mut list = spawn(command.env("TMPDIR", temporary.path()), "").await;
+    while is_empty() && list.try_wait().unwrap().is_none() {}
+    if let Some(id) = list.id() {
+        Command::new("kill").arg(id.to_string()).status().unwrap();
+    }
+    list.wait().await.unwrap();
+    assert!(is_empty());
 }
 
 #[test]
@@ -66,6 +81,7 @@ fn only_capped_and_erased_channels_get_an_earlier_state() {
         let is_listed = |channel: &ChannelRef| except.iter().any(|it| it["id"] == channel.channel);
         assert_eq!([whole, capped, erased].map(is_listed), [false, true, true]);
         assert!(stdout(backups.run(&cluster, "list").await).contains("\"prices\""));
+        assert_interrupted_list_leaves_nothing(&cluster, &backups).await;
 
         let (exact, earlier) = (["--at", &time], ["--at", &time, "--nearest-earlier"]);
         let lines = stdout(export(&cluster, &backups, whole, &exact).await);

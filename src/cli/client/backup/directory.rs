@@ -1,9 +1,6 @@
 //! Restores only the directory of a backup, into a temporary folder, to look up its channels.
 
 use std::fs;
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 use std::path::PathBuf;
 
 use accord_raft::machine::Channel;
@@ -18,6 +15,7 @@ use uuid::Uuid;
 
 use super::restore::check_level;
 use super::restore::load_segments;
+use super::scratch::Scratch;
 use super::selection::Selection;
 use super::target::Target;
 use crate::cli::client::error::Error;
@@ -32,29 +30,20 @@ pub struct Directory {
 struct Temporary(PathBuf);
 
 impl Directory {
-    /// Creates its folder in `parent`.
+    /// Creates its folder in that of `scratch`.
     pub fn load(
         target: &Target,
         selection: &Selection<'_>,
-        parent: &Path,
+        scratch: &Scratch,
     ) -> Result<Directory, Error> {
         selection.manifests().try_for_each(check_level)?;
         let name = format!("accord-directory-{}", Uuid::now_v7().simple());
-        let path = parent.join(&name);
-        DirBuilder::new()
-            .mode(0o700)
-            .create(&path)
-            .map_err(|error| {
-                Error::Io(error).context(format!(
-                    "cannot use {} (TMPDIR selects another folder)",
-                    parent.display()
-                ))
-            })?;
-        let folder = Temporary(path);
+        let folder = Temporary(scratch.folder().join(&name));
+        fs::create_dir(&folder.0)?;
         let mut restore = Restore::begin(RestoreOptions {
             cluster: name,
             node: 1,
-            data_dir: folder.0.join("data"),
+            data_dir: folder.0.clone(),
             nodes: vec![(1, None)],
             replication: None,
         })?;
@@ -66,7 +55,7 @@ impl Directory {
             target,
             "read",
             |_| false,
-            || Ok(()),
+            || scratch.check_interrupted(),
         )?;
         Ok(Directory {
             restore,

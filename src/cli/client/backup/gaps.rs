@@ -3,13 +3,12 @@
 //! A group has a *gap* between two backups if the cluster no longer had all its entries when the second one ran.
 //! Consent never changes the restored data: without it, the command fails.
 
-use std::path::Path;
-
 use accord_raft::machine::Channel;
 use accord_raft::machine::DIRECTORY;
 
 use super::directory::Directory;
 use super::history::History;
+use super::scratch::Scratch;
 use super::selection::Outline;
 use super::selection::Selection;
 use super::selection::nearest;
@@ -27,8 +26,8 @@ pub struct Gaps<'a> {
     pub target: &'a Target,
     pub selection: &'a Selection<'a>,
     pub outline: &'a Outline,
-    /// The folder for temporary files.
-    pub temporary: &'a Path,
+    /// The folder for temporary files, if the command already has one.
+    pub scratch: Option<&'a Scratch>,
     /// Whether the user has passed `--nearest-earlier`.
     pub is_accepted: bool,
 }
@@ -51,7 +50,11 @@ impl Gaps<'_> {
         if let Some(state) = &directory {
             note(&format!("{DIRECTORY_TEXT} is known only as of {state}"));
         }
-        let (named, time_ms) = (self.name_channels(needed), self.selection.time_ms());
+        let named = match self.scratch {
+            Some(scratch) => self.name_channels(needed, scratch),
+            None => Scratch::with_folder("restore", |scratch| self.name_channels(needed, scratch)),
+        };
+        let time_ms = self.selection.time_ms();
         if self.is_accepted {
             if let Err(error) = named {
                 note(&format!(
@@ -77,14 +80,14 @@ impl Gaps<'_> {
 
     /// Prints a line for each needed channel that cannot reach the time. Returns their number, and whether another
     /// needed part of the directory cannot.
-    fn name_channels(&self, needed: Needed) -> Result<(u64, bool), Error> {
+    fn name_channels(&self, needed: Needed, scratch: &Scratch) -> Result<(u64, bool), Error> {
         let is_wanted = |channel: &Channel| match needed {
             Needed::Cluster => true,
             Needed::Server(id) => channel.server == id,
             Needed::Channel(id) => channel.id == id,
         };
-        let restored = Directory::load(self.target, self.selection, self.temporary)?;
-        let later = self.directory_after_gap()?;
+        let restored = Directory::load(self.target, self.selection, scratch)?;
+        let later = self.directory_after_gap(scratch)?;
         let mut count = 0;
         for group in 1..later.as_ref().unwrap_or(&restored).groups()? {
             let found =
@@ -135,12 +138,12 @@ impl Gaps<'_> {
     }
 
     /// Returns the first known directory after the time, if the directory has a gap.
-    fn directory_after_gap(&self) -> Result<Option<Directory>, Error> {
+    fn directory_after_gap(&self, scratch: &Scratch) -> Result<Option<Directory>, Error> {
         if !self.outline.gaps.contains_key(&DIRECTORY.0) {
             return Ok(None);
         }
         let selection = Selection::whole(self.history, self.selection.last().number)?;
-        Directory::load(self.target, &selection, self.temporary).map(Some)
+        Directory::load(self.target, &selection, scratch).map(Some)
     }
 
     /// Describes the backup before the group's gap, if it has one.

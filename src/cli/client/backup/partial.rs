@@ -11,6 +11,7 @@ use super::damage;
 use super::directory::Directory;
 use super::gaps::DIRECTORY_TEXT;
 use super::history::History;
+use super::scratch::Scratch;
 use super::selection::Selection;
 use super::time_text;
 use crate::cli::client::error::Error;
@@ -84,7 +85,15 @@ fn name_channels(history: &History<'_>, times: &mut [Partial]) -> Result<(), Err
         return Ok(());
     };
     let selection = Selection::whole(history, last.last_backup)?;
-    let directory = Directory::load(history.target, &selection, &std::env::temp_dir())?;
+    Scratch::with_folder("list", |scratch| {
+        add_names(
+            &Directory::load(history.target, &selection, scratch)?,
+            times,
+        )
+    })
+}
+
+fn add_names(directory: &Directory, times: &mut [Partial]) -> Result<(), Error> {
     for time in times {
         for group in time.groups.range(1..) {
             if let Some(channel) = directory.channel(*group)? {

@@ -87,7 +87,10 @@ fn restore_node(options: &Options) -> Result<(), Error> {
             .collect(),
         replication: config.replication,
     };
-    options.node.check_data_dir(&own).map_err(Error::Input)?;
+    // On a new machine, the right directory does not exist yet either.
+    if let Err(doubt) = options.node.check_data_dir(&own) {
+        note(&doubt);
+    }
     restore::check_empty(&settings.data_dir)?;
     let history = History::read_existing(&options.source)?;
     let selection = match options.at {
@@ -118,7 +121,7 @@ fn restore_node(options: &Options) -> Result<(), Error> {
         target: &target,
         selection: &selection,
         outline: &outline,
-        temporary: &std::env::temp_dir(),
+        scratch: None,
         is_accepted: options.nearest_earlier,
     };
     gaps.check(Needed::Cluster)?;

@@ -14,6 +14,7 @@ use std::io::BufReader;
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::path::PathBuf;
 use std::process::Child;
 use std::process::Command;
@@ -62,8 +63,9 @@ struct Shared {
 }
 
 impl Scratch {
-    pub fn new() -> Result<Scratch, Error> {
-        let name = format!("accord-export-{}", Uuid::now_v7().simple());
+    /// `purpose` becomes part of the folder's name.
+    pub fn new(purpose: &str) -> Result<Scratch, Error> {
+        let name = format!("accord-{purpose}-{}", Uuid::now_v7().simple());
         let scratch = Scratch(Arc::new(Shared {
             folder: std::env::temp_dir().join(&name),
             name,
@@ -74,22 +76,35 @@ impl Scratch {
         Ok(scratch)
     }
 
+    /// Runs `work` with a folder that has no node, and removes it.
+    pub fn with_folder<T>(
+        purpose: &str,
+        work: impl FnOnce(&Scratch) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let scratch = Scratch::new(purpose)?;
+        let mut node = lock(&scratch.0.node);
+        scratch.0.create(&mut node)?;
+        let result = work(&scratch);
+        // The callers continue after some errors.
+        if scratch.check_interrupted().is_err() {
+            scratch.0.remove_and_exit(&mut node);
+        }
+        result
+    }
+
+    /// Returns the folder, for use inside [`Scratch::with_folder`] or the restore of [`Scratch::serve`].
+    pub fn folder(&self) -> &Path {
+        &self.0.folder
+    }
+
     /// Replaces any previous node with one whose store `restore` builds, and returns a client of it.
     pub fn serve(
         &self,
         restore: impl FnOnce(RestoreOptions) -> Result<(), Error>,
     ) -> Result<Nodes, Error> {
         let Shared { name, folder, .. } = &*self.0;
-        let failed = |error| {
-            Error::Io(error).context(format!(
-                "cannot use {} (TMPDIR selects another folder)",
-                folder.display()
-            ))
-        };
         let mut node = lock(&self.0.node);
-        self.0.remove(&mut node);
-        let created = DirBuilder::new().mode(0o700).create(folder);
-        created.map_err(failed)?;
+        self.0.create(&mut node)?;
         restore(RestoreOptions {
             cluster: name.clone(),
             node: NODE,
@@ -98,7 +113,7 @@ impl Scratch {
             replication: None,
         })?;
         let key = format!("{API_KEY_PREFIX}{}", random_secret()?);
-        let (child, address) = self.spawn(&key).map_err(failed)?;
+        let (child, address) = self.spawn(&key).map_err(|error| self.0.failure(error))?;
         let stdout = node.insert(child).stdout.take();
         drop(node);
         self.wait_until_ready(stdout.expect("the node's output is piped"))?;
@@ -173,6 +188,24 @@ impl Drop for Scratch {
 }
 
 impl Shared {
+    fn create(&self, node: &mut Option<Child>) -> Result<(), Error> {
+        self.remove(node);
+        let created = DirBuilder::new().mode(0o700).create(&self.folder);
+        created.map_err(|error| self.failure(error))
+    }
+
+    fn failure(&self, error: io::Error) -> Error {
+        Error::Io(error).context(format!(
+            "cannot use {} (TMPDIR selects another folder)",
+            self.folder.display()
+        ))
+    }
+
+    fn remove_and_exit(&self, node: &mut Option<Child>) -> ! {
+        self.remove(node);
+        std::process::exit(Error::Interrupted.exit_code().into())
+    }
+
     fn remove(&self, node: &mut Option<Child>) {
         if let Some(mut child) = node.take() {
             // These fail only if the node has exited.
@@ -210,9 +243,7 @@ fn remove_on_signal(shared: Arc<Shared>) -> io::Result<()> {
             }
         });
         shared.is_interrupted.store(true, Ordering::Relaxed);
-        let mut node = lock(&shared.node);
-        shared.remove(&mut node);
-        std::process::exit(Error::Interrupted.exit_code().into());
+        shared.remove_and_exit(&mut lock(&shared.node));
     });
     Ok(())
 }

@@ -57,7 +57,7 @@ fn restore_and_write(target: &Target, options: &Options) -> Result<(), Error> {
         (None, number) => Selection::whole(&history, number.unwrap_or(history.newest()))?,
     };
     selection.manifests().try_for_each(check_level)?;
-    let (scratch, time) = (Scratch::new()?, time_text(selection.time_ms()));
+    let (scratch, time) = (Scratch::new("export")?, time_text(selection.time_ms()));
     let loader = Loader {
         history: &history,
         accepts_earlier: options.backup.nearest_earlier,
@@ -103,7 +103,7 @@ impl Loader<'_> {
                 target: self.history.target,
                 selection: &self.selection,
                 outline: &self.outline,
-                temporary: &settings.data_dir.with_file_name(""),
+                scratch: Some(self.scratch),
                 is_accepted: self.accepts_earlier,
             };
             gaps.check(match scope.channel {
