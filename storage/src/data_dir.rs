@@ -41,6 +41,7 @@ pub fn check_data_dir(dir: &Path, cluster: &str, node: u64) -> Result<bool, Open
     let dir = dir.to_path_buf();
     if !is_store {
         let mut foreign = files;
+        foreign.retain(|file| file != Path::new(label::NAME));
         for folder in [DATABASE, JOURNAL] {
             let names = names_in(&dir.join(folder))?.into_iter();
             let names = names.filter(|name| !name.starts_with(PREFIX) && name != "lost+found");
@@ -67,6 +68,11 @@ pub fn check_data_dir(dir: &Path, cluster: &str, node: u64) -> Result<bool, Open
         }),
         _ => Ok(true),
     }
+}
+
+/// Returns whether `dir` has none of a store's files.
+pub(crate) fn is_unused(dir: &Path) -> bool {
+    store_files(dir).is_ok_and(|files| files.is_empty())
 }
 
 /// Deletes the store in `dir`, or moves it to `<dir>.damaged-<stamp>`. If that path is on another file system
@@ -116,12 +122,24 @@ pub fn set_aside(
     Ok(target.map_or(SetAsideOutcome::Deleted, SetAsideOutcome::Moved))
 }
 
+/// Returns the directory to which [`set_aside`] with this `stamp` has moved a whole store.
+#[must_use]
+pub fn find_set_aside(dir: &Path, stamp: u64) -> Option<PathBuf> {
+    let name = format!("{PREFIX}{stamp}");
+    let places = [path_beside(dir, &name).ok()?, dir.join(name)];
+    // The label moves last.
+    places.into_iter().find(|it| Label::read(it).is_some())
+}
+
+fn path_beside(dir: &Path, name: &str) -> io::Result<PathBuf> {
+    let mut beside = fs::canonicalize(dir)?.into_os_string();
+    beside.push(format!(".{name}"));
+    Ok(beside.into())
+}
+
 /// Creates the destination directory, with the permissions of `dir`.
 fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
-    let real = fs::canonicalize(dir)?;
-    let mut beside = real.clone().into_os_string();
-    beside.push(format!(".{name}"));
-    let beside = PathBuf::from(beside);
+    let beside = path_beside(dir, name)?;
     let target = match fs::create_dir(&beside).is_ok() && keep_if_same_mount(dir, &beside)? {
         true => beside,
         false => {
@@ -129,7 +147,7 @@ fn make_target(dir: &Path, name: &str) -> io::Result<PathBuf> {
             dir.join(name)
         }
     };
-    fs::set_permissions(&target, fs::metadata(real)?.permissions())?;
+    fs::set_permissions(&target, fs::metadata(dir)?.permissions())?;
     Ok(target)
 }
 
@@ -320,6 +338,21 @@ mod tests {
         let refused = aside(dir, false);
         assert!(matches!(refused, Err(OpenError::NotAStore { .. })));
         assert!(dir.join("db/CURRENT").exists());
+    }
+
+    /// Makes the creation fail with a directory in the place of the first manifest.
+    #[test]
+    fn a_partly_created_store_can_be_set_aside() {
+        let base = tempfile::tempdir().unwrap();
+        let dir = base.path().join("node-1");
+        fs::create_dir_all(dir.join("db/MANIFEST-000001")).unwrap();
+        assert!(Store::open(Options::new(&dir, "test", 1)).is_err());
+        assert_eq!(find_set_aside(&dir, 7), None);
+        let moved = aside(&dir, false).unwrap();
+        assert_eq!(
+            find_set_aside(&dir, 7).map(SetAsideOutcome::Moved),
+            Some(moved)
+        );
     }
 
     /// Simulates a read-only parent directory by creating a file at the destination path.

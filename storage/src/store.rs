@@ -61,6 +61,14 @@ impl Store {
         };
         let database = dir.join(DATABASE);
         let lock = edge::claim(dir, &[DATABASE, JOURNAL])?;
+        let label = Label {
+            cluster: options.cluster.clone(),
+            node: options.node,
+        };
+        // Without a label, the files of an interrupted creation would look like another program's.
+        if crate::data_dir::is_unused(dir) {
+            edge::write_label(dir, &label);
+        }
         let alarm = Alarm::new(options.on_fatal.clone());
         let engine = Engine::open(&database, &options, &alarm)?;
         let found = mark::find(dir).map_err(io)?;
@@ -72,10 +80,6 @@ impl Store {
                 dir: dir.clone(),
                 detail,
             })?;
-        let label = Label {
-            cluster: options.cluster.clone(),
-            node: options.node,
-        };
         edge::write_label(dir, &label);
         // Unsynced records that survived a crash were replayed, but the mark covers them only after the next
         // fsync.

@@ -149,7 +149,40 @@ fn a_recovery_uses_every_surviving_disk() {
 }
 
 #[test]
-fn no_store_is_created_relative_to_an_unrelated_directory() {
+fn a_recovery_uses_the_store_that_a_killed_rejoin_has_moved() {
+    run(180, async {
+        let cluster = own_cluster(3).await;
+        let (channel, mut posted, _) = filled_channel(&cluster).await;
+        cluster.stop(1, SOON).await.unwrap();
+        posted.extend(post(&cluster, 2, &channel, "not on node 1", 2).await);
+        cluster.kill(2).unwrap();
+        lose_disks(&cluster, &[3]);
+        assert_done(&cluster.run_command(1, "recover", &["--yes"]).unwrap());
+
+        let mut command = std::process::Command::new(options(1).binary.unwrap());
+        command.args(["rejoin", "--node", "2", "--config"]);
+        let mut rejoin = command.arg(cluster.config_path(2)).spawn().unwrap();
+        // The label is the last file that moves. This loop does not sleep, because the command is about to end.
+        let is_moved = || {
+            let folders = fs::read_dir(cluster.data_dir(2).parent().unwrap()).unwrap();
+            folders.map(|it| it.unwrap().path()).any(|it| {
+                it.to_string_lossy().contains(".damaged-") && it.join("accord-store").exists()
+            })
+        };
+        while !is_moved() && rejoin.try_wait().unwrap().is_none() {}
+        rejoin.kill().unwrap();
+        rejoin.wait().unwrap();
+
+        rejoin_and_start(&cluster, &[2, 3]);
+        cluster.start_node(1).unwrap();
+        cluster.wait_all_ready().await.unwrap();
+        assert_eq!(read_whole(&cluster.api(1), &channel).await, posted);
+        assert!(!cluster.data_dir(2).join("REJOINING").exists());
+    });
+}
+
+#[test]
+fn an_unrelated_working_directory_stops_a_rejoin_and_is_reported_by_a_restore() {
     let [service, home] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let config = service.path().join("cluster.toml");
     fs::write(
@@ -162,9 +195,13 @@ fn no_store_is_created_relative_to_an_unrelated_directory() {
         command.args(words).args(["--node", "1", "--config"]);
         command.arg(&config).current_dir(dir).output().unwrap()
     };
-    for words in [&["rejoin"][..], &["restore", "backups", "--yes"]] {
-        assert_refused(&run_in(home.path(), words), "--data-dir");
-    }
+    assert_refused(&run_in(home.path(), &["rejoin"]), "--data-dir");
+    // The restore goes on, and finds no backup.
+    let restore = said(&run_in(home.path(), &["restore", "backups", "--yes"]));
+    assert!(
+        restore.contains("--data-dir") && restore.contains("backups"),
+        "{restore}"
+    );
     assert_eq!(tree(home.path()).len(), 1);
     assert_done(&run_in(service.path(), &["rejoin"]));
     assert_done(&run_in(home.path(), &["rejoin", "--data-dir", "named"]));

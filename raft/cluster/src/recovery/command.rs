@@ -48,7 +48,9 @@ pub enum OldData {
 pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
     let incarnation = clock::now_ms();
     let dir = &options.data_dir;
-    let inheritance = Inheritance::read(dir, &options.cluster, options.node).unwrap_or_default();
+    let inheritance = Inheritance::read(dir, &options.cluster, options.node);
+    // The file matters only if this call is interrupted, so a full disk must not prevent the rejoin.
+    let _ = inheritance.save(dir, incarnation);
     let old = storage::set_aside(
         dir,
         &options.cluster,
@@ -61,8 +63,8 @@ pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
         _ => None,
     };
     let store = Store::open(storage::Options::new(dir, &options.cluster, options.node))?;
-    let marked = store.set_fact(REJOIN_FACT, &incarnation.to_le_bytes());
-    let marked = marked.and_then(|()| inheritance.record(&store, moved));
+    let marked = inheritance.record(&store, dir, moved);
+    let marked = marked.and_then(|()| store.set_fact(REJOIN_FACT, &incarnation.to_le_bytes()));
     drop(store);
     marked.map_err(|error| storage::OpenError::Engine {
         dir: dir.clone(),

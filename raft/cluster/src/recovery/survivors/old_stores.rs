@@ -1,6 +1,10 @@
 //! Reads the stores that `accord rejoin` has moved aside. All calls block.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::fs::File;
+use std::io;
+use std::io::Write as _;
 use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,6 +22,8 @@ use accord_storage::Store;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use accord_transport::codec;
+use bincode::Decode;
+use bincode::Encode;
 
 use super::lineage;
 use super::wire::Basis;
@@ -32,13 +38,17 @@ use crate::witness::era::Era;
 use crate::witness::stamp::Stamp;
 
 const LIST_FACT: &str = "stores moved aside";
+/// The file in the data directory that holds the [`Inheritance`] while no store does.
+const HANDOVER_FILE: &str = "REJOINING";
+const HANDOVER_VERSION: u8 = 1;
+const HANDOVER_BYTES_MAX: usize = 64 << 10;
 /// The maximum length of the list. Each rejoin that is repeated before it has finished adds a store.
 const STORES_MAX: usize = 4;
 /// The size of each of an old store's caches. It is read once, in order.
 const CACHE_BYTES: usize = 4 << 20;
 
 /// The old stores of a node that is about to rejoin.
-#[derive(Default)]
+#[derive(Default, Encode, Decode)]
 pub(crate) struct Inheritance {
     /// The stores that an unfinished rejoin has not used up, with the eras of their data.
     earlier: Vec<(PathBuf, Era)>,
@@ -47,32 +57,74 @@ pub(crate) struct Inheritance {
 }
 
 impl Inheritance {
-    /// Returns `None` if `dir` holds no readable store.
-    pub(crate) fn read(dir: &Path, cluster: &str, node: NodeId) -> Option<Inheritance> {
-        let store = open(dir, cluster, node).ok()?;
-        let earlier = match Recovery::load(&store).ok()?.is_complete() {
-            true => Vec::new(),
-            false => list(&store).ok()?,
-        };
-        let has_data = store.position(DIRECTORY).ok()?.last.is_some();
-        let era = lineage::era_of_data(&store).ok().filter(|_| has_data);
-        Some(Inheritance { earlier, era })
+    /// Reads the store in `dir`. If that has no data, prefers the file that an interrupted rejoin has left.
+    pub(crate) fn read(dir: &Path, cluster: &str, node: NodeId) -> Inheritance {
+        let stored = Inheritance::of_store(dir, cluster, node).unwrap_or_default();
+        match stored.era {
+            Some(_) => stored,
+            None => Inheritance::of_file(dir).unwrap_or(stored),
+        }
     }
 
-    /// Lists the old stores in the new one. `moved` is the place of the store that was read.
+    /// Writes the file, before the store is moved aside with this `stamp`.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub(crate) fn save(&self, dir: &Path, stamp: u64) -> io::Result<()> {
+        if self.era.is_none() && self.earlier.is_empty() {
+            return Ok(());
+        }
+        let path = dir.join(HANDOVER_FILE);
+        let mut file = File::create(path.with_extension("new"))?;
+        file.write_all(&codec::encode(&(HANDOVER_VERSION, stamp, self)))?;
+        file.sync_all()?;
+        fs::rename(path.with_extension("new"), path)?;
+        File::open(dir)?.sync_all()
+    }
+
+    /// Lists the old stores in the new one in `dir`, and deletes the file. `moved` is the place of the store that was
+    /// read.
     ///
     /// # Errors
     /// If the store cannot be written.
     pub(crate) fn record(
-        mut self,
+        self,
         store: &Store,
+        dir: &Path,
         moved: Option<&Path>,
     ) -> Result<(), storage::Error> {
+        store.set_fact(LIST_FACT, &codec::encode(&self.after_move(moved).earlier))?;
+        // The file may not exist. One that remains is ignored once the store has data.
+        let _ = fs::remove_file(dir.join(HANDOVER_FILE));
+        Ok(())
+    }
+
+    fn of_store(dir: &Path, cluster: &str, node: NodeId) -> Option<Inheritance> {
+        let store = open(dir, cluster, node).ok()?;
+        let has_data = store.position(DIRECTORY).ok()?.last.is_some();
+        let earlier = match has_data && Recovery::load(&store).ok()?.is_complete() {
+            true => Vec::new(),
+            false => list(&store).ok()?,
+        };
+        let era = lineage::era_of_data(&store).ok().filter(|_| has_data);
+        Some(Inheritance { earlier, era })
+    }
+
+    fn of_file(dir: &Path) -> Option<Inheritance> {
+        let bytes = fs::read(dir.join(HANDOVER_FILE)).ok()?;
+        let (version, stamp, saved): (u8, u64, Inheritance) =
+            codec::decode::<_, HANDOVER_BYTES_MAX>(&bytes).ok()?;
+        let moved = storage::find_set_aside(dir, stamp);
+        (version == HANDOVER_VERSION).then(|| saved.after_move(moved.as_deref()))
+    }
+
+    fn after_move(mut self, moved: Option<&Path>) -> Inheritance {
         // The codec encodes only paths that are UTF-8.
         let moved = moved.filter(|it| it.to_str().is_some());
-        self.earlier.extend(moved.map(Path::to_owned).zip(self.era));
+        self.earlier
+            .extend(moved.map(Path::to_owned).zip(self.era.take()));
         self.earlier.truncate(STORES_MAX);
-        store.set_fact(LIST_FACT, &codec::encode(&self.earlier))
+        self
     }
 }
 
