@@ -35,7 +35,7 @@ pub(super) fn encode(value: &impl bincode::Encode) -> Vec<u8> {
 }
 
 /// Encodes a value at the start of `bytes`, and returns its length. Returns `None` if it does not fit.
-pub(super) fn encode_into_slice(value: &impl bincode::Encode, bytes: &mut [u8]) -> Option<usize> {
+pub(super) fn encode_within(value: &impl bincode::Encode, bytes: &mut [u8]) -> Option<usize> {
     bincode::encode_into_slice(value, bytes, CONFIG).ok()
 }
 

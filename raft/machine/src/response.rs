@@ -132,7 +132,7 @@ impl EncodedResult {
 
     fn of(value: &impl Encode) -> Self {
         let mut bytes = [0; INLINE_BYTES];
-        let len = codec::encode_into_slice(value, &mut bytes).and_then(|len| len.try_into().ok());
+        let len = codec::encode_within(value, &mut bytes).and_then(|len| len.try_into().ok());
         Self(match len {
             Some(len) => Stored::Inline { bytes, len },
             None => Stored::Boxed(codec::encode(value).into()),
