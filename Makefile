@@ -37,10 +37,12 @@ help: ## List the targets and variables
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 	@echo
 	@echo "Variables (also read from the environment), with defaults in brackets:"
-	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), cargo test (test, sim,"
-	@echo "                    same-lives), accord bench (bench), criterion (bench-micro), accord-jepsen (jepsen),"
-	@echo "                    accord-load (bench-channels, -distance, -gap, -overload, -retention, -timers, -users)"
-	@echo "                    or benches/peers (bench-peers). With ARGS, make test runs only cargo test"
+	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), the suite (test), cargo"
+	@echo "                    test (sim, same-lives), accord bench (bench, bench-compare), criterion (bench-micro),"
+	@echo "                    accord-jepsen (jepsen), benches/peers (bench-peers), or accord-load (bench-channels,"
+	@echo "                    -distance, -gap, -overload, -retention, -timers, -users)"
+	@echo "  SUITE             the only suite to run (test): rust, sim, answers, openapi, python, install, tools, js,"
+	@echo "                    web, assistant or examples [all; with ARGS, rust]"
 	@echo "  NAME              tic-tac-toe or notes (example); ARGS passes its options"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
@@ -50,7 +52,8 @@ help: ## List the targets and variables
 	@echo "  TARGET, TIME      fuzz targets, and seconds per target (fuzz) [all, 60s]"
 	@echo "  SEEDS             range of simulation seeds, as from..to (sim, same-lives) [0..24]"
 	@echo "  INSTANCE          bounds of the search (schedules) [as in make test]"
-	@echo "  BASE              commit to compare with (same-lives) [HEAD]"
+	@echo "  BASE              commit to compare with (same-lives, bench-compare) [HEAD]"
+	@echo "  PAIRS             pairs of runs (bench-compare, whose CASES default to a f g d) [10]"
 	@echo "  ACCORD_OLD_COMMIT, ACCORD_OLD_BIN"
 	@echo "                    commit to upgrade from, and its binary (test-upgrade) [84c9db9, built once]"
 	@echo "  DIST              folder of the packages (dist, test-dist) [dist]"
@@ -93,46 +96,29 @@ test-dist: ## Test the packages in DIST; needs root, debootstrap, lintian, umoci
 
 PHASE := scripts/phase.sh
 
-# The single build of all tests except the simulation. Another selection of packages or features would compile
-# everything again. Planted bugs are inactive unless ACCORD_PLANTED is set; `make check` covers the build without them.
-# An empty MAKEFLAGS keeps make's job limit from applying to cargo.
-CARGO_TEST := env MAKEFLAGS= cargo test --workspace --features accord/planted-bugs $(LOCKED)
-# The tests record sample responses here, and tests/openapi validates them.
-ANSWERS := "$$CARGO_TARGET_DIR/answers"
-RECORDED := PATH="$$PATH:$$ACCORD_CACHE/tools/nginx/usr/sbin:$$ACCORD_CACHE/tools/seaweedfs/bin" ACCORD_ANSWERS=$(ANSWERS)
+SUITE ?= $(if $(ARGS),rust)
+.PHONY: test
+test: test-tools ## Run all tests: unit, property, cluster, fault, planted-bug, client, web page and simulation
+	@scripts/test.sh $(SUITE) $(ARGS)
 
-# Tests of real clusters mostly wait, but have deadlines, so their suites run one at a time. The simulation has a
-# virtual clock, so it runs beside them at the lowest CPU priority.
-.PHONY: test test-clusters test-simulation
-test: setup ## Run all tests: unit, property, cluster, fault, planted-bug, client, web page and simulation
-	@scripts/test-tools.sh
-	@$(MAKE) --no-print-directory --jobs=2 test-clusters $(if $(ARGS),,test-simulation)
-test-clusters:
-	@$(WITH_ENV) rm -rf $(ANSWERS) && mkdir -p $(ANSWERS)
-ifneq ($(ARGS),)
-	@$(WITH_ENV) $(RECORDED) $(PHASE) "Rust tests" $(CARGO_TEST) $(ARGS)
-else
-	@$(WITH_ENV) $(PHASE) "test build" $(CARGO_TEST) --no-run
-	@$(WITH_ENV) $(RECORDED) $(PHASE) "Rust tests" $(CARGO_TEST) -- --skip planted
-# The tests skipped above. A node with a planted bug need not follow the API description, so nothing is recorded.
-	@$(WITH_ENV) $(PHASE) "planted bugs" $(CARGO_TEST) --tests planted
-	@$(WITH_ENV) ACCORD_ANSWERS=$(ANSWERS) ACCORD="$$CARGO_TARGET_DIR/debug/accord" scripts/test-clients.sh
-endif
-test-simulation:
-	@MAKEFLAGS= $(PHASE) simulation nice -n 19 make --no-print-directory sim ARGS= 2>&1 | sed -u '/^== /!s/^/sim | /'
-
-# These modules of tests/it use only the shared three-node cluster.
-ONE_CLUSTER := any_node:: idempotency:: paging:: plain_socket:: posting:: rich_socket::
+# These modules of tests/it use only one plain three-node cluster.
+ONE_CLUSTER := any_node|idempotency|paging|plain_socket|posting|rich_socket
 .PHONY: test-quick
-test-quick: setup ## Run the unit tests, the architecture tests and the basic tests on one real cluster
-	@$(WITH_ENV) $(PHASE) "test build" $(CARGO_TEST) --lib --bins --test architecture --test it --no-run
-	@$(WITH_ENV) $(PHASE) "unit tests" $(CARGO_TEST) --lib --bins --test architecture -- --skip core::tests::checker::
-	@$(WITH_ENV) $(PHASE) "one cluster" $(CARGO_TEST) --test it -- $(ONE_CLUSTER)
+test-quick: test-tools ## Run the unit tests, the architecture tests and the basic tests on a real cluster
+	@scripts/test.sh rust --lib --bins --test architecture --test it \
+		-E '(not binary(it) | test(/^($(ONE_CLUSTER))::/)) - test(/^core::tests::checker::/)'
 
 .PHONY: planted
-planted: setup ## Check that the fault tests catch planted bugs
-	@$(WITH_ENV) $(CARGO_TEST) --test planted
-	@$(WITH_ENV) $(CARGO_TEST) --test it --test faults planted $(ARGS)
+planted: test-tools ## Check that the fault tests catch planted bugs
+	@scripts/test.sh rust -E 'binary(planted) | test(planted)' $(ARGS)
+
+.PHONY: test-tools
+test-tools: setup
+	@scripts/test-tools.sh
+
+.PHONY: soak
+soak: test-tools ## Try new seeds for TIME: property tests, simulation, fuzzers and fault campaigns; make soak TIME=2h
+	@scripts/soak.sh $(TIME) $(SEED)
 
 .PHONY: sim
 sim: setup ## Simulate clusters under faults, one run for each seed in SEEDS
@@ -170,7 +156,7 @@ check: setup ## Check formatting, lints, documentation and dependencies; changes
 		echo "check: cargo-deny is not installed, so deny.toml was not checked (cargo install cargo-deny)"; \
 	fi
 	@if command -v shellcheck >/dev/null; then shellcheck -x scripts/*.sh scripts/rocksdb/*.sh .ci/* examples/run examples/check web/check web/vendor/sync \
-		packaging/*.sh packaging/debian/{*.sh,p*} packaging/systemd/backup tests/install/check; fi
+		packaging/*.sh packaging/debian/{*.sh,p*} packaging/systemd/backup tests/{install,openapi,tools}/check clients/*/check; fi
 
 .PHONY: fix
 fix: setup ## Format the code and apply clippy's automatic fixes
@@ -185,6 +171,13 @@ bench: setup ## Benchmark a temporary local cluster (accord bench): make bench C
 	@$(WITH_ENV) cargo build --release $(LOCKED) --bin accord
 	@mkdir -p bench-out
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord" bench --rounds $(ROUNDS) --json bench-out/bench.jsonl $(ARGS) $(CASES)
+
+PAIRS ?= 10
+.PHONY: bench-compare
+bench-compare: setup ## Benchmark this build and BASE in alternating pairs: make bench-compare BASE=84c9db9 CASES='a f'
+	@$(WITH_ENV) cargo build --release $(LOCKED) --bin accord
+	@$(WITH_ENV) old="$$(scripts/old-build.sh $(BASE))"; exec benches/compare.py --pairs $(PAIRS) \
+		"$$old/release/accord" "$$CARGO_TARGET_DIR/release/accord" -- $(ARGS) $(or $(CASES),a f g d)
 
 .PHONY: bench-micro
 bench-micro: setup ## Run microbenchmarks of codecs, the state machine and fan-out encoding
@@ -223,6 +216,12 @@ jepsen: setup ## Run fault tests on real clusters: make jepsen SEED=7 NEMESIS=ki
 	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" run $(if $(SEED),--seed $(SEED)) \
 		--nemesis $(NEMESIS) --time $(TIME) --nodes $(NODES) --network $(NETWORK) $(ARGS)
+
+.PHONY: jepsen-campaign
+jepsen-campaign: setup ## Run fault tests one after another, each with its own size and faults: make jepsen-campaign TIME=1h
+	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
+	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" campaign $(if $(SEED),--seed $(SEED)) \
+		--nemesis $(NEMESIS) --time $(TIME) --network $(NETWORK) $(ARGS)
 
 .PHONY: jepsen-operator
 jepsen-operator: setup ## Back up, restore and recover real clusters, with mistakes: make jepsen-operator SEED=7 TIME=30m

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs the tools that only tests need: Chromium and iproute2 as system packages, and nginx, SeaweedFS, Docker
-# Compose and promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached. Tests that need a
-# missing tool report that they are skipped.
+# Installs the tools that only tests need: Chromium and iproute2 as system packages, and cargo-nextest, nginx,
+# SeaweedFS, Docker Compose and promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached.
+# Tests that need a missing tool report that they are skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
@@ -25,7 +25,7 @@ packages=()
 if lacks_browser; then packages+=(chromium); fi
 if lacks_ip; then packages+=(iproute2); fi
 
-# from_conda NAME PROGRAM PACKAGE: installs a package's statically linked program as tools/NAME/bin/PROGRAM.
+# from_conda NAME PROGRAM PACKAGE: installs a package's self-contained program as tools/NAME/bin/PROGRAM.
 from_conda() {
     local target="$tools/$1"
     [[ ! -x "$target/bin/$2" ]] || return 0
@@ -42,6 +42,15 @@ from_conda() {
     rm -rf "$target/work"
     [[ -x "$target/bin/$2" ]] || say "$2 could not be downloaded (see $target/log)"
 }
+
+# cargo-nextest runs the Rust tests. Where the download fails or does not run, it is compiled.
+nextest="$tools/cargo-nextest/bin/cargo-nextest"
+from_conda cargo-nextest cargo-nextest \
+    "a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1 linux-64/cargo-nextest-0.9.132-hb17b654_0.conda"
+if ! "$nextest" --version >/dev/null 2>&1; then
+    say "compiling cargo-nextest"
+    env -u CARGO_TARGET_DIR cargo install --locked --force --root "$tools/cargo-nextest" cargo-nextest@0.9.132
+fi
 
 # SeaweedFS is the S3 server for the backup tests. Docker Compose reads deploy/compose.yaml.
 have weed || from_conda seaweedfs weed \

@@ -2,21 +2,20 @@
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { AXE_PATH, launchBrowser } from "../../clients/js/test/support/browser.js";
+import { freePort } from "../../clients/js/test/support/cluster.js";
 import { PATIENCE_MS, until } from "../../clients/js/test/support/until.js";
 
 const PORTS = 7;
 
 export async function startExample(name, env = {}) {
   const folder = mkdtempSync(join(tmpdir(), "accord-example-"));
-  const port = await freePorts();
+  const port = await freePort(PORTS);
   const url = `http://127.0.0.1:${port}`;
   const child = spawn(join(import.meta.dirname, "../run"), [name, "--port", port, "--data-dir", folder], {
     env: { ...process.env, ...env },
@@ -104,18 +103,4 @@ export async function inspect(page, name) {
 async function operatorToken(folder) {
   const args = ["token", "--config", join(folder, "cluster.toml"), "--user", "operator", "--allow", "manage"];
   return (await promisify(execFile)(process.env.ACCORD, args)).stdout.trim();
-}
-
-/** Returns the first of several consecutive free ports, below the ephemeral range. */
-function freePorts() {
-  const isFree = (port) =>
-    new Promise((resolve) => {
-      const server = createServer().on("error", () => resolve(false));
-      server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
-    });
-  return until("free ports", async () => {
-    const first = randomInt(12_000, 32_000);
-    const ports = await Promise.all(Array.from({ length: PORTS }, (_, index) => isFree(first + index)));
-    return ports.every(Boolean) && first;
-  });
 }

@@ -26,6 +26,7 @@ pub mod operator;
 pub mod report;
 mod rng;
 pub mod run;
+mod skip;
 pub mod wait;
 pub mod workload;
 pub mod world;
@@ -50,4 +51,5 @@ pub use cluster::{
     Cluster, ClusterError, ClusterOptions, NodePlace, Oddity, binary_under_test, sweep_abandoned,
 };
 pub use rng::Rng;
+pub use skip::skip;
 pub use wait::{TimedOut, wait_until};

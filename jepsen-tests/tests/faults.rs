@@ -1,7 +1,7 @@
 //! Every fault against a real cluster of three nodes, with its evidence.
 //!
 //! The product is the binary that `ACCORD_BIN` names, or the one that cargo built beside this test;
-//! without either, without root or without gcc, the test says what it could not try.
+//! without either, without root or without gcc, the test reports what it has skipped.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use accord_jepsen::history::{Bite, FaultRecord};
 use accord_jepsen::nemesis::{self, FaultKind, FaultTrack, PlannedFault};
 use accord_jepsen::wait::wait_until;
 use accord_jepsen::world::{NetworkKind, World, WorldOptions};
-use accord_jepsen::{Api, ChannelRef, RaftOptions, binary_under_test};
+use accord_jepsen::{Api, ChannelRef, RaftOptions, binary_under_test, skip};
 
 const LONG: Duration = Duration::from_secs(60);
 /// For a strike that waits for a node to catch up.
@@ -125,7 +125,7 @@ async fn strike(world: &World, load: &Load, kind: FaultKind, seed: u64) -> Fault
 async fn each_bites(world: &World, kinds: &[FaultKind]) {
     for (kind, why) in world.cannot() {
         if kinds.contains(&kind) {
-            eprintln!("not tested: {kind}: {why}");
+            skip(format!("{kind}: {why}"));
         }
     }
     let cannot: Vec<FaultKind> = world.cannot().into_iter().map(|(kind, _)| kind).collect();
@@ -211,7 +211,11 @@ async fn faults_of_connections_bite() {
     let world = World::start(options).await.unwrap();
     let lacks = |kind| world.cannot().iter().any(|(cannot, _)| *cannot == kind);
     assert!(lacks(FaultKind::PowerLoss) && lacks(FaultKind::ClockJump));
-    each_bites(&world, &of_track(FaultTrack::Network)).await;
+    // The faults that a proxy cannot inject are tested in namespaces.
+    let mut kinds = of_track(FaultTrack::Network);
+    kinds.retain(|kind| !lacks(*kind));
+    assert!(kinds.contains(&FaultKind::PartitionOne), "{kinds:?}");
+    each_bites(&world, &kinds).await;
 }
 
 #[tokio::test]

@@ -45,8 +45,7 @@ async fn wrong_clock() {
         .unwrap();
     for ahead_s in [DAY_S, 0, -DAY_S, 0, DAY_S] {
         if !world.set_clock(wrong, ahead_s).unwrap() {
-            eprintln!("left out: nothing here bends clocks");
-            return;
+            return accord_jepsen::skip("changing a clock needs gcc");
         }
         let next = other.post(&channel, "bob", "meanwhile").await.unwrap();
         assert!(next.timestamp >= first.timestamp, "{ahead_s}");

@@ -29,8 +29,7 @@ fn a_node_exits_before_any_client_sees_its_failed_store() {
             // The deletion gives the erasure work, and the erasure makes RocksDB fsync.
             post_and_delete(&api, &channels[0]).await;
             if !world.fail_database_sync(node).unwrap() {
-                eprintln!("not tested on this machine: fsyncs cannot be failed");
-                return;
+                return accord_jepsen::skip("failing an fsync needs gcc");
             }
             let clients = channels.iter().map(|it| use_until_exit(&api, it));
             // The node may exit before it responds.

@@ -2,8 +2,8 @@
 //!
 //! Each starts a cluster of its own, loads it, breaks it, heals it, and checks what clients saw
 //! (docs/fault-tests.md). An episode must not fail. One whose fault did not bite proves nothing about that fault, so
-//! it is tried again under a few seeds before that counts as a failure. Faults that cannot be injected on this
-//! machine are reported and left out.
+//! it is tried again under a few seeds before that counts as a failure. A fault that cannot be injected on this
+//! machine is reported as skipped, which is a failure in CI.
 //!
 //! `ACCORD_BIN` tests another binary.
 
@@ -51,8 +51,8 @@ const STATE_RATE: f64 = 200.0;
 /// A bound on one episode with all its waits.
 const EPISODE_WITHIN: Duration = Duration::from_secs(240);
 
-/// Episodes follow each other: two at once would measure each other's load, and they share the
-/// machine's loop devices and namespaces.
+/// Runs the episodes of one process in turn, because `cargo test` would start one per core. Under cargo-nextest,
+/// each test is a process of its own, and `.config/nextest.toml` limits how many run.
 static TURN: Mutex<()> = Mutex::new(());
 
 #[test]
@@ -323,7 +323,7 @@ fn survives_as(
             violations(&episode)
         );
         for (kind, why) in &episode.cannot {
-            eprintln!("not tested on this machine: {kind}: {why}");
+            accord_jepsen::skip(format!("{kind}: {why}"));
         }
         let impossible = |kind: &FaultKind| episode.cannot.iter().any(|(other, _)| other == kind);
         let had_impossible = asked.iter().any(impossible);

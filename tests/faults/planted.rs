@@ -173,8 +173,7 @@ impl Trial<'_> {
         for settings in episodes.take(TRIES) {
             let episode = runtime.block_on(ended(&settings));
             if let Some((kind, why)) = episode.cannot.first() {
-                eprintln!("not tested on this machine: {kind}: {why}");
-                return;
+                return accord_jepsen::skip(format!("{kind}: {why}"));
             }
             let counts = episode.report.counts;
             eprintln!("{}: {:?} by {counts:?}", self.bug, episode.verdict);

@@ -21,7 +21,7 @@ fn a_leader_with_a_slow_disk_is_replaced() {
         let slow = scenario::leaders(&cluster.api(1), &channels).await[0];
         let healthy = cluster.api(cluster.others(slow)[0]);
         if !world.delay_syncs(slow, FSYNC).unwrap() {
-            return eprintln!("not tested on this machine: slow disks need gcc");
+            return accord_jepsen::skip("slow disks need gcc");
         }
         wait_until("posts that do not wait for the slow disk", SOON, || async {
             let began = Instant::now();
@@ -54,7 +54,7 @@ fn no_leader_moves_while_all_nodes_are_equally_slow() {
         let before = leaders_and_terms(&api, &channels).await;
         for node in world.cluster().ids() {
             if !world.delay_syncs(node, FSYNC).unwrap() {
-                return eprintln!("not tested on this machine: slow disks need gcc");
+                return accord_jepsen::skip("slow disks need gcc");
             }
         }
         let (began, mut acknowledged) = (Instant::now(), 0);

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import random
 import shutil
 import signal
 import socket
@@ -26,11 +27,19 @@ def program() -> Path:
 
 
 def need(*tools: str, root: bool = False) -> None:
-    """Skips the test without root privileges or a tool. In CI, a missing tool is a failure."""
+    """Skips the test without root privileges or a tool. In CI, a skipped test fails."""
+    missing = [tool for tool in tools if not shutil.which(tool)]
     if root and os.geteuid() != 0:
-        pytest.skip("namespaces need root")
-    if missing := [tool for tool in tools if not shutil.which(tool)]:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"install {', '.join(missing)}")
+        missing.append("root")
+    if not missing:
+        return
+    reason = f"it needs {', '.join(missing)}"
+    if os.environ.get("CI"):
+        pytest.fail(reason)
+    if skipped := os.environ.get("ACCORD_SKIPPED"):
+        with open(skipped, "a") as file:
+            print(f"{os.environ['PYTEST_CURRENT_TEST'].split()[0]}: {reason}", file=file)
+    pytest.skip(reason)
 
 
 def environment(more: dict[str, str] | None) -> dict[str, str]:
@@ -68,9 +77,16 @@ def succeeds(*command: Word, env: dict[str, str] | None = None) -> Callable[[], 
 
 
 def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        held = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [listener.getsockname()[1] for listener in held]
+    """Reserves ports until this process ends, by the rule of jepsen-tests/src/cluster/ports.rs."""
+    ports: list[int] = []
+    while len(ports) < count:
+        address = ("127.0.0.1", random.randrange(12_000, 20_000))
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as reservation:
+            reservation.bind(address)
+            socket.create_server(address).close()
+            reservation.detach()
+            ports.append(address[1])
+    return ports
 
 
 @contextlib.contextmanager

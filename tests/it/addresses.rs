@@ -62,7 +62,7 @@ fn a_refusal_names_the_key_that_helps() {
 #[test]
 fn nodes_on_three_machines_find_each_other_by_name() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: only root can make networks");
+        return accord_jepsen::skip("only root can make networks");
     }
     run(120, async {
         let machines = Machines::new();

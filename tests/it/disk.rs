@@ -138,7 +138,7 @@ fn shim(dir: &Path) -> Option<PathBuf> {
             Some(library)
         }
         Err(error) => {
-            eprintln!("skipped: no gcc to build the shim with: {error}");
+            accord_jepsen::skip(format!("no gcc to build the shim with: {error}"));
             None
         }
     }

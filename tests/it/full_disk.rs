@@ -79,7 +79,7 @@ struct Full {
 impl Full {
     async fn start() -> Option<Full> {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: only root can mount a small file system");
+            accord_jepsen::skip("only root can mount a small file system");
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
@@ -88,7 +88,7 @@ impl Full {
             match SmallDisk::mount(dir.path(), &format!("disk-{node}")) {
                 Ok(disk) => disks.push(disk),
                 Err(why) => {
-                    eprintln!("skipped: {why}");
+                    accord_jepsen::skip(why);
                     return None;
                 }
             }

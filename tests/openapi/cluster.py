@@ -86,10 +86,12 @@ def post(url, **body):
 
 
 def free_ports():
-    """From below the kernel's ephemeral range, so that no outgoing connection takes one meanwhile."""
-    for port in random.sample(range(12_000, 32_000), 1_000):
-        with suppress(OSError):
+    """Reserves ports until this process ends, by the rule of jepsen-tests/src/cluster/ports.rs."""
+    for port in random.sample(range(12_000, 20_000), 1_000):
+        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as reservation:
+            reservation.bind(("127.0.0.1", port))
             socket.create_server(("127.0.0.1", port)).close()
+            reservation.detach()
             yield port
 
 

@@ -4,7 +4,7 @@ import os
 import random
 import socket
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 from accord_client import Change, Message, Position
 
@@ -63,14 +63,15 @@ class Cluster:
 
 
 def free_ports(count):
-    """Below the range of outgoing connections, so that a killed node finds its ports free again."""
+    """Reserves ports until this process ends, by the rule of jepsen-tests/src/cluster/ports.rs."""
     ports = []
-    with ExitStack() as held:
-        while len(ports) < count:
-            port = random.randrange(10_000, 20_000)
-            with suppress(OSError):
-                held.enter_context(socket.create_server(("127.0.0.1", port)))
-                ports.append(port)
+    while len(ports) < count:
+        address = ("127.0.0.1", random.randrange(12_000, 20_000))
+        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as reservation:
+            reservation.bind(address)
+            socket.create_server(address).close()
+            reservation.detach()
+            ports.append(address[1])
     return ports
 
 

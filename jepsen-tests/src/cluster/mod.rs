@@ -36,8 +36,8 @@ pub(crate) const KEEP_VARIABLE: &str = "ACCORD_KEEP";
 /// The environment variable that names the binary under test.
 const BINARY_VARIABLE: &str = "ACCORD_BIN";
 
-/// The binary that `ACCORD_BIN` names, or the one that cargo built beside the running test. Without either, prints
-/// that nothing is tested.
+/// The binary that `ACCORD_BIN` names, or the one that cargo built beside the running test. Without either, reports
+/// the test as skipped.
 pub fn binary_under_test() -> Option<PathBuf> {
     let named = std::env::var_os(BINARY_VARIABLE).map(PathBuf::from);
     let built = || {
@@ -47,7 +47,7 @@ pub fn binary_under_test() -> Option<PathBuf> {
     };
     let found = named.or_else(built);
     if found.is_none() {
-        eprintln!("not tested: there is no binary; set {BINARY_VARIABLE}");
+        crate::skip(format!("there is no binary; set {BINARY_VARIABLE}"));
     }
     found
 }

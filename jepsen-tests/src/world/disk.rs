@@ -228,8 +228,7 @@ mod tests {
     #[test]
     fn what_was_not_synced_is_gone_after_a_power_loss() {
         if let Some(why) = Disk::missing() {
-            eprintln!("not tested here: {why}");
-            return;
+            return crate::skip(why);
         }
         let home = tempfile::Builder::new()
             .prefix(&format!(

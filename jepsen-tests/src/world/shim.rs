@@ -214,8 +214,7 @@ mod tests {
     #[test]
     fn clocks_bend_and_syncs_fail_only_when_ordered_and_it_is_counted() {
         if let Some(why) = Shim::missing() {
-            eprintln!("not tested here: {why}");
-            return;
+            return crate::skip(why);
         }
         let home = tempfile::tempdir().unwrap();
         let home = home.path().canonicalize().unwrap();

@@ -14,15 +14,19 @@ pub const KEPT: &str = "kept";
 
 /// Never fails: what cannot be removed is reported and stays.
 pub fn sweep() {
+    sweep_in(&std::env::temp_dir());
+}
+
+fn sweep_in(temporary: &Path) {
     // Before their namespaces, with which they may or may not go.
-    for link in abandoned_in(Path::new("/sys/class/net"), NAME_PREFIX, 'x') {
+    for link in abandoned(links(), NAME_PREFIX, 'x') {
         report(run(&["ip", "link", "del", &link]).map(|_| ()));
     }
     for name in abandoned_in(Path::new("/run/netns"), NAME_PREFIX, 'x') {
         report(run(&["ip", "netns", "del", &name]).map(|_| ()));
     }
-    for name in abandoned_in(&std::env::temp_dir(), HOME_PREFIX, '-') {
-        let home = std::env::temp_dir().join(name);
+    for name in abandoned_in(temporary, HOME_PREFIX, '-') {
+        let home = temporary.join(name);
         unmount_below(&home);
         if !home.join(KEPT).exists()
             && let Err(error) = std::fs::remove_dir_all(&home)
@@ -55,13 +59,24 @@ fn abandoned_in(directory: &Path, prefix: &str, end: char) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return Vec::new();
     };
-    entries
+    let names = entries
         .flatten()
-        .map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .filter(|name| {
-            owner(name, prefix, end).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
-        })
-        .collect()
+        .map(|entry| entry.file_name().to_string_lossy().into_owned());
+    abandoned(names.collect(), prefix, end)
+}
+
+fn abandoned(mut names: Vec<String>, prefix: &str, end: char) -> Vec<String> {
+    names.retain(|name| {
+        owner(name, prefix, end).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
+    });
+    names
+}
+
+/// Returns the interfaces of this process's network namespace. `/sys` lists those of the namespace that mounted it.
+fn links() -> Vec<String> {
+    let table = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
+    let rows = table.lines().filter_map(|line| line.split_once(':'));
+    rows.map(|(name, _)| name.trim().to_owned()).collect()
 }
 
 fn owner(name: &str, prefix: &str, end: char) -> Option<u32> {
@@ -123,8 +138,7 @@ mod tests {
         use super::super::namespaces::Namespaces;
         let missing = Disk::missing().or_else(Namespaces::missing);
         if let Some(why) = missing {
-            eprintln!("not tested here: {why}");
-            return;
+            return crate::skip(why);
         }
         let mut child = std::process::Command::new("true").spawn().unwrap();
         child.wait().unwrap();
@@ -133,15 +147,18 @@ mod tests {
         run(&["ip", "netns", "add", &namespace]).unwrap();
         let link = format!("{NAME_PREFIX}{dead}x0h1");
         run(&["ip", "link", "add", &link, "type", "veth"]).unwrap();
-        let home = std::env::temp_dir().join(format!("{HOME_PREFIX}{dead}-left"));
+        assert!(links().contains(&link));
+        // Other tests sweep the shared temporary directory at the same time.
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path().join(format!("{HOME_PREFIX}{dead}-left"));
         std::fs::create_dir(&home).unwrap();
         std::mem::forget(Disk::create(&home, 1, 64 << 20).unwrap());
         assert!(!mounted_below(&home).is_empty());
-        sweep();
+        sweep_in(temporary.path());
         assert!(mounted_below(&home).is_empty());
         assert!(!home.exists());
         assert!(!Path::new("/run/netns").join(&namespace).exists());
-        assert!(!Path::new("/sys/class/net").join(&link).exists());
+        assert!(!links().contains(&link));
         let columns = ["--list", "--noheadings", "--output", "NAME,BACK-FILE"];
         let listed = run(&[&["losetup"], &columns[..]].concat()).unwrap();
         assert!(devices_below(&listed, &home).is_empty(), "{listed}");

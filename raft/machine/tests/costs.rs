@@ -26,6 +26,10 @@ const EXPECTED: Allocations = Allocations {
     apply: 1_600,
 };
 
+/// The memory that applying a post allocates. Most of it is the decoded command, which is as large as the largest
+/// operation. So a plain post pays for a new operation that is larger still, unless that boxes its fields.
+const APPLY_BYTES_PER_POST_MAX: u64 = 460;
+
 #[test]
 fn allocations_of_6400_messages_in_batches_of_64() {
     let mut channel = Channel::new();
@@ -33,6 +37,7 @@ fn allocations_of_6400_messages_in_batches_of_64() {
         encode: 0,
         apply: 0,
     };
+    let mut apply_bytes = 0;
     for batch in 0..2 * BATCHES {
         let mut payload = None;
         let mut applied = None;
@@ -47,7 +52,10 @@ fn allocations_of_6400_messages_in_batches_of_64() {
         if batch >= BATCHES {
             counted.encode += encode.count_total;
             counted.apply += apply.count_total;
+            apply_bytes += apply.bytes_total;
         }
     }
     assert_eq!(counted, EXPECTED, "if it is what was meant, write it down");
+    let per_post = apply_bytes / (BATCHES * POSTS);
+    assert!(per_post <= APPLY_BYTES_PER_POST_MAX, "{per_post} bytes");
 }

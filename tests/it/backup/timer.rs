@@ -117,8 +117,7 @@ fn the_timer_finds_a_node_that_joined_later() {
 fn root_writes_as_the_user_who_takes_the_backups() {
     const SERVICE: u32 = 4_242;
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: this test needs root");
-        return;
+        return accord_jepsen::skip("only root can act as another user");
     }
     run(120, async {
         let (cluster, backups) = (own_cluster(1).await, Backups::new());

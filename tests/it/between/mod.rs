@@ -6,8 +6,7 @@ mod proxy;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// A program that a test needs and the product does not. Without it the test says so and passes, unless this
-/// is CI, which has to install it (`scripts/test-tools.sh` does).
+/// Finds a program that `scripts/test-tools.sh` installs. Without it, reports the test as skipped.
 pub fn tool(names: &[&str]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).find_map(|dir| {
@@ -15,8 +14,7 @@ pub fn tool(names: &[&str]) -> Option<PathBuf> {
         candidates.find(|candidate| Path::is_file(candidate))
     });
     if found.is_none() {
-        assert!(std::env::var_os("CI").is_none(), "{names:?} are missing");
-        eprintln!("skipped: none of {names:?} is on the PATH");
+        accord_jepsen::skip(format!("none of {names:?} is on the PATH"));
     }
     found
 }

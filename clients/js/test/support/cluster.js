@@ -2,6 +2,7 @@
 
 import { execFileSync, spawn } from "node:child_process";
 import { createHmac, randomBytes, randomInt, randomUUID } from "node:crypto";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
@@ -182,17 +183,25 @@ class Node {
   }
 }
 
-const taken = new Set();
+/**
+ * Reserves `count` consecutive ports until this process ends, and returns the first.
+ * Follows the rule of jepsen-tests/src/cluster/ports.rs.
+ */
+export function freePort(count = 1) {
+  return until("a free port", async () => {
+    const first = randomInt(12_000, 20_000 - count);
+    const ports = Array.from({ length: count }, (_, index) => first + index);
+    return (await Promise.all(ports.map(reserve))).every(Boolean) && first;
+  });
+}
 
-/** Below the ephemeral range, so that no outgoing connection takes the port of a node that is down. */
-export function freePort() {
-  return until("a free port", () => {
-    const port = randomInt(12_000, 32_000);
-    if (taken.has(port)) return false;
-    taken.add(port);
-    return new Promise((resolve) => {
-      const server = createServer().on("error", () => resolve(false));
-      server.listen(port, "127.0.0.1", () => server.close(() => resolve(port)));
+function reserve(port) {
+  return new Promise((resolve) => {
+    const refuse = () => reservation.close(() => resolve(false));
+    const reservation = createSocket("udp4").on("error", refuse).unref();
+    reservation.bind(port, "127.0.0.1", () => {
+      const server = createServer().on("error", refuse);
+      server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
     });
   });
 }

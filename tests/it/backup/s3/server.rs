@@ -40,14 +40,8 @@ pub struct Server {
     process: Child,
 }
 
-/// Finds the program. Even CI may lack it if it has no micromamba to install it.
+/// Finds the program, or reports the test as skipped.
 pub fn weed() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let has = |name| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
-    if !has("weed") && !has("micromamba") {
-        eprintln!("skipped: neither weed (SeaweedFS) nor micromamba is on the PATH");
-        return None;
-    }
     tool(&["weed"])
 }
 

@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# soak.sh TIME [SEED]: runs the randomized tests with new seeds. `make soak` calls this script.
+#
+# Each of the five parts gets a fifth of TIME, and finishes the run that it has begun. Builds do not count. A failed
+# part stops no other, and the output ends with the commands that failed.
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit
+# shellcheck source=scripts/env.sh
+. scripts/env.sh
+
+readonly PARTS=5 SIM_SEEDS_PER_RUN=8
+
+if [[ ! "${1:-}" =~ ^([1-9][0-9]*)([smh])$ || ! "${2:-1}" =~ ^(0|[1-9][0-9]{0,14})$ ]]; then
+    echo "soak: TIME must be a duration such as 90s, 30m or 2h, and SEED a number" >&2
+    exit 2
+fi
+case "$1" in *s) unit=1 ;; *m) unit=60 ;; *h) unit=3600 ;; esac
+share=$(((${1%?} * unit + PARTS - 1) / PARTS))
+seed="${2:-$((RANDOM << 15 | RANDOM))}"
+echo "soak: seed $seed, $share s for each part"
+# The inner commands must not inherit this run's TIME, SEED or ARGS.
+unset MAKEFLAGS TIME SEED ARGS
+
+failed=()
+attempt() {
+    scripts/phase.sh "$*" "$@" && return
+    failed+=("${*@Q}")
+    return 1
+}
+
+# repeat FUNCTION: calls the function with 0, 1 and so on, until it fails or the part's time is over.
+repeat() {
+    local end=$((SECONDS + share)) run=0
+    while "$1" $((run++)) && ((SECONDS < end)); do :; done
+}
+
+properties() {
+    attempt env PROPTEST_RNG_SEED=$((seed + $1)) scripts/test.sh rust \
+        -E 'not (binary(it) | binary(faults) | test(/^core::tests::checker::/))'
+}
+
+simulation() {
+    local first=$((seed + $1 * SIM_SEEDS_PER_RUN))
+    attempt make sim SEEDS="$first..$((first + SIM_SEEDS_PER_RUN))" ARGS="every_promise subscribers_converge"
+}
+
+attempt scripts/test.sh rust --no-run && repeat properties
+attempt make sim ARGS=--list && repeat simulation
+
+skipped=""
+if cargo +nightly fuzz --version >/dev/null 2>&1; then
+    targets=(fuzz/fuzz_targets/*.rs)
+    attempt make fuzz TIME=$((share / ${#targets[@]} + 1))s
+else
+    skipped="the fuzzers: they need nightly Rust and cargo-fuzz"
+fi
+
+attempt make jepsen-campaign SEED="$seed" TIME="${share}s"
+attempt make jepsen-operator SEED="$seed" TIME="${share}s"
+
+[[ -z "$skipped" ]] || printf '== skipped on this machine\n  %s\n' "$skipped"
+if ((${#failed[@]})); then
+    echo "== failed; these commands repeat the failures"
+    printf '  %s\n' "${failed[@]}"
+    exit 1
+fi
+echo "== no test failed"

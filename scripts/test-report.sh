@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# test-report.sh LOGS: prints the skipped and the failed tests of a run of test.sh, and fails if a suite has failed.
+set -euo pipefail
+logs="$1"
+
+# CI keeps only its output, in which a failure can be far from the end.
+readonly LINES_MAX=80
+
+# Prints the arguments that select each failed test in a suite's log, as cargo-nextest, cargo test, pytest and
+# node --test report them.
+failed_tests() {
+    sed -nE -e 's/^ *(FAIL|TIMEOUT|SIG[A-Z]+) \[[^]]*\]( \([^)]*\))? [^ ]+ ([^ ]+)$/-- --exact \3/p' \
+        -e 's/^test ([^ ]+) \.\.\. FAILED$/--exact \1/p' \
+        -e 's/^(FAILED|ERROR) ([^ []+\.py[^ []*).*/\2/p' \
+        -e 's/^test at (file:\/\/)?([^ ]+\.js):[0-9]+:[0-9]+$/\2/p' "$1" | awk '!seen[$0]++'
+}
+
+failed=()
+[[ ! -s "$logs/failed" ]] || mapfile -t failed <"$logs/failed"
+for suite in "${failed[@]}"; do
+    echo "== last output of $suite ($logs/$suite.log)"
+    tail -n "$LINES_MAX" "$logs/$suite.log"
+done
+
+if [[ -s "$logs/skipped" ]]; then
+    echo "== skipped on this machine"
+    sort -u "$logs/skipped" | sed 's/^/  /'
+fi
+
+if ((${#failed[@]} == 0)); then
+    echo "== no test failed"
+    exit 0
+fi
+echo "== failed; these commands repeat the failures"
+for suite in "${failed[@]}"; do
+    mapfile -t tests < <(failed_tests "$logs/$suite.log")
+    if [[ "$suite" == build ]]; then
+        echo "  make test"
+    elif ((${#tests[@]} == 0)); then
+        echo "  make test SUITE=$suite"
+    else
+        printf "  make test SUITE=$suite ARGS='%s'\n" "${tests[@]}"
+    fi
+done
+exit 1

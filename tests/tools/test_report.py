@@ -1,0 +1,43 @@
+"""scripts/test-report.sh names every skipped and failed test."""
+
+import subprocess
+from pathlib import Path
+
+SCRIPT = Path(__file__).parents[2] / "scripts/test-report.sh"
+LOGS = {
+    "rust": "        FAIL [   3.104s] ( 12/900) accord::it paging::last_page\n"
+    "        SLOW [>120.000s] (─────────) accord::faults power_lost\n"
+    "     TIMEOUT [1200.002s] ( 13/900) accord::faults broken_links\n"
+    "        FAIL [   3.104s] ( 12/900) accord::it paging::last_page\n",
+    "sim": "test keys::once ... ok\ntest clocks::jump ... FAILED\n",
+    "python": "FAILED tests/test_state.py::test_counter[3] - assert 1 == 2\n",
+    "web": "✖ failing tests:\n\ntest at test/chat.test.js:31:1\n✖ posts a message (12ms)\n",
+    "js": "a lint failed\n",
+}
+
+
+def report(folder):
+    return subprocess.run([SCRIPT, folder], capture_output=True, text=True)
+
+
+def test_the_report_ends_with_a_command_for_each_failure(tmp_path):
+    for suite, text in LOGS.items():
+        (tmp_path / f"{suite}.log").write_text(text)
+    (tmp_path / "failed").write_text("\n".join(LOGS))
+    done = report(tmp_path)
+    assert done.returncode == 1
+    assert done.stdout.split("repeat the failures\n")[1].splitlines() == [
+        "  make test SUITE=rust ARGS='-- --exact paging::last_page'",
+        "  make test SUITE=rust ARGS='-- --exact broken_links'",
+        "  make test SUITE=sim ARGS='--exact clocks::jump'",
+        "  make test SUITE=python ARGS='tests/test_state.py::test_counter'",
+        "  make test SUITE=web ARGS='test/chat.test.js'",
+        "  make test SUITE=js",
+    ]
+
+
+def test_a_skipped_test_is_listed_but_does_not_fail_the_run(tmp_path):
+    (tmp_path / "skipped").write_text("power_lost: disks need root\n")
+    done = report(tmp_path)
+    assert done.returncode == 0
+    assert "  power_lost: disks need root\n" in done.stdout
