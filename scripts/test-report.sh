@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# test-report.sh LOGS: prints the skipped and the failed tests of a run of test.sh, and fails if a suite has failed.
+# test-report.sh LOGS STATUS: prints the skipped and the failed tests of a run of test.sh. Fails unless STATUS is 0.
 set -euo pipefail
-logs="$1"
+logs="$1" status="$2"
 
 # CI keeps only its output, in which a failure can be far from the end.
 readonly LINES_MAX=80
@@ -27,9 +27,13 @@ if [[ -s "$logs/skipped" ]]; then
     sort -u "$logs/skipped" | sed 's/^/  /'
 fi
 
-if ((${#failed[@]} == 0)); then
+if ((status == 0)); then
     echo "== no test failed"
     exit 0
+fi
+if ((${#failed[@]} == 0)); then
+    echo "== failed, but $logs/failed does not name the suite; see the output above"
+    exit 1
 fi
 echo "== failed; these commands repeat the failures"
 for suite in "${failed[@]}"; do

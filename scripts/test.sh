@@ -62,7 +62,7 @@ suite() {
     lacks="$(missing "$name" | paste -sd ,)"
     if [[ -n "$lacks" ]]; then
         echo "the suite $name: it needs $lacks" | tee "$logs/$name.log" >>"$ACCORD_SKIPPED"
-        [[ -z "${CI:-}" ]] || echo "$name" >>"$logs/failed"
+        [[ -z "${CI:-}" ]] || fail "$name"
         return
     fi
     [[ "$name" != rust && "$name" != build ]] || label=""
@@ -71,34 +71,49 @@ suite() {
     command_of "$@" >>"$logs/$name.log" 2>&1 &
     local pid=$!
     tail --lines=+1 --follow --sleep-interval=0.3 --pid="$pid" "$logs/$name.log" | sed -u "$label"
-    wait "$pid" || {
-        echo "$name" >>"$logs/failed"
-        return 1
-    }
+    wait "$pid" || fail "$name"
 }
 
-in_turn() { for name in "$@"; do suite "$name"; done; }
+fail() {
+    echo "$1" >>"$logs/failed"
+    return 1
+}
+
+in_turn() {
+    local name status=0
+    for name in "$@"; do suite "$name" || status=1; done
+    return "$status"
+}
 
 all_suites() {
+    local pids pid status=0
     suite sim &
+    pids=($!)
     if suite build; then
         in_turn rust answers &
+        pids+=($!)
         in_turn js web assistant examples openapi python install tools &
+        pids+=($!)
+    else
+        status=1
     fi
-    wait
+    for pid in "${pids[@]}"; do wait "$pid" || status=1; done
+    return "$status"
 }
 
 if (($#)) && [[ " ${SUITES[*]} " != *" $1 "* ]]; then
     echo "test: there is no suite $1; choose one of: ${SUITES[*]}" >&2
     exit 2
 fi
-rm -rf "$logs"
-mkdir -p "$logs"
+rm -rf "$logs" && mkdir -p "$logs" || exit
+# Samples of an earlier build must not be validated again.
+if (($# == 0)) || [[ "$*" == rust ]]; then rm -rf "$answers" || exit; fi
 # A shell's background jobs ignore Ctrl-C.
 trap 'trap - INT; kill -TERM 0' INT
 case "${1:-all}" in
-all) rm -rf "$answers" && all_suites ;;
+all) all_suites ;;
 rust | sim | answers) suite "$@" ;;
 *) suite build && suite "$@" ;;
 esac
-exec scripts/test-report.sh "$logs"
+# The status decides, because a full disk or another run can leave the list of failures empty.
+exec scripts/test-report.sh "$logs" $?

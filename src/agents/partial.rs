@@ -136,7 +136,10 @@ impl Partial {
 
 /// Returns the length of `text` in UTF-16 code units.
 pub fn utf16_len(text: &str) -> u64 {
-    text.encode_utf16().count() as u64
+    match text.is_ascii() {
+        true => text.len() as u64,
+        false => text.encode_utf16().count() as u64,
+    }
 }
 
 /// Returns the encoded size of a character in a JSON string.

@@ -16,15 +16,15 @@ LOGS = {
 }
 
 
-def report(folder):
-    return subprocess.run([SCRIPT, folder], capture_output=True, text=True)
+def report(folder, status):
+    return subprocess.run([SCRIPT, folder, str(status)], capture_output=True, text=True)
 
 
 def test_the_report_ends_with_a_command_for_each_failure(tmp_path):
     for suite, text in LOGS.items():
         (tmp_path / f"{suite}.log").write_text(text)
     (tmp_path / "failed").write_text("\n".join(LOGS))
-    done = report(tmp_path)
+    done = report(tmp_path, 1)
     assert done.returncode == 1
     assert done.stdout.split("repeat the failures\n")[1].splitlines() == [
         "  make test SUITE=rust ARGS='-- --exact paging::last_page'",
@@ -38,6 +38,10 @@ def test_the_report_ends_with_a_command_for_each_failure(tmp_path):
 
 def test_a_skipped_test_is_listed_but_does_not_fail_the_run(tmp_path):
     (tmp_path / "skipped").write_text("power_lost: disks need root\n")
-    done = report(tmp_path)
+    done = report(tmp_path, 0)
     assert done.returncode == 0
     assert "  power_lost: disks need root\n" in done.stdout
+
+
+def test_a_failure_that_was_not_recorded_still_fails_the_run(tmp_path):
+    assert report(tmp_path, 1).returncode == 1

@@ -634,6 +634,43 @@ fn a_reused_index_fails_the_appends_behind_it_on_its_socket() {
 }
 
 #[test]
+fn a_repeat_that_was_not_compared_fails_the_appends_behind_it() {
+    const LAST: u64 = 1_100;
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    let send = |socket, index, text| {
+        let append = Append {
+            seq: 1,
+            author: "ada",
+            index,
+            text,
+            is_end: false,
+        };
+        Command::SocketAppend(SocketAppend {
+            append,
+            socket,
+            is_pipelined: true,
+        })
+    };
+    channel.apply(
+        &(0..=LAST)
+            .map(|index| send(1, index, "a"))
+            .collect::<Vec<_>>(),
+    );
+    // Each repeat reads all changes of that batch, until the limit on comparisons is reached.
+    let mut commands = vec![send(1, LAST, "a"); 1_000];
+    commands.extend([send(2, LAST, "x"), send(2, LAST + 1, "y")]);
+    let rejections = [
+        ChangeRejection::Overloaded,
+        ChangeRejection::Skipped { expected: LAST },
+    ];
+    assert_eq!(
+        channel.apply(&commands)[1_000..],
+        rejections.map(|it| Response::of::<SocketAppend<'_>>(&Err(it)))
+    );
+}
+
+#[test]
 fn a_thread_lasts_as_long_as_its_replies() {
     let mut channel = Channel::new();
     channel.post("root", plain()).unwrap();

@@ -90,7 +90,8 @@ impl ChannelOp for SocketAppend<'_> {
         match &result {
             Ok(changed) if changed.pos > before => sockets.last = Some(self.socket),
             Ok(_) => {}
-            Err(ChangeRejection::IndexReused) => {
+            // An overloaded repeat was not compared, so its text may differ too.
+            Err(ChangeRejection::IndexReused | ChangeRejection::Overloaded) => {
                 if sockets.rejected.len() == REJECTED_MAX {
                     sockets.rejected.remove(0);
                 }
