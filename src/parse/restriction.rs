@@ -27,7 +27,7 @@ pub enum Restriction {
     Users,
 }
 
-const NAMES: [(&str, Restriction); 24] = [
+const NAMES: [(&str, Restriction); 29] = [
     ("allow", Restriction::Allow),
     ("banned", Restriction::Banned),
     ("channel", Restriction::Scope),
@@ -50,10 +50,15 @@ const NAMES: [(&str, Restriction); 24] = [
     ("If-Match", Restriction::IfMatch),
     ("If-None-Match", Restriction::Precondition),
     ("If-Unmodified-Since", Restriction::Precondition),
-    // The spellings of the client libraries and the command line.
+    // The spellings of the client libraries, the command line and other APIs.
+    ("deliver-at", Restriction::DeliverAt),
+    ("deliverAt", Restriction::DeliverAt),
     ("dry-run", Restriction::DryRun),
+    ("dryRun", Restriction::DryRun),
     ("if_match", Restriction::IfMatch),
     ("ifMatch", Restriction::IfMatch),
+    ("maxAgeMs", Restriction::RetentionLimit),
+    ("maxMessages", Restriction::RetentionLimit),
 ];
 
 /// The part of a request that holds a restriction.
@@ -76,9 +81,10 @@ pub struct Misplaced {
 impl Misplaced {
     /// Returns the restriction of this name, with the value `null`.
     pub fn named(name: &str, place: Place) -> Option<Misplaced> {
-        // Only the names of headers have a hyphen in the API, and their case does not matter.
+        // Case matters only in the API's own fields and parameters, which have no hyphens and no capitals.
+        let is_foreign = |letter: char| letter == '-' || letter.is_ascii_uppercase();
         let matches = |known: &str| {
-            known.eq_ignore_ascii_case(name) && (known == name || known.contains('-'))
+            known.eq_ignore_ascii_case(name) && (known == name || known.contains(is_foreign))
         };
         let &(name, restriction) = NAMES.iter().find(|(known, _)| matches(known))?;
         Some(Misplaced {

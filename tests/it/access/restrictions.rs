@@ -88,6 +88,7 @@ fn restrictions() -> serde_json::Map<String, Value> {
         "retention": {"max_messages": 7}, "max_messages": 7, "max_age_ms": 7, "username": "cy",
         "deliver_at": (now() + 3_600) * 1_000, "follows": "unknown", "if": {"a": "9.9"}, "era": "another",
         "dry_run": true, "dry-run": true, "if_match": 99, "ifMatch": 99, "server": NOBODY, "channel": NOBODY,
+        "dryRun": true, "deliverAt": 7, "deliver-at": 7, "maxAgeMs": 7, "maxMessages": 7,
         "If-Match": "\"99\"", "If-None-Match": "*", "If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT",
         "Accord-Era": "another",
     });

@@ -234,6 +234,25 @@ fn a_recovered_channel_gets_its_retention_and_a_copy_does_not() {
 }
 
 #[test]
+fn an_anonymous_dry_run_reports_the_bans_that_it_would_drop() {
+    run(180, async {
+        let (cluster, api) = with_keys().await;
+        let channel = api.new_channel().await.unwrap();
+        let ban = format!("{}/bans/eve", channel.path());
+        call(&api, "PUT", &ban, Value::Null).await;
+        let export = format!("export {} {}", channel.server, channel.channel);
+        let file = stdout(as_admin(&cluster, &export, "").await);
+        let import = ["import", &channel.server, "copy", "-", "--dry-run"];
+        let output = finish(&mut accord(&cluster, &import), &file).await;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            printed.contains("a ban or block is not imported"),
+            "{printed}"
+        );
+    });
+}
+
+#[test]
 fn a_killed_import_keeps_its_bans_and_is_completed_by_the_next() {
     run(180, async {
         let (cluster, api) = with_keys().await;

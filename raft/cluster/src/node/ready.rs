@@ -132,9 +132,9 @@ fn describe_unrestored(missing: &Unrestored) -> String {
         return waiting;
     }
     format!(
-        "{waiting}. The data of {} is not from this restore. To finish the restore, stop each such node, empty its data \
-         directory and run the same `accord restore` for it. To keep their data instead, stop this node, empty its data \
-         directory and run `accord rejoin`",
+        "{waiting}. The data of {} is not from this restore. To keep that data, stop this node, empty its data \
+         directory and run `accord rejoin`. To finish the restore instead, which discards every write that the backup \
+         lacks, stop each such node, empty its data directory and run the same `accord restore` for it",
         format::each_node(&missing.different)
     )
 }

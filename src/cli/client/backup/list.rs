@@ -93,7 +93,7 @@ impl Listing<'_> {
             ["BACKUP", "KIND", "BEGAN", "ENDED", "SIZE", "CLUSTER"],
             rows,
         );
-        text += "\n\nEach backup can be restored with --backup.";
+        text += "\n\nSelect a backup to restore with --backup. Only `accord backup verify` checks its files.";
         for Interval { from, to } in &self.restorable {
             text += &format!(
                 "\nAny time from {} to {} can be restored with --at.",

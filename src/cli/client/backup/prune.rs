@@ -132,7 +132,7 @@ impl Summary {
         let deleted = counted(self.deleted.len() as u64, "backup");
         let mut text = format!("Deleted {deleted}, and kept {}.", self.kept.len());
         if self.kept.len() - self.damaged.len() > keep {
-            text += " The newest are increments of older ones. `accord backup create --full` makes one that is independent.";
+            text += " An increment needs all backups since its full one. `accord backup create --full` starts a new chain.";
         }
         if !self.damaged.is_empty() {
             text += &format!(

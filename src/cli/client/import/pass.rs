@@ -117,6 +117,9 @@ impl<'a> Pass<'a> {
                     loaded
                         .roles
                         .report_unpermitted(section, &mut self.report.remarks);
+                    for _ in &loaded.roles.bans {
+                        self.remark(Remark::Bans, section);
+                    }
                 }
                 continue;
             };

@@ -128,7 +128,7 @@ impl Remark {
             }
             Remark::Expired => "skipped, because the channel's retention policy does not keep it",
             Remark::Bans => {
-                "a ban or block is not imported; that needs an unused destination and a token with manage"
+                "a ban or block is not imported, so that user can post; set it yourself, or import into an unused destination with a token that has manage"
             }
             Remark::Grants => {
                 "grants are not imported; that needs an unused destination and a token with manage"
