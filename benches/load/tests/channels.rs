@@ -30,6 +30,9 @@ fn settings(binary: PathBuf, data: &std::path::Path, mode: Mode) -> Settings {
         sleep_within: Duration::from_millis(100),
         idle_time: Duration::from_millis(200),
         wake_time: Duration::from_millis(500),
+        // Each new channel lengthens the later steps, which then create even more of them on a slow machine.
+        creations_per_s: 1.0,
+        wake_per_s: 80.0,
         sockets: 10,
         active: 8,
         ..Settings::new(CHANNELS, 7, binary)

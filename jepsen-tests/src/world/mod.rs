@@ -197,7 +197,9 @@ impl World {
         sweep::sweep();
         let home = Home::create()?;
         let slots = options.nodes + options.spares;
-        let (network, mut places) = Network::start(options.network, slots, options.seed)?;
+        let no_proxies = proxies_missing(&options);
+        let kind = no_proxies.map_or(options.network, |_| NetworkKind::Plain);
+        let (network, mut places) = Network::start(kind, slots, options.seed)?;
         let mut cannot = Cannot::default();
         let disks = if cannot.lacks(Need::Disks, options.own_disks, Disk::missing()) {
             Vec::new()
@@ -222,7 +224,10 @@ impl World {
             place.data_dir = Some(data_dir);
         }
         if network.kind() == NetworkKind::Plain {
-            cannot.add(Need::Links, "the network is plain loopback");
+            cannot.add(
+                Need::Links,
+                no_proxies.unwrap_or("the network is plain loopback"),
+            );
         } else if options.nodes < 2 {
             cannot.add(Need::Links, "one node has no links");
         }
@@ -753,6 +758,15 @@ impl Cannot {
         }
         why.is_some()
     }
+}
+
+/// Returns why the proxies that these options need cannot work. A proxy finds the node that has dialled it in
+/// `/proc`, and a node with secrets hides its open files from everyone but root.
+fn proxies_missing(options: &WorldOptions) -> Option<&'static str> {
+    let may_proxy = matches!(options.network, NetworkKind::Proxy | NetworkKind::Best);
+    let has_secrets = options.secure || options.extra.contains("[[agent]]");
+    (may_proxy && has_secrets && !rustix::process::geteuid().is_root())
+        .then_some("only root can break the links of nodes that have secrets")
 }
 
 fn place_of(node: u64) -> usize {

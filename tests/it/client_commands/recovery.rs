@@ -18,14 +18,20 @@ const IMPORT: (&str, &str) = ("accord-import", "true");
 const DAY_MS: u64 = 86_400_000;
 
 async fn with_keys() -> (Cluster, Api) {
+    with_keys_and("").await
+}
+
+/// `auth` holds the lines of `[auth]`.
+async fn with_keys_and(auth: &str) -> (Cluster, Api) {
     let key = |key: &str, right: &str| {
         let sha256 = HEXLOWER.encode(&Sha256::digest(key));
         format!(
             "[[api_key]]\nname = '{right}'\nsha256 = '{sha256}'\nallow = ['read', '{right}', 'impersonate']\n"
         )
     };
-    let extra =
-        key(ADMIN, "manage") + &key(BACKEND, "write") + "[auth]\n[rates]\nenabled = false\n";
+    let extra = key(ADMIN, "manage")
+        + &key(BACKEND, "write")
+        + &format!("[auth]\n{auth}\n[rates]\nenabled = false\n");
     let cluster = Cluster::prepare(ClusterOptions {
         extra,
         ..options(1)
@@ -236,7 +242,7 @@ fn a_recovered_channel_gets_its_retention_and_a_copy_does_not() {
 #[test]
 fn an_anonymous_dry_run_reports_the_bans_that_it_would_drop() {
     run(180, async {
-        let (cluster, api) = with_keys().await;
+        let (cluster, api) = with_keys_and("anonymous = 'write'").await;
         let channel = api.new_channel().await.unwrap();
         let ban = format!("{}/bans/eve", channel.path());
         call(&api, "PUT", &ban, Value::Null).await;

@@ -23,8 +23,6 @@ use crate::percentiles::ms;
 /// Made one after the other, so that each is an entry of the directory's log: several times as many as a
 /// node keeps when all others have them. Never more than there are, so that a small trial stays small.
 const MADE_WHILE_AWAY: u64 = 10_000;
-/// Channels that are made each second beside the wakings.
-const CREATIONS_PER_S: f64 = 20.0;
 /// How long the load runs while the node is away, for comparison.
 pub const BEFORE: Duration = Duration::from_secs(15);
 /// Between two looks at how far the node is.
@@ -194,7 +192,7 @@ impl Clients {
             Arc::clone(&stay[place])
         };
         let (target, nodes) = (creation(catalogue), stay.to_vec());
-        let creations = Load::start(CREATIONS_PER_S, move |slot| {
+        let creations = Load::start(settings.creations_per_s, move |slot| {
             let post = Post {
                 client: client(&nodes, slot.number),
                 target: target.clone(),

@@ -121,6 +121,8 @@ pub struct Settings {
     pub saturate_per_s: f64,
     /// Of each of the two.
     pub wake_time: Duration,
+    /// The rate at which clients create channels while a node returns or joins.
+    pub creations_per_s: f64,
     pub sockets: u64,
     /// Channels that are written to each second while a node is killed.
     pub active: u64,
@@ -149,6 +151,7 @@ impl Settings {
             steps: Stage::ALL.to_vec(),
             sleep_within: Duration::from_secs(120),
             idle_time: Duration::from_secs(60),
+            creations_per_s: 20.0,
             wake_per_s: 200.0,
             saturate_per_s: 2_000.0,
             wake_time: Duration::from_secs(30),

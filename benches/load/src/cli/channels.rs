@@ -66,6 +66,9 @@ pub struct Channels {
     /// Channels woken per second in the wake step
     #[arg(long, default_value_t = 200.0, value_parser = rate)]
     wake_rate: f64,
+    /// Channels that clients create per second while a node returns or joins
+    #[arg(long, default_value_t = 20.0, value_parser = rate)]
+    creation_rate: f64,
     /// Channels woken per second in the saturate step
     #[arg(long, default_value_t = 2_000.0, value_parser = rate)]
     saturate_rate: f64,
@@ -173,6 +176,7 @@ impl Channels {
             wake_per_s: self.wake_rate,
             saturate_per_s: self.saturate_rate,
             wake_time: self.wake_time,
+            creations_per_s: self.creation_rate,
             sockets: self.sockets,
             active: self.active,
             return_within: self.return_within,
