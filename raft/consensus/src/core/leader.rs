@@ -34,6 +34,8 @@ pub(super) struct Leader {
     pub(super) awaited: u64,
     /// [`Deferred::NotifyAll`] is to come.
     pub(super) awaits_lull: bool,
+    /// Whether this leader has appended an entry. Until then, it only assumes that its followers have its log.
+    pub(super) has_appended: bool,
 }
 
 /// A follower that gets every entry, at once or from the log.
@@ -81,6 +83,7 @@ impl Leader {
             under_way: 0,
             awaited: 0,
             awaits_lull: false,
+            has_appended: false,
         };
         for other in voters.iter().copied().filter(|voter| *voter != node) {
             match follows(other) {
@@ -154,6 +157,7 @@ impl Leader {
         // First: an index that the store refuses may be given away again, and must not be in another log.
         ctx.actions.push(Action::Append(entry));
         self.under_way += 1;
+        self.has_appended = true;
         self.leave_behind(prev, payload.len(), ctx);
         self.send(prev, vec![payload], ctx, Attached::is_current);
     }

@@ -156,10 +156,12 @@ impl Core {
         }
     }
 
-    /// As leader, whether all that a follower may lack is on its way: it arrives, or the request fails.
+    /// Returns whether this replica leads, and has sent everything that a follower may lack. Those entries arrive, or
+    /// their request fails.
     pub(crate) fn is_replicating(&self, facts: &dyn Facts) -> bool {
-        self.leader()
-            .is_some_and(|leader| leader.is_busy() && !leader.detached.is_any_back(facts))
+        self.leader().is_some_and(|leader| {
+            leader.has_appended && leader.is_busy() && !leader.detached.is_any_back(facts)
+        })
     }
 
     /// As leader, the voters that get no entries.

@@ -172,6 +172,19 @@ fn a_leader_falls_back_if_a_living_follower_refuses_or_no_majority_is_left() {
 }
 
 #[test]
+fn a_resumed_leader_replicates_nothing_until_it_appends() {
+    let mut replica = Replica::open(1, &VOTERS);
+    let crate::core::Role::Leader(leader) = &mut replica.core.role else {
+        panic!("the replica resumes its term");
+    };
+    // A commit notification to one follower is in flight. It reveals no gap in the other's log.
+    leader.under_way += 1;
+    assert!(!replica.core.is_replicating(&replica.facts));
+    replica.propose();
+    assert!(replica.core.is_replicating(&replica.facts));
+}
+
+#[test]
 fn a_follower_is_readmitted_if_its_log_is_the_beginning_of_the_leaders() {
     let missed = |after, ids: &[LogId], purged| Missed {
         after,
